@@ -66,6 +66,27 @@ def handovers(session: nox.Session) -> None:
     session.run("python", "-m", "tests.end_to_end.handovers", *session.posargs)
 
 
+PROOFS = {
+    "damage": "disasters damage --count 100",
+    "power": "disasters kill --count 100",
+    "crowd": "crowd",
+    "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
+    "damping": "fitness_trials kills flapping",
+}
+"""What takes minutes on real processes: a module of tests/end_to_end, with its arguments."""
+
+
+@nox.session
+def proofs(session: nox.Session) -> None:
+    """The long trials, as root: all, or those that are named, as in `nox -s proofs -- crowd`."""
+    if unknown := set(session.posargs) - set(PROOFS):
+        session.error(f"no such proof: {', '.join(unknown)}; there are {', '.join(PROOFS)}")
+    install(session, "test")
+    for name in session.posargs or PROOFS:
+        module, *arguments = PROOFS[name].split()
+        session.run("python", "-m", f"tests.end_to_end.{module}", *arguments)
+
+
 @nox.session
 def benchmarks(session: nox.Session) -> None:
     """The microbenchmarks; the arguments are pytest's. docs/performance.md has the others."""
