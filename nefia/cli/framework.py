@@ -205,8 +205,9 @@ class Root(Group):
 
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:
         """As click's, except for errors: no traceback for anything an operator can cause."""
+        kwargs["standalone_mode"] = False
         try:
-            code = super().main(*args, **kwargs | {"standalone_mode": False})
+            code = super().main(*args, **kwargs)
             sys.stdout.flush()
         except NefiaError as error:
             output.show_error(error)

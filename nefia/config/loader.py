@@ -154,16 +154,14 @@ def _build(
         "peers": tuple(PeerConfig(**no_peer | peer) for peer in cluster.get("peers", ())),
         "raft": RaftConfig(**cluster.get("raft", {})),
     }
-    return Config(
-        **values
-        | {
-            "path": path,
-            "state_dir": state_dir,
-            "cluster": ClusterConfig(**cluster | settled),
-            "http": HttpConfig(**values.get("http", {})),
-            "services": tuple(_services(values.get("services", ()))),
-        }
-    )
+    made: Values = {
+        "path": path,
+        "state_dir": state_dir,
+        "cluster": ClusterConfig(**cluster | settled),
+        "http": HttpConfig(**values.get("http", {})),
+        "services": tuple(_services(values.get("services", ()))),
+    }
+    return Config(**values | made)
 
 
 def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:

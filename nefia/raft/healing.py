@@ -144,7 +144,8 @@ class SelfHealing:
         healing = self._raft.hard_state.healing
         if healing is None:
             return reply
-        said = {"success": True} | asdict(reply, recurse=False)
+        said = asdict(reply, recurse=False)
+        said.setdefault("success", True)
         return HealingReply(**said, generation=healing.generation, forgotten=healing.forgotten)
 
 

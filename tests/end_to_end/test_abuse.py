@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -205,7 +206,7 @@ def test_a_lie_of_a_member_costs_its_connection_only(cluster: Cluster, lie: str)
     term = leader.status()["term"]
     for daemon in (leader, follower):
         before = daemon.status()["garbage"]["connections"]
-        said = {"term": term, "tenure_ms": 1000} | LIES[lie]
+        said: dict[str, Any] = {"term": term, "tenure_ms": 1000, **LIES[lie]}
         heartbeat = AppendEntries(
             sender="liar",
             recipient=daemon.node_id,

@@ -31,7 +31,7 @@ PLACE = SnapshotMeta(9, TERM, members("abc"), 1)
 
 def heartbeat(said: dict[str, Any], **fields: Any) -> AppendEntries:
     nothing: dict[str, Any] = {"prev_log_index": 0, "prev_log_term": 0, "entries": ()}
-    return AppendEntries(**nothing | {"commit_index": 0, "round": 1} | said | fields)
+    return AppendEntries(**{**nothing, "commit_index": 0, "round": 1, **said, **fields})
 
 
 def install(place: SnapshotMeta, **fields: Any) -> InstallSnapshot:
@@ -84,7 +84,7 @@ TO_A_FOLLOWER: dict[str, Message] = {
         **NEXT, last_log_index=9, last_log_term=TERM + 2
     ),
     "a vote with an endless tenure": VoteReply(**FROM, granted=True, tenure_left_ms=10**12),
-    "a term in an answer": PreVoteReply(**NEXT | {"term": 2**60}, round=1, granted=False),
+    "a term in an answer": PreVoteReply(**{**NEXT, "term": 2**60}, round=1, granted=False),
 }
 
 TO_THE_LEADER: dict[str, Message] = {

@@ -121,7 +121,7 @@ def test_only_the_authority_vouches_for_who_was_invited() -> None:
     assert not is_vouched(text, authorities, now=100.0, **said), "it was long ago"
     assert not is_vouched(text, authorities[:1], now=99.0, **said)
     for key in said:
-        assert not is_vouched(text, authorities, now=99.0, **said | {key: "other"})
+        assert not is_vouched(text, authorities, now=99.0, **{**said, key: "other"})
     member = make_node(AUTHORITY, "node-2", NODE_LIFETIME, NOW)
     assert not is_vouched(vouch_for(member, until=100.0, **said), authorities, now=99.0, **said)
     for garbage in ("", "é", "AAAA", "W10="):

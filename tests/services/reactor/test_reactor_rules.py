@@ -37,7 +37,7 @@ ENQUEUE = EnqueueConfig()
 
 
 def event(**fields: Any) -> HostEvent:
-    return HostEvent(**{"id": "1", "type": "disk.usage", "host": "web-1"} | fields)
+    return HostEvent(**{"id": "1", "type": "disk.usage", "host": "web-1", **fields})
 
 
 def tasks(rules: Rules, raw: dict[str, Any]) -> tuple[NewTask, ...]:
