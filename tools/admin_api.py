@@ -15,6 +15,8 @@ from nefia.admin.parameters import (
     json_bytes,
 )
 from nefia.admin.protocol import MAX_SEQ_CHARACTERS
+from nefia.admin.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.rows import COMMON, Access, Action
 from nefia.admin.server import (
     MAX_CONNECTIONS,
     MAX_IN_FLIGHT_PER_CONNECTION,
@@ -25,7 +27,7 @@ from nefia.admin.server import (
     READS_AT_A_TIME,
     SEND_TIMEOUT_SECONDS,
 )
-from nefia.admin.table import ACTIONS, COMMON, MAX_CLAIM_WAIT_MS, Access, Action
+from nefia.admin.table import ACTIONS
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
 from nefia.base.text import format_duration
 from nefia.node.watching import MAX_UNREAD_EVENTS, MAX_WATCHERS

@@ -20,13 +20,13 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream
-from nefia.admin.table import ACTIONS, Access
+from nefia.admin.rows import Access
+from nefia.admin.table import ACTIONS
 from nefia.admin.views import PushedView, Views, event_view
 from nefia.base.asking import who_asks
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
-    NewerFormat,
     NoLeader,
     NotLeader,
     OutcomeUnknown,
@@ -53,7 +53,6 @@ from nefia.state.records import (
     TaskState,
 )
 from nefia.state.replacing import decode_step
-from nefia.state.wire import RELEASES, REMOVALS
 
 SESSION_ID_BYTES = 8
 MEMBERSHIP_SECONDS = 120.0
@@ -485,18 +484,6 @@ def _params(_: Actions, request: AdminRequest) -> Command:
     return command
 
 
-def _release(actions: Actions, request: AdminRequest) -> Command:
-    if actions._node.feature_level < RELEASES:
-        raise InvalidArgument("not every member knows yet how to give a claim back")
-    return _params(actions, request)
-
-
-def _remove(actions: Actions, request: AdminRequest) -> Command:
-    if actions._node.feature_level < REMOVALS:
-        raise NewerFormat("a member runs a version of nefia that cannot remove tasks")
-    return _params(actions, request)
-
-
 def _nothing(_: Views, __: AdminRequest, ___: Outcome) -> dict[str, Any]:
     return {}
 
@@ -535,7 +522,7 @@ CHANGES: dict[str, _Change] = {
     "queue_claim": _Change(_claim, _claimed),
     "apply": _Change(_apply, _applied),
     **{name: _Change(_params, _record) for name, action in ACTIONS.items() if action.made},
-    "queue_release": _Change(_release, _released),
-    "queue_remove": _Change(_remove, _nothing),
+    "queue_release": _Change(_params, _released),
+    "queue_remove": _Change(_params, _nothing),
 }
 """The actions that are one command each; all others are methods of `Actions`, by their names."""

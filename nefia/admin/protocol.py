@@ -31,7 +31,8 @@ from nefia.admin.parameters import (
     nearest,
     shown,
 )
-from nefia.admin.table import ACTIONS, COMMON, Action
+from nefia.admin.rows import COMMON, Action
+from nefia.admin.table import ACTIONS
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
 from nefia.base.text import containers, nesting
 

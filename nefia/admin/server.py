@@ -44,7 +44,8 @@ from nefia.admin.protocol import (
     encode_event,
     parse_request,
 )
-from nefia.admin.table import ACTIONS, Access
+from nefia.admin.rows import Access
+from nefia.admin.table import ACTIONS
 from nefia.base.asking import now_asks
 from nefia.base.errors import DataInUse, DiskFailed, InvalidConfiguration, NefiaError, Overloaded
 from nefia.base.errors import Permission as PermissionRefused

@@ -5,117 +5,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from enum import Enum
 from typing import Any
 
-from attrs import field, frozen
-
-from nefia.admin import pushing
 from nefia.admin.parameters import (
     BOOLEAN,
-    INTEGER,
-    JSON,
     LABELS,
-    MAX_REQUEST_ID_CHARACTERS,
     NAME,
-    QUEUE_OR_ANY,
     TEXT,
-    Form,
     Parameter,
     ParameterKind,
-    Shape,
-    duration,
     one_of,
-    shown,
     text_up_to,
     whole_number,
 )
+from nefia.admin.queue_table import QUEUE_ACTIONS
+from nefia.admin.rows import DEFAULT_PAGE_RECORDS, Access, Action, paging
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands import (
-    DEFAULT_LEASE_MS,
-    AckTask,
-    CancelTask,
     CloseSession,
-    Command,
-    ExtendTask,
-    FailTask,
-    ReleaseClaim,
-    RemoveTasks,
-    RetryTask,
     TouchSession,
     UpdateSession,
 )
-from nefia.state.records import TaskState
 
-
-class Access(Enum):
-    """What an action does with the shared state, and so which common parameters it takes."""
-
-    NODE = "about this node or its membership view"
-    READ = "reads the shared state, or what the leader runs"
-    CHANGE = "changes the shared state, the services or who leads; for the leader only"
-    MEMBERS = "changes the members; for the leader only, and asked there"
-
-
-_REQUEST_ID = Parameter(
-    "request_id",
-    text_up_to(MAX_REQUEST_ID_CHARACTERS),
-    "Repeating a change under the same id within an hour answers as the first did.",
-    default="",
-)
-_FORWARD = Parameter("forward", BOOLEAN, "A follower passes it on to the leader.", default=False)
-COMMON: dict[Access, tuple[Parameter, ...]] = {
-    Access.NODE: (),
-    Access.READ: (
-        Parameter(
-            "consistency",
-            one_of("linearizable", "local"),
-            "`local` reads what this node has applied, and the result says so.",
-            default="linearizable",
-        ),
-        _FORWARD,
-    ),
-    Access.CHANGE: (_REQUEST_ID, _FORWARD),
-    Access.MEMBERS: (_REQUEST_ID,),
-}
-
-
-@frozen
-class Action:
-    """`result` is its shape in words; `rule` checks what no single parameter can.
-
-    `made` is the command of which the parameters are the fields, in this order, if there is one.
-    If not all of them go together, `forms` says which do, and a rule, to people, that others don't.
-    """
-
-    name: str
-    access: Access
-    doc: str
-    result: str
-    parameters: tuple[Parameter, ...] = ()
-    made: type[Command] | None = None
-    forms: tuple[Form, ...] = field()
-    rule: Callable[[dict[str, Any]], None] | None = None
-    shape: Shape = field(init=False)
-
-    @property
-    def may_be_passed_on(self) -> bool:
-        """Whether a client may have a follower forward it, so that a member may ask for it."""
-        return "forward" in self.shape.known
-
-    @forms.default
-    def _forms(self) -> tuple[Form, ...]:
-        return (Form(self.parameters, self.made) if self.made else Form(self.parameters),)
-
-    @shape.default
-    def _shape(self) -> Shape:
-        return Shape(self.parameters + COMMON[self.access])
-
-
-DEFAULT_PAGE_RECORDS = 100
-MAX_CLAIM_WAIT_MS = 3_600_000
 MAX_SECOND = 2**33
 """Of UTC: in the year 2242."""
 
@@ -124,31 +36,11 @@ TOPICS = ("role", "leader", "membership", "service", "queue", "session")
 """What can be watched."""
 
 
-def _texts(name: str, value: Any) -> tuple[str, ...]:
-    if not isinstance(value, list | tuple):
-        raise InvalidArgument(f'"{name}" must be a list of strings, not {shown(value)}')
-    return tuple([TEXT.check(f"{name}[{number}]", item) for number, item in enumerate(value)])
-
-
 def _topics(name: str, value: Any) -> list[str]:
     if not isinstance(value, list) or not value:
         raise InvalidArgument(f'"{name}" must be a list of at least one of {", ".join(TOPICS)}')
     topic = one_of(*TOPICS)
     return [topic.check(f"{name}[{number}]", item) for number, item in enumerate(value)]
-
-
-def _page(
-    what: str, most: int = limits.MAX_PAGE_RECORDS, default: int = DEFAULT_PAGE_RECORDS
-) -> tuple[Parameter, ...]:
-    return (
-        Parameter(
-            "limit",
-            whole_number(1, most),
-            f"{what} in a page, which ends early at 512 KiB.",
-            default=default,
-        ),
-        Parameter("cursor", TEXT, "That of the page before, for the next.", default=""),
-    )
 
 
 _SERVICE = Parameter("name", NAME, "Which service.")
@@ -164,16 +56,6 @@ _DRY_RUN = Parameter(
     default=False,
 )
 _SESSION_ID = Parameter("id", NAME, "The session's, or a unique prefix of 8 or more.")
-_TASK_IDS = ParameterKind("list of strings", _texts, list[str])
-_TASK_ID = Parameter("id", NAME, "The task's.")
-_TOKEN = Parameter("token", INTEGER, "That of the claim.")
-_LEASE = Parameter(
-    "lease",
-    duration(),
-    "How long the worker has, from now.",
-    default=DEFAULT_LEASE_MS,
-    key="lease_ms",
-)
 
 ACTIONS: dict[str, Action] = {
     action.name: action
@@ -394,7 +276,7 @@ ACTIONS: dict[str, Action] = {
             Access.READ,
             "Sessions in the order of their ids.",
             '`{"sessions": [...], "cursor"}`',
-            (Parameter("host", TEXT, "Only those on this host.", default=""), *_page("Sessions")),
+            (Parameter("host", TEXT, "Only those on this host.", default=""), *paging("Sessions")),
         ),
         Action(
             "session_touch",
@@ -424,117 +306,7 @@ ACTIONS: dict[str, Action] = {
             (_SESSION_ID,),
             made=CloseSession,
         ),
-        Action(
-            "queue_push",
-            Access.CHANGE,
-            "Add a task, or several.",
-            '`{"task": {...}, "changed": bool}`, for several `{"tasks": [...], "changed": bool}`, '
-            "with only `id` and `state` of each task if it were more than 512 KiB",
-            pushing.PARAMETERS,
-            forms=pushing.FORMS,
-            rule=pushing.payload_or_tasks,
-        ),
-        Action(
-            "queue_claim",
-            Access.CHANGE,
-            "Lease the best ready task to a worker.",
-            '`{"task": {...} or null}`, with `limit` `{"tasks": [...]}`',
-            (
-                Parameter("worker", NAME, "Who will do it."),
-                Parameter("queue", QUEUE_OR_ANY, "Only of this queue; empty: of any.", default=""),
-                Parameter(
-                    "host",
-                    TEXT,
-                    "Only tasks for exactly this host; empty: all tasks, whatever their host.",
-                    default="",
-                ),
-                _LEASE,
-                Parameter(
-                    "wait",
-                    duration(MAX_CLAIM_WAIT_MS),
-                    "For a task to become ready. When this node stops leading, the wait ends with "
-                    "`not_leader` or `no_leader`; with `forward` it goes on with the next leader.",
-                    default=0,
-                    key="wait_ms",
-                ),
-                Parameter(
-                    "limit", whole_number(1, limits.MAX_CLAIM_TASKS), "Tasks at once.", default=None
-                ),
-            ),
-        ),
-        Action(
-            "queue_extend",
-            Access.CHANGE,
-            "Prolong a lease.",
-            '`{"task"}`',
-            (_TASK_ID, _TOKEN, _LEASE),
-            made=ExtendTask,
-        ),
-        Action(
-            "queue_ack",
-            Access.CHANGE,
-            "A task is done.",
-            '`{"task"}`',
-            (
-                _TASK_ID,
-                _TOKEN,
-                Parameter("result", JSON, "What came of it, at most 256 KiB.", default=b"null"),
-            ),
-            made=AckTask,
-        ),
-        Action(
-            "queue_fail",
-            Access.CHANGE,
-            "A task has failed; it is tried again or is dead.",
-            '`{"task"}`',
-            (
-                _TASK_ID,
-                _TOKEN,
-                Parameter("error", TEXT, "Why.", default=""),
-                Parameter(
-                    "retry_after",
-                    duration(),
-                    "Else an exponential backoff.",
-                    default=None,
-                    key="retry_after_ms",
-                ),
-            ),
-            made=FailTask,
-        ),
-        Action(
-            "queue_release",
-            Access.CHANGE,
-            "Give back what a claim has brought, whose answer nobody has heard: its tasks are "
-            "ready at once, and it counts as no attempt. A claim that was repeated stays as it is.",
-            '`{"tasks"}`, those given back',
-            (Parameter("claim", NAME, "The request id of the claim."),),
-            made=ReleaseClaim,
-        ),
-        Action(
-            "queue_cancel",
-            Access.CHANGE,
-            "Cancel a task.",
-            '`{"task"}`',
-            (_TASK_ID,),
-            made=CancelTask,
-        ),
-        Action(
-            "queue_retry",
-            Access.CHANGE,
-            "Give a dead or cancelled task another life.",
-            '`{"task"}`',
-            (_TASK_ID,),
-            made=RetryTask,
-        ),
-        Action(
-            "queue_remove",
-            Access.CHANGE,
-            "Take tasks out for good, whatever became of them: all, or none if a worker has one. "
-            "Those that are not there are passed over.",
-            "`{}`",
-            (Parameter("ids", _TASK_IDS, f"Of at most {limits.MAX_PUSH_TASKS} tasks."),),
-            made=RemoveTasks,
-        ),
+        *QUEUE_ACTIONS,
         Action(
             "apply",
             Access.CHANGE,
@@ -544,33 +316,6 @@ ACTIONS: dict[str, Action] = {
             (
                 Parameter("machine", NAME, "The machine's name."),
                 Parameter("command", TEXT, "Any bytes, in base64, at most 512 KiB of them."),
-            ),
-        ),
-        Action("queue_get", Access.READ, "One task.", '`{"task"}`', (_TASK_ID,)),
-        Action(
-            "queue_list",
-            Access.READ,
-            "Tasks in the order of their ids.",
-            '`{"tasks", "cursor"}`',
-            (
-                Parameter("queue", TEXT, "Only this queue's.", default=""),
-                Parameter("state", one_of(*TaskState), "Only those in this state.", default=""),
-                Parameter("host", TEXT, "Only this host's.", default=""),
-                *_page("Tasks"),
-            ),
-        ),
-        Action(
-            "queue_stats",
-            Access.READ,
-            "How many tasks are in which state; of the pending ones, how many are `ready` and "
-            "since when the oldest has been; and what came and went in the last minute of cluster "
-            "time, as far as this node has applied it.",
-            '`{"queues": {name: {"pending", "leased", "done", "dead", "cancelled", '
-            '"oldest_pending_at", "ready", "oldest_ready_at", "per_minute": {"pushed", "claimed", '
-            '"done", "failed"}}}, "cursor"}`',
-            (
-                Parameter("queue", TEXT, "Only this queue.", default=""),
-                *_page("Queues, by their names,", limits.MAX_PAGE_QUEUES, limits.MAX_PAGE_QUEUES),
             ),
         ),
         Action(

@@ -297,11 +297,6 @@ class Node:
     def leads(self) -> bool:
         return self._raft.leader is not None
 
-    @property
-    def feature_level(self) -> int:
-        """That is in force for good: what it allows may be proposed (`state.wire.FEATURES`)."""
-        return self._raft.log.configuration_at(self._raft.commit_index)[1].features
-
     def wall_offset_ms(self) -> int:
         """What to add to cluster time for UTC, by this node's wall clock.
 

@@ -20,6 +20,7 @@ from nefia.base.errors import (
     DataDamaged,
     DiskFailed,
     NefiaError,
+    NewerFormat,
     NoLeader,
     NoQuorum,
     NotInitialized,
@@ -169,13 +170,23 @@ class Replica:
 
         That is NotLeader, NoLeader or NoQuorum if nothing was changed, and OutcomeUnknown if the
         change was proposed and not confirmed within the apply timeout. Raises NotInitialized,
-        NotLeader, NoLeader and Overloaded at once, and as `validate` does: all commands come by
-        here. To be followed by `proceed`.
+        NotLeader, NoLeader, NewerFormat and Overloaded at once, and as `validate` does: all
+        commands come by here. To be followed by `proceed`.
         """
         validate(command, request_id)
         self.require_leader()
+        if command.level > 1 and command.level > self.feature_level:
+            raise NewerFormat(
+                f"a member runs a version of nefia that does not know {command.action}",
+                hint="upgrade all members first; nefia cluster members -o json has their levels",
+            )
         deadline = self._clock.now() + self.apply_timeout
         self._proposals.add(command, request_id, settle, deadline)
+
+    @property
+    def feature_level(self) -> int:
+        """That is in force for good: what it allows may be proposed (`state.wire.FEATURES`)."""
+        return self.raft.log.configuration_at(self.raft.commit_index)[1].features
 
     def proceed(self) -> None:
         """Whoever has proposed has no more that could go into the same entry."""

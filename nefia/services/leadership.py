@@ -34,7 +34,6 @@ from nefia.services.interface import Bound, Guard, Service, ServiceState, Tenure
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
-from nefia.state.wire import PLEDGES
 
 SETTLE_SECONDS = 0.02
 """Between looks at a service that an operator has just started or stopped."""
@@ -338,7 +337,7 @@ class Leadership(LeaderServices):
                 return False
             self._begun = True
             self._guard.renew(self._lease_end)  # it may have moved meanwhile
-            if self._node.feature_level >= PLEDGES:
+            if self._node.replica.feature_level >= PledgeTenure.level:
                 acquired = PledgeTenure(tenure.term, pledge)
         await self._insist(acquired)
         return True

@@ -5,8 +5,8 @@ text in UTF-8 bytes exactly as the caller sent it, since msgpack holds neither 2
 surrogate. Ids and tokens that need randomness are made by the leader before it proposes, so that
 applying a command is a pure function of the state.
 
-A new one is a class here and its handler, in `Machine`. It needs a higher feature level
-(`wire.FEATURES`), since older nodes cannot read it.
+A new one is a class here and its handler, in `Machine`. It needs a higher `level`, since older
+nodes cannot read it.
 
 These are msgspec's classes and not attrs', because every node makes or decodes one for every
 change: a batch decodes in a tenth of the time that hooks in Python take.
@@ -64,6 +64,9 @@ class Command(_Part, frozen=True):
 
     action: ClassVar[str]
     """What it is called in a fingerprint; never changed."""
+
+    level: ClassVar[int] = 1
+    """The feature level (`wire.FEATURES`) from which on it may be proposed."""
 
     may_differ: ClassVar[frozenset[str]] = frozenset()
     """Fields that may differ when the same is asked again: the leader fills them in, mostly."""
@@ -486,12 +489,10 @@ class ApplicationCommand(Command, frozen=True, tag=21):
 
 
 class PledgeTenure(Command, frozen=True, tag=22):
-    """`AcquireTenure` with its guard's pledge for this tenure (`nefia.base.pledge`).
-
-    From the feature level `wire.PLEDGES` on.
-    """
+    """`AcquireTenure` with its guard's pledge for this tenure (`nefia.base.pledge`)."""
 
     action = "pledge_tenure"
+    level = 2
 
     term: int
     pledge: str
@@ -502,12 +503,10 @@ class PledgeTenure(Command, frozen=True, tag=22):
 
 
 class ReleaseClaim(Command, frozen=True, tag=23):
-    """Nobody has heard what the claim with the request id `claim` has brought: give it back.
-
-    From the feature level `wire.RELEASES` on.
-    """
+    """Nobody has heard what the claim with the request id `claim` has brought: give it back."""
 
     action = "queue_release"
+    level = 2
     ends_later = True
 
     claim: str
@@ -517,12 +516,10 @@ class ReleaseClaim(Command, frozen=True, tag=23):
 
 
 class RemoveTasks(Command, frozen=True, tag=24):
-    """Tasks go for good, whatever became of them: those of a trial, which nobody wants to see.
-
-    From the feature level `wire.REMOVALS` on.
-    """
+    """Tasks go for good, whatever became of them: those of a trial, for instance."""
 
     action = "queue_remove"
+    level = 2
 
     ids: tuple[str, ...]
 

@@ -59,16 +59,9 @@ the replicated configuration, and `Configuration.features` is the lowest level o
 level in force. It never falls, as what was proposed under it stays in the log. A node that does not
 know it refuses what a leader sends, and ends if its own log has it already.
 
-So the code that proposes a command of a newer level waits until it is in force, as far as that is
-committed: `raft.log.configuration_at(raft.commit_index)[1].features`.
+So `Replica.propose` refuses a command whose `level` is not in force yet, as far as that is
+committed.
 """
-
-PLEDGES = 2
-"""From this level on a guard's pledge is committed with `acquired`."""
-RELEASES = 2
-"""From this level on all members know `commands.ReleaseClaim`."""
-REMOVALS = 2
-"""From this level on tasks can be removed (`commands.RemoveTasks`)."""
 
 T = TypeVar("T")
 Hook = Callable[[Any], Any]

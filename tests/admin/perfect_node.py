@@ -19,7 +19,6 @@ from nefia.node.watching import Watcher
 from nefia.state.commands import Change, Command, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
-from nefia.state.wire import FEATURES
 
 START_MS = 1_000
 WALL_MS = 1_767_323_045_006
@@ -36,7 +35,6 @@ class Node:
         self.state = Machine()
         self.time_ms = START_MS
         self.leads = True
-        self.feature_level = FEATURES
         self.forwarded: list[tuple[dict[str, Any], float | None]] = []
         self.asked: list[tuple[Any, ...]] = []
         """What the membership and the services were told to do."""

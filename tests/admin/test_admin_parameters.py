@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 from nefia.admin import protocol
 from nefia.admin.parameters import MAX_NESTING, Default, Parameter
 from nefia.admin.protocol import AdminRequest, BadLine, parse_carefully, parse_request
-from nefia.admin.pushing import TASK
-from nefia.admin.table import ACTIONS, TOPICS, Action
+from nefia.admin.queue_table import TASK
+from nefia.admin.rows import Action
+from nefia.admin.table import ACTIONS, TOPICS
 from nefia.state.records import TaskState
 
 VALUES = (

@@ -21,7 +21,9 @@ from nefia.admin.protocol import (
     encode_error,
     parse_request,
 )
-from nefia.admin.table import ACTIONS, MAX_CLAIM_WAIT_MS, Access
+from nefia.admin.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.rows import Access
+from nefia.admin.table import ACTIONS
 from nefia.admin.views import PushedView, Views
 from nefia.base.errors import Internal, NotLeader
 from nefia.state.commands import AckTask, FailTask, NewTask, PushTasks

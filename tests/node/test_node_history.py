@@ -16,6 +16,7 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.node.caretaker import MIN_VOTERS_AFTER_CLEANUP
+from nefia.state.commands import RemoveTasks
 from nefia.state.wire import FEATURES
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
@@ -160,6 +161,8 @@ async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -
     leader = await nodes.new_leader()
     await nodes.until(lambda: _features(nodes, leader, "n2") == FEATURES)
     assert nodes.up[leader].raft.log.configuration.features == 0
+    with pytest.raises(NewerFormat, match="does not know queue_remove"):
+        await nodes.up[leader].node.replica.change(RemoveTasks(()))
     await nodes.restart("n1")
     leader = await nodes.new_leader()
     await nodes.until(lambda: nodes.up[leader].raft.log.configuration.features == FEATURES)
