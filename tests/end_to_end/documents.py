@@ -20,10 +20,12 @@ from nefia.cli.framework import commands_of
 from nefia.cli.root import root
 from tests import ROOT
 
-BEGINNING = ("README.md", "docs/tls.md")
+FIRST = "docs/install.md"
+BEGINNING = (FIRST, "docs/tls.md")
 """Others go on with the cluster and the certificates that are made here."""
 DOCUMENTS = (
     *BEGINNING,
+    "README.md",
     "SECURITY.md",
     *sorted({str(path.relative_to(ROOT)) for path in (ROOT / "docs").glob("*.md")} - {*BEGINNING}),
 )

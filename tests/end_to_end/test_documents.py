@@ -24,6 +24,7 @@ from nefia.config import load
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.end_to_end.documents import (
     DOCUMENTS,
+    FIRST,
     Block,
     blocks,
     commands,
@@ -55,6 +56,11 @@ NOT_RUN = {
     ".venv/bin/nox": "takes minutes or hours",
     ".venv/bin/python -m tests.": "takes minutes or hours",
     ".ci/run": "this is part of it",
+    "apt-get install": "tests/end_to_end/machines.py does, on machines of its own",
+    "systemctl enable": "the same",
+    "cp packaging/": "would change this machine",
+    "PIPX_BIN_DIR=": "the same",
+    "UV_TOOL_BIN_DIR=": "the same",
     "claude mcp add": "another program",
     "npx ": "tests/cli/mcp/test_mcp_inspector.py does",
     "nefia cluster init --tls": "tests/end_to_end/test_joining.py does",
@@ -66,7 +72,7 @@ NOT_RUN = {
 NOT_WELL = "docs/runbooks.md"
 """What its `console` blocks show is seen in trouble only: tests/end_to_end/test_runbooks.py."""
 DAEMON = "nefia daemon"
-"""On every node, says the README."""
+"""On every node, says docs/install.md."""
 ENDLESS = ("nefia watch",)
 """Until Ctrl-C."""
 SHORTER = {
@@ -243,7 +249,7 @@ class Reader:
         until(lambda: not degradations(self._leader.status()), "all is well")
 
     def write_nodes(self, example: Block) -> None:
-        """nefia.yaml of the first node as it stands in the README, and the others' after it."""
+        """nefia.yaml of the first node as it is documented, and the others' after it."""
         services = SERVICES % free_ports(1)[0]
         for number, daemon in enumerate(self.cluster.daemons, 1):
             text = example.text.replace("node-1", daemon.node_id)
@@ -288,7 +294,7 @@ class Reader:
             return
         if "kind: wireguard" in text and which("wg-quick") is None:
             return
-        [example] = [b for b in blocks("README.md") if b.text.startswith("cluster:")]
+        [example] = [b for b in blocks(FIRST) if b.text.startswith("cluster:")]
         base = YAML(typ="safe").load(self._here(example.text))
         values["cluster"] = base["cluster"] | values.get("cluster", {})
         path = self.work / "nefia.yaml"
@@ -306,7 +312,7 @@ def shapes(text: str) -> set[str]:
 
 
 def test_everything_works_as_written(place: Path) -> None:
-    """From the README's first configuration on, on one cluster."""
+    """From the first configuration on, on one cluster."""
     with new_cluster(place) as cluster:
         reader = Reader(place, cluster)
         for document in DOCUMENTS:
@@ -315,7 +321,7 @@ def test_everything_works_as_written(place: Path) -> None:
                     reader.write_nodes(block)
                 reader.follow(block)
             reader.settle()
-            if document == "README.md":
+            if document == FIRST:
                 reader.fail_tasks()
         reader.provide_files()
         for document in DOCUMENTS:
