@@ -273,7 +273,7 @@ def _default_route(hub: Hub) -> Sentences:
 
 
 def _keepalive(hub: Hub) -> Sentences:
-    if any(peer.has_keepalive and not peer.has_endpoint for peer in hub.peers):
+    if any(peer.keepalive and not peer.endpoint for peer in hub.peers):
         yield (
             "has PersistentKeepalive for a peer without Endpoint. A new leader would begin with a "
             "handshake to nowhere and then wait 5 s; leave it out, since nefia sets it for every "

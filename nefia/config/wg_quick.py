@@ -1,17 +1,20 @@
-"""What nefia has to know of a tunnel's file (wg-quick(8), wg(8)); wg-quick itself reads all."""
+"""What nefia has to know of a tunnel's file (wg-quick(8), wg(8))."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import TypeAlias
 
-from attrs import frozen
+from attrs import field, frozen
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_PEERS = 10_000
+MAX_PARSED_FILES = 8
+"""That are kept: a new hub then has its many peers from the check of the configuration."""
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
 
@@ -33,18 +36,20 @@ _WORD = re.compile("[a-z]{1,20}")
 
 @frozen(kw_only=True)
 class HubPeer:
-    """One [Peer]. `public_key` as in the file, base64."""
+    """One [Peer]. Keys are base64; `endpoint` and `keepalive` as wg takes them. "" is none."""
 
     public_key: str
     allowed_ips: tuple[Interface, ...] = ()
-    has_endpoint: bool = False
-    has_keepalive: bool = False
+    preshared_key: str = field(default="", repr=False)
+    endpoint: str = ""
+    keepalive: str = ""
 
 
 @frozen(kw_only=True)
 class Hub:
     """The file of a tunnel. Hooks are lines of bash in which `%i` is the interface."""
 
+    private_key: str = field(default="", repr=False)
     listen_port: int | None = None
     addresses: tuple[Interface, ...] = ()
     table: str = "auto"
@@ -64,6 +69,7 @@ def read_hub(path: Path) -> Hub:
     return parse_hub(content.decode("utf-8", "replace"))
 
 
+@lru_cache(maxsize=MAX_PARSED_FILES)
 def parse_hub(text: str) -> Hub:
     """Raises ValueError with a sentence."""
     sections = list(_sections(text))
@@ -74,9 +80,10 @@ def parse_hub(text: str) -> Hub:
     if len(peers) > MAX_PEERS:
         raise ValueError(f"has {len(peers)} peers; {MAX_PEERS} are the most")
     return Hub(
+        private_key=_last(own, "privatekey"),
         listen_port=next((_port(value) for value in reversed(_all(own, "listenport"))), None),
         addresses=_networks(own, "address"),
-        table=next(reversed(_all(own, "table")), "auto").lower(),
+        table=_last(own, "table") or "auto",
         has_dns=bool(_all(own, "dns")),
         saves_config="true" in _all(own, "saveconfig")[-1:],
         pre_down=tuple(_all(own, "predown")),
@@ -114,13 +121,19 @@ def _check(section: str, pairs: Pairs) -> None:
 
 
 def _peer(pairs: Pairs) -> HubPeer:
-    keepalive = _all(pairs, "persistentkeepalive")[-1:]
+    keepalive = _last(pairs, "persistentkeepalive")
     return HubPeer(
-        public_key=next(iter(_all(pairs, "publickey")), ""),
+        public_key=_last(pairs, "publickey"),
         allowed_ips=_networks(pairs, "allowedips"),
-        has_endpoint=bool(_all(pairs, "endpoint")),
-        has_keepalive=bool(keepalive) and keepalive[0].lower() not in ("off", "0"),
+        preshared_key=_last(pairs, "presharedkey"),
+        endpoint=_last(pairs, "endpoint"),
+        keepalive="" if keepalive.lower() in ("off", "0") else keepalive,
     )
+
+
+def _last(pairs: Pairs, key: str) -> str:
+    """As wg reads it: the last one counts, and spaces do not."""
+    return "".join(next(reversed(_all(pairs, key)), "").split())
 
 
 def _all(pairs: Pairs, key: str) -> list[str]:

@@ -348,7 +348,7 @@ class ExternalService:
         section = to_section(self.config)
         environment = tenure.environment("leader")
         try:
-            hub = await self._hub_facts(tenure.memory)
+            hub = await self._hub_facts()
             account = await self._account()
             error = await self._guard.ask(
                 lambda seq: Start(seq, section, environment, hub, account)
@@ -358,13 +358,13 @@ class ExternalService:
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
 
-    async def _hub_facts(self, endpoints: Mapping[str, str]) -> HubFacts | None:
+    async def _hub_facts(self) -> HubFacts | None:
         """Of a tunnel. Raises InvalidConfiguration; may take as long as the disk hangs."""
         if not isinstance(self.config, WireguardConfig):
             return None
         path = self.config.config
         try:
-            return facts_of(await self._read(read_hub, path), endpoints)
+            return facts_of(await self._read(read_hub, path))
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(f"{path}: {error}") from None
 

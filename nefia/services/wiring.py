@@ -20,7 +20,7 @@ from nefia.services.health import Health
 from nefia.services.interface import Guard, Service
 from nefia.services.leadership import Leadership
 from nefia.services.program import Program
-from nefia.services.tunnel import Endpoints, Tunnel
+from nefia.services.tunnel.hub import Tunnel
 from nefia.services.witnesses import keep_witnesses
 from nefia.state.commands import Remember
 
@@ -125,7 +125,7 @@ class Equipment:
         service = self._guard.service(config)
         if isinstance(config, WireguardConfig):
             memory = _Memory(self._node, config.name)
-            return Tunnel(service, Endpoints(config.interface, memory, self._clock), self._clock)
+            return Tunnel(service, memory, self._clock)
         return service
 
     async def _watch_for_strays(self) -> None:

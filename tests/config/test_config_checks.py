@@ -255,7 +255,7 @@ def test_a_source_is_an_address(place: Place) -> None:
 def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
     text = (
         "[interface]\nlistenport=7\nADDRESS = 10.0.0.1/24,fd00::1/64\naddress = 10.1.0.1/16\n"
-        "Table = OFF\nDNS = 9.9.9.9\nPostDown = a = b %i # no\nPostDown = c\nPreDown = d\n"
+        "Table = off\nDNS = 9.9.9.9\nPostDown = a = b %i # no\nPostDown = c\nPreDown = d\n"
         "[Peer] # the first\nPublicKey=A=\nAllowedIPs=10.0.0.2\nEndpoint = x:1\n"
         "PersistentKeepalive = 25\n[Peer]\nPublicKey = B=\n"
     )
@@ -270,8 +270,8 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
             HubPeer(
                 public_key="A=",
                 allowed_ips=(ip_interface("10.0.0.2/32"),),
-                has_endpoint=True,
-                has_keepalive=True,
+                endpoint="x:1",
+                keepalive="25",
             ),
             HubPeer(public_key="B="),
         ),

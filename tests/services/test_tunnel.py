@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,20 +14,13 @@ from structlog.testing import capture_logs
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.services import CommandConfig, WireguardConfig
+from nefia.config.services import WireguardConfig
+from nefia.config.wg_quick import parse_hub
 from nefia.services.interface import Tenure
-from nefia.services.tunnel import (
-    MAX_CHANGES,
-    MAX_ENDPOINTS,
-    MAX_SHOWN_PEERS,
-    POLL_SECONDS,
-    READ_SECONDS,
-    Endpoints,
-    PeerFigures,
-    Tunnel,
-    parse_dump,
-    read_peers,
-)
+from nefia.services.tunnel.device import PeerFigures, execute, parse_dump, routes_of
+from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, remember, usable
+from nefia.services.tunnel.hub import MAX_SHOWN_PEERS, PATIENCE_SECONDS, POLL_SECONDS, Tunnel
+from tests.end_to_end.tunnels import write_tunnel
 from tests.node.simulated import run_simulated
 
 simulated = pytest.mark.trio(run=run_simulated)
@@ -74,27 +67,26 @@ class Kept:
 
 
 class Wire:
-    """What wg would show, and how often it was asked."""
+    """wg and ip. `dump` is what wg shows, `asked` when it did, `told` all else, with its input."""
 
-    def __init__(self, *peers: PeerFigures) -> None:
-        self.peers = peers
+    def __init__(self, dump: str = DUMP) -> None:
+        self.dump = dump
         self.asked: list[float] = []
+        self.told: list[str] = []
         self.hangs = False
         self.fails = False
 
-    async def read(self, interface: str) -> tuple[PeerFigures, ...]:
-        assert interface == "wg0"
-        self.asked.append(trio.current_time())
+    async def run(self, argv: Sequence[str], text: str) -> str:
+        if "dump" in argv:
+            self.asked.append(trio.current_time())
+        else:
+            self.told.append(" ".join([*argv, *text.split()]))
         await trio.lowlevel.checkpoint()
         if self.hangs:
             await trio.sleep_forever()
         if self.fails:
             raise OSError("there is no wg")
-        return self.peers
-
-
-def endpoints(wire: Wire, kept: Kept) -> Endpoints:
-    return Endpoints("wg0", kept, TrioNodeClock(), wire.read)
+        return self.dump
 
 
 def test_a_dump_is_read_without_its_secrets() -> None:
@@ -131,98 +123,82 @@ def test_no_interface_has_no_peers() -> None:
 
 
 @pytest.mark.skipif(shutil.which("wg") is None, reason="needs wg")
-async def test_of_no_interface_wg_shows_no_peers() -> None:
-    assert await read_peers("no-such-link") == ()
+async def test_of_no_interface_wg_says_so() -> None:
+    with pytest.raises(OSError, match="wg: Unable to access"):
+        await execute(("wg", "show", "no-such-link", "dump"), "")
 
 
-@simulated
 async def test_what_is_new_is_remembered_once() -> None:
-    kept, wire = Kept(), Wire(peer("A="), peer("B=", "192.0.2.8:1"))
-    watched = endpoints(wire, kept)
-    await watched.look()
+    kept, other = Kept(), peer("B=", "192.0.2.8:1")
+    for _ in range(2):
+        await remember(kept, [peer("A="), other])
     assert sorted(kept.changes) == [("A=", "192.0.2.7:1"), ("B=", "192.0.2.8:1")]
-    await watched.look()
-    assert len(kept.changes) == 2
-    wire.peers = (peer("A=", "192.0.2.7:2"), peer("B=", "192.0.2.8:1"))
-    await watched.look()
+    await remember(kept, [peer("A=", "192.0.2.7:2"), other])
     assert kept.changes[2:] == [("A=", "192.0.2.7:2")]
 
 
-@simulated
 async def test_only_a_handshake_shows_where_a_peer_is() -> None:
     """What this leader was told itself, and tries, is no news."""
     kept = Kept(**{"A=": "192.0.2.1:1"})
-    await endpoints(Wire(peer("A=", "192.0.2.9:9", handshake=0), peer("B=", "")), kept).look()
+    await remember(kept, [peer("A=", "192.0.2.9:9", handshake=0), peer("B=", "")])
     assert kept.changes == []
 
 
-@simulated
-async def test_a_peer_that_is_no_more_is_forgotten() -> None:
+async def test_a_peer_that_is_no_more_is_forgotten_but_not_by_a_tunnel_that_is_down() -> None:
     kept = Kept(**{"A=": "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await endpoints(Wire(peer("A=")), kept).look()
+    await remember(kept, [])
+    await remember(kept, [peer("A=")])
     assert kept.changes == [("gone=", "")]
 
 
-@simulated
-async def test_a_tunnel_that_is_down_forgets_nobody() -> None:
-    kept = Kept(**{"A=": "192.0.2.7:1"})
-    await endpoints(Wire(), kept).look()
-    assert kept.changes == []
-
-
-@simulated
-async def test_a_refusal_ends_the_look_and_not_the_watch() -> None:
-    kept, wire = Kept(), Wire(peer("A="))
-    watched = endpoints(wire, kept)
-    kept.refuses = True
-    await watched.look()
-    kept.refuses = False
-    await watched.look()
+async def test_what_is_refused_is_left_to_the_next_time() -> None:
+    kept = Kept()
+    for kept.refuses in (True, False):
+        await remember(kept, [peer("A=")])
     assert kept.changes == [("A=", "192.0.2.7:1")]
 
 
-@simulated
 async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> None:
-    kept, wire = Kept(), Wire(*(peer(f"{n}=", handshake=1 + n) for n in range(MAX_ENDPOINTS + 50)))
-    watched = endpoints(wire, kept)
-    await watched.look()
+    kept, peers = Kept(), [peer(f"{n}=", handshake=1 + n) for n in range(MAX_ENDPOINTS + 50)]
+    await remember(kept, peers)
     assert len(kept.changes) == MAX_CHANGES
     for _ in range(2 * MAX_ENDPOINTS // MAX_CHANGES):
-        await watched.look()
+        await remember(kept, peers)
     assert len(kept.known) == MAX_ENDPOINTS
     assert "49=" not in kept.known
     assert "50=" in kept.known
-    status = watched.status()
-    assert status["peer_count"] == MAX_ENDPOINTS + 50
-    assert len(status["peers"]) == MAX_SHOWN_PEERS
-    assert status["peers"][0]["public_key"] == f"{MAX_ENDPOINTS + 49}="
 
 
-@simulated
-@pytest.mark.parametrize("how", ["hangs", "fails"])
-async def test_a_wg_that_does_not_answer_is_asked_again(how: str) -> None:
-    kept, wire = Kept(), Wire(peer("A="))
-    setattr(wire, how, True)
-    began = trio.current_time()
-    with trio.move_on_after(READ_SECONDS + POLL_SECONDS + 0.1):
-        await tunnel(Inner(), endpoints(wire, kept)).failed()
-    again = POLL_SECONDS + (READ_SECONDS if how == "hangs" else 0.0)
-    assert wire.asked[1] - began == pytest.approx(again)
-    assert kept.changes == []
+@pytest.mark.parametrize(
+    "said", ["1.2.3.4:5\nAllowedIPs=::/0", "example.org:1", "1.2.3:4", "1.2.3.4:70000", "[::1%x]:1"]
+)
+def test_what_is_no_endpoint_does_not_come_to_wg(said: str) -> None:
+    sound = {"A=": "192.0.2.1:7", "B=": "[2001:db8::1]:7"}
+    assert usable(sound | {"C=": said}) == sound
+
+
+@pytest.mark.parametrize(
+    ("table", "routes"),
+    [("auto", {"10.0.0.0/8"}), ("off", set()), ("7", {"10.0.0.2/32", "10.0.0.0/8", "::/0"})],
+)
+def test_routes_are_those_of_wg_quick(table: str, routes: set[str]) -> None:
+    own = f"[Interface]\nAddress = 10.0.0.1/24\nTable = {table}\n"
+    hub = parse_hub(own + "[Peer]\nAllowedIPs = 10.0.0.2, 10.0.0.0/8, ::/0")
+    assert routes_of(hub, hub.peers) == routes
 
 
 class Inner:
     """A service that a guard would run."""
 
-    def __init__(self) -> None:
-        self.config: ServiceConfig = CommandConfig(name="inner", run=("true",))
+    def __init__(self, path: Path) -> None:
+        self.config: ServiceConfig = WireguardConfig(name="hub", config=path, keepalive=7.5)
         self.calls: list[str] = []
         self.ends = trio.Event()
         self.has_lease = True
         self.is_asked = True
 
     async def start(self, tenure: Tenure) -> None:
-        self.calls.append(f"start {dict(tenure.memory)}")
+        self.calls.append("start")
 
     async def failed(self) -> ServiceFailed:
         await self.ends.wait()
@@ -235,7 +211,7 @@ class Inner:
         self.calls.append("fence")
 
     def take(self, config: ServiceConfig) -> None:
-        raise AssertionError
+        self.config = config
 
     async def reload(self) -> None:
         self.calls.append("reload")
@@ -244,38 +220,84 @@ class Inner:
         return {"lease_in_kernel": self.has_lease} if self.is_asked else {}
 
 
-def tunnel(inner: Inner, watched: Endpoints) -> Tunnel:
-    return Tunnel(inner, watched, TrioNodeClock())
+@pytest.fixture
+def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
+    """Of a file with the peers of `DUMP`. Simulated time would not wait for a thread."""
+
+    async def at_once(function: Any, *arguments: object, **_: object) -> Any:
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    own = {"PublicKey": "C=", "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
+    return Inner(write_tunnel(tmp_path, {}, {"PublicKey": "A="}, {"PublicKey": "B="}, own))
+
+
+async def started(inner: Inner, wire: Wire, kept: Kept | None = None) -> Tunnel:
+    kept = kept or Kept()
+    tunnel = Tunnel(inner, kept, TrioNodeClock(), wire.run)
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected", kept.known))
+    return tunnel
+
+
+async def watch(tunnel: Tunnel, seconds: float) -> None:
+    with trio.move_on_after(seconds):
+        await tunnel.failed()
 
 
 @simulated
-async def test_a_tunnel_is_watched_while_it_runs() -> None:
-    kept, wire, inner = Kept(), Wire(peer("A=")), Inner()
-    watched = tunnel(inner, endpoints(wire, kept))
-    await watched.start(Tenure("n1", "c", 1, "it was elected", {"A=": "192.0.2.1:1"}))
-    assert wire.asked == []
-    async with trio.open_nursery() as nursery:
-
-        async def expect_failure() -> None:
-            failure = await watched.failed()
-            assert failure.message == "it has ended"
-
-        nursery.start_soon(expect_failure)
-        await trio.sleep(2.5 * POLL_SECONDS)
-        inner.ends.set()
-    assert len(wire.asked) == 3
-    assert kept.known == {"A=": "192.0.2.7:1"}
-    assert watched.status()["lease_in_kernel"] is True
-    assert watched.status()["peer_count"] == 1
-    await watched.reload()
-    await watched.stop("so it is wanted")
-    watched.fence()
-    assert inner.calls == [
-        "start {'A=': '192.0.2.1:1'}",
-        "reload",
-        "stop so it is wanted",
-        "fence",
+async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> None:
+    wire = Wire()
+    known = {"B=": "[2001:db8::1]:7", "C=": "192.0.2.3:8", "gone=": "192.0.2.1:7"}
+    await started(inner, wire, Kept(**known))
+    [told] = wire.told
+    assert told.replace(f" PresharedKey={'A' * 43}=", "").split(" [Peer] PublicKey=") == [
+        "wg addconf wg0 /dev/stdin",
+        "A= PersistentKeepalive=off",
+        "B= Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
+        "C= Endpoint=192.0.2.3:8 PersistentKeepalive=3",
     ]
+
+
+@simulated
+async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
+    kept, wire = Kept(), Wire()
+    tunnel = await started(inner, wire, kept)
+    await watch(tunnel, 2.5 * POLL_SECONDS)
+    assert len(wire.asked) == 3
+    assert kept.known == {"A=": "192.0.2.7:4711"}
+    assert tunnel.status()["lease_in_kernel"] is True
+    assert tunnel.status()["peer_count"] == 3
+    await tunnel.reload()
+    assert len(wire.told) == 1, "nobody is touched again"
+    inner.ends.set()
+    assert (await tunnel.failed()).message == "it has ended"
+    await tunnel.stop("so it is wanted")
+    tunnel.fence()
+    assert inner.calls == ["start", "reload", "stop so it is wanted", "fence"]
+
+
+@simulated
+async def test_status_has_those_heard_last(inner: Inner) -> None:
+    count = MAX_SHOWN_PEERS + 50
+    wire = Wire("".join(f"\n{n}=\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count)))
+    tunnel = await started(inner, wire)
+    await watch(tunnel, 1)
+    status = tunnel.status()
+    assert (status["peer_count"], len(status["peers"])) == (count, MAX_SHOWN_PEERS)
+    assert status["peers"][0]["public_key"] == f"{count - 1}="
+
+
+@simulated
+@pytest.mark.parametrize("how", ["hangs", "fails"])
+async def test_a_wg_that_does_not_answer_is_asked_again(inner: Inner, how: str) -> None:
+    kept, wire = Kept(), Wire()
+    tunnel = await started(inner, wire, kept)
+    setattr(wire, how, True)
+    await watch(tunnel, PATIENCE_SECONDS + POLL_SECONDS + 0.1)
+    again = POLL_SECONDS + (PATIENCE_SECONDS if how == "hangs" else 0.0)
+    assert wire.asked[1] - wire.asked[0] == pytest.approx(again)
+    assert kept.changes == []
 
 
 @simulated
@@ -283,37 +305,30 @@ async def test_a_tunnel_is_watched_while_it_runs() -> None:
     ("is_asked", "has_lease", "warnings"), [(True, True, 0), (True, False, 1), (False, False, 0)]
 )
 async def test_without_a_lease_in_the_kernel_there_is_one_warning(
-    is_asked: bool, has_lease: bool, warnings: int
+    inner: Inner, is_asked: bool, has_lease: bool, warnings: int
 ) -> None:
-    inner = Inner()
     inner.is_asked, inner.has_lease = is_asked, has_lease
-    with capture_logs() as logs, trio.move_on_after(3.5 * POLL_SECONDS):
-        await tunnel(inner, endpoints(Wire(), Kept())).failed()
+    with capture_logs() as logs:
+        await watch(await started(inner, Wire()), 3.5 * POLL_SECONDS)
     assert [log["event"] for log in logs] == ["no_lease_in_kernel"] * warnings
 
 
 @simulated
-async def test_a_tunnel_that_is_started_anew_may_have_another_interface() -> None:
-    inner, asked = Inner(), list[str]()
-
-    async def read(interface: str) -> tuple[PeerFigures, ...]:
-        await trio.lowlevel.checkpoint()
-        asked.append(interface)
-        return ()
-
-    inner.config = WireguardConfig(name="hub", config=Path("/etc/wireguard/wg1.conf"))
-    watched = tunnel(inner, Endpoints("wg0", Kept(), TrioNodeClock(), read))
-    await watched.start(Tenure("n1", "c", 1, "it was elected"))
-    with trio.move_on_after(POLL_SECONDS / 2):
-        await watched.failed()
-    assert asked == ["wg1"]
+async def test_a_tunnel_that_is_started_anew_may_have_another_interface(inner: Inner) -> None:
+    wire = Wire()
+    tunnel = await started(inner, wire)
+    path = tunnel.config.config
+    tunnel.take(WireguardConfig(name="hub", config=path.rename(path.with_stem("wg1"))))
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
+    assert wire.told[-1].startswith("wg addconf wg1 ")
 
 
-async def test_a_file_with_a_mistake_does_not_come_to_wg(tmp_path: Path) -> None:
-    inner, path = Inner(), tmp_path / "wg0.conf"
-    inner.config = WireguardConfig(name="hub", config=path)
-    path.write_text("[Interface]\nPrivateKey = half a secret\n")
+@simulated
+async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: Inner) -> None:
+    wire = Wire()
+    tunnel = await started(inner, wire)
+    tunnel.config.config.write_text("[Interface]\nPrivateKey = half a secret\n")
     with pytest.raises(ServiceFailed, match="has a privatekey that is no key") as caught:
-        await tunnel(inner, endpoints(Wire(), Kept())).reload()
+        await tunnel.reload()
     assert "half" not in caught.value.message
-    assert inner.calls == []
+    assert len(wire.told) == 1

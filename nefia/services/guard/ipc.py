@@ -82,18 +82,12 @@ class End(_Message, frozen=True, tag="end"):
 
 
 class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What the guard has to know of a tunnel's file, which the daemon reads. No secret is in it.
-
-    `endpoints`: where peers in the file were last heard, `192.0.2.7:51820` by public key; `kept`
-    those of them that have a keepalive there.
-    """
+    """What the guard has to know of a tunnel's file, which the daemon reads. No secret."""
 
     listen_port: int | None = None
     has_dns: bool = False
     pre_down: tuple[str, ...] = ()
     post_down: tuple[str, ...] = ()
-    endpoints: dict[str, str] = {}
-    kept: dict[str, str] = {}
 
 
 class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):

@@ -460,4 +460,4 @@ class Lives:
 
 
 def _shown(step: Step) -> str:
-    return " ".join(step.argv) if isinstance(step, Run) else step.what
+    return " ".join(step.argv) if isinstance(step, Run) and not step.what else step.what

@@ -21,10 +21,14 @@ MAX_LOOK_SECONDS = 0.1
 
 @frozen
 class Run:
-    """A command; an exit code other than 0 fails the plan, unless it `may_fail`."""
+    """A command; an exit code other than 0 fails the plan, unless it `may_fail`.
+
+    `what` names it in messages, if not its words do.
+    """
 
     argv: tuple[str, ...]
     may_fail: bool = False
+    what: str = ""
 
 
 @frozen

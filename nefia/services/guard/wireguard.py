@@ -1,13 +1,14 @@
 """A WireGuard tunnel: up by wg-quick, down by removing its link (SPEC 9).
 
+It comes up without peers: the daemon gives it those (`services.tunnel.device`).
+
 It goes down by the same few steps in good order and by force. `wg-quick down` would do nothing more
 for a file that has passed the checks, and nothing at all once the link is gone.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 from nefia.config.services import WireguardConfig
@@ -19,24 +20,25 @@ from nefia.services.guard.plan import Do, Plan, Run, Step
 
 MAX_HOOK_CHARACTERS = 16 * 1024
 """Of PreDown and PostDown together: they are part of a message (`MAX_MESSAGE_BYTES`)."""
-RELOAD = 'wg syncconf "$1" <(wg-quick strip "$2")'
+WITHOUT_PEERS = r"""
+copy=/run/nefia-tunnels/${2##*/}
+mkdir -p -m 700 "${copy%/*}"
+trap 'rm -f "$copy"' EXIT
+awk '/^[[:space:]]*\[/ { own = tolower($1) ~ /^\[interface\]/ } own' < "$2" > "$copy"
+wg-quick "$1" "$copy"
+"""
+"""`wg-quick $1` of the [Interface] in the file `$2`: of a copy in memory that only root reaches."""
 
 
-def facts_of(hub: Hub, endpoints: Mapping[str, str]) -> HubFacts:
-    """`endpoints`: where peers were last heard, by public key.
-
-    Raises ValueError with a sentence.
-    """
+def facts_of(hub: Hub) -> HubFacts:
+    """Raises ValueError with a sentence."""
     if sum(map(len, (*hub.pre_down, *hub.post_down))) > MAX_HOOK_CHARACTERS:
         raise ValueError(f"has more than {MAX_HOOK_CHARACTERS} characters of PreDown and PostDown")
-    known = [peer for peer in hub.peers if peer.public_key in endpoints]
     return HubFacts(
         listen_port=hub.listen_port,
         has_dns=hub.has_dns,
         pre_down=hub.pre_down,
         post_down=hub.post_down,
-        endpoints={p.public_key: endpoints[p.public_key] for p in known if not p.has_keepalive},
-        kept={p.public_key: endpoints[p.public_key] for p in known if p.has_keepalive},
     )
 
 
@@ -51,11 +53,7 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
     lease_goes = Do("remove the lease from nftables", tunnel.remove_lease, may_fail=True)
     return Plan(
         leftovers=removal_of(config).leftovers,
-        start=(
-            lease_comes,
-            Run(("wg-quick", "up", str(config.config))),
-            *_call_peers(config, hub),
-        ),
+        start=(lease_comes, _wg_quick("up", config)),
         stop=(*_hooks(config.interface, hub.pre_down), link_goes),
         fence=tunnel.fence,
         after=(
@@ -65,7 +63,6 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
         ),
         is_present=tunnel.is_present,
         renew=tunnel.renew,
-        reload=(Run(("bash", "-c", RELOAD, "bash", config.interface, str(config.config))),),
         status=tunnel.status,
     )
 
@@ -140,26 +137,15 @@ def _kernel_lease(config: WireguardConfig, hub: HubFacts) -> KernelLease | None:
         return None
 
 
-def _call_peers(config: WireguardConfig, hub: HubFacts) -> Iterator[Run]:
-    """Have the hub begin a handshake with everyone it can reach: they know it from then on.
-
-    An endpoint alone starts none, a keepalive does; one in the file is left as it is. `wg set`
-    would add a peer that the file has no more. The tunnel is of use even where it fails.
-    """
-    keepalive = ("persistent-keepalive", str(math.ceil(config.keepalive)))
-    words: list[str] = []
-    for key, endpoint in hub.endpoints.items():
-        words += ("peer", key, "endpoint", endpoint, *keepalive)
-    for key, endpoint in hub.kept.items():
-        words += ("peer", key, "endpoint", endpoint)
-    if words:
-        yield Run(("wg", "set", config.interface, *words), may_fail=True)
+def _wg_quick(verb: str, config: WireguardConfig, *, may_fail: bool = False) -> Run:
+    line = ("wg-quick", verb, str(config.config))
+    return Run(("bash", "-ec", WITHOUT_PEERS, *line), may_fail=may_fail, what=" ".join(line))
 
 
 def _wg_quick_down(config: WireguardConfig, tunnel: _Tunnel) -> Iterator[Step]:
     """For a link that an earlier guard has left: its PostDown is due as well."""
     if tunnel.is_present():
-        yield Run(("wg-quick", "down", str(config.config)), may_fail=True)
+        yield _wg_quick("down", config, may_fail=True)
 
 
 def _hooks(interface: str, lines: tuple[str, ...]) -> Iterator[Run]:

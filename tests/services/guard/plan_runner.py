@@ -16,11 +16,15 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import trio
+from attrs import evolve
+
 from nefia.config.services import AddressConfig, WireguardConfig
 from nefia.config.wg_quick import read_hub
 from nefia.services.guard import address, wireguard
 from nefia.services.guard.kernel import boottime
 from nefia.services.guard.plan import Do, Plan, Step
+from nefia.services.tunnel.device import Device
 from tests.hosts import Host
 from tests.opened import Opened
 
@@ -76,9 +80,17 @@ def _plan(values: dict[str, Any]) -> Plan:
     if kind == "address":
         return address.plan_of(AddressConfig(name="floating", **values))
     endpoints = values.pop("endpoints", {})
-    config = Path(values.pop("config"))
-    facts = wireguard.facts_of(read_hub(config), endpoints)
-    return wireguard.plan_of(WireguardConfig(name="tunnel", config=config, **values), facts)
+    config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
+    hub = read_hub(config.config)
+    device = Device(config.interface, hub, round(config.keepalive))
+
+    async def give_peers() -> None:
+        wanted = {peer.public_key: peer for peer in read_hub(config.config).peers}
+        await device.set_peers(wanted, await device.figures(), endpoints)
+
+    peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
+    plan = wireguard.plan_of(config, wireguard.facts_of(hub))
+    return evolve(plan, start=(*plan.start, peers_come), reload=(peers_come,))
 
 
 def _obey(plan: Plan, words: list[str]) -> Any:

@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +35,8 @@ from tests.services.guard.plan_runner import Runner
 
 NOWHERE = "10.231.8.99"
 LEASE_SECONDS = 0.5
+LONG_LEASE = "60"
+"""Seconds. The runner, other than a guard, renews none while it starts a tunnel."""
 SLACK_SECONDS = 0.25
 """How late the kernel's timer, and a ping on a busy machine, may be."""
 SOON_SECONDS = 5.0
@@ -47,8 +49,8 @@ def network(tmp_path: Path) -> Iterator[Network]:
         yield made
 
 
-def plan_of(path: Path, endpoints: Mapping[str, str] | None = None, **values: Any) -> Plan:
-    facts = wireguard.facts_of(read_hub(path), endpoints or {})
+def plan_of(path: Path, **values: Any) -> Plan:
+    facts = wireguard.facts_of(read_hub(path))
     return wireguard.plan_of(WireguardConfig(name="tunnel", config=path, **values), facts)
 
 
@@ -99,7 +101,7 @@ def test_a_tunnel_comes_and_goes(network: Network, tmp_path: Path, end: str) -> 
     with hub(network) as run:
         run("leftovers")
         assert run("present") is False
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         run("start")
         assert run("present") is True
         assert run("status") == {"lease_in_kernel": True}
@@ -143,7 +145,7 @@ def test_what_an_earlier_guard_left_is_removed(network: Network, tmp_path: Path)
     hook = f"[Interface]\nPostDown = touch {tmp_path}/cleaned\n"
     network.hub_file.write_text(text.replace("[Interface]\n", hook))
     with hub(network) as run:
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         run("start")
     with hub(network) as run:
         assert run("present") is True
@@ -161,7 +163,7 @@ def test_what_an_earlier_guard_left_is_removed(network: Network, tmp_path: Path)
 def test_it_starts_again_after_its_processes_were_killed(network: Network) -> None:
     """As a fence does: wireguard-go leaves its socket behind then."""
     with hub(network) as run:
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         for _ in range(2):
             run("start")
             for pid in processes(network.hubs[0]):
@@ -211,10 +213,28 @@ def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -
         ports[network.remote_keys[number].public] = f"10.231.8.{21 + number}:{port}"
     stranger = {new_pair().public: "10.231.8.98:1"}
     with hub(network, endpoints=ports | stranger if are_known else {}) as run:
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         run("start")
         assert reaches(network.remotes[0], SOON_SECONDS if are_known else 1.0) == are_known
         assert network.endpoints(0) == (ports if are_known else {})
+
+
+@needs_wireguard
+def test_no_packet_finds_a_peer_without_its_endpoint(network: Network, tmp_path: Path) -> None:
+    """wireguard-go would be silent for 5 s then. PostUp is the last that wg-quick does."""
+    network.bring_up_remotes(NOWHERE)
+    port = network.remotes[0].run("wg", "show", "wg0", "listen-port").strip()
+    hook = f"[Interface]\nPostUp = wg show %i endpoints > {tmp_path}/seen\n"
+    text = network.hub_file.read_text().replace("[Interface]\n", hook)
+    network.hub_file.write_text(text + "AllowedIPs = 10.88.0.0/16, fd88::/64\n")
+    with hub(network, endpoints={network.remote_keys[0].public: f"10.231.8.21:{port}"}) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+        assert (tmp_path / "seen").read_text() == ""
+        assert reaches(network.remotes[0])
+        for behind in ("10.88.0.1", "fd88::1"):
+            assert "dev wg0" in network.hubs[0].run("ip", "route", "get", behind)
+        assert not network.hubs[0].run("ls", "/run/nefia-tunnels"), "the copy has the key"
 
 
 @needs_wireguard
@@ -242,7 +262,7 @@ def test_packets_leave_from_the_floating_address(
         moves("start")
         if not is_pinned:
             prefer(network.hubs[0], own, of_host)
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         run("start")
         assert reaches(host)
         heard_from = host.run("wg", "show", "wg0", "endpoints").split()[1]
@@ -262,7 +282,7 @@ def prefer(host: Host, source: str, target: str) -> None:
 def test_a_reload_drops_nobody(network: Network) -> None:
     new_keys = new_pair()
     with hub(network) as run:
-        run("lease", "1")
+        run("lease", LONG_LEASE)
         run("start")
         network.bring_up_remotes("10.231.8.1")
         assert reaches(network.remotes[0])
@@ -336,15 +356,6 @@ def test_without_nftables_only_a_source_cannot_be(
     plan.renew(0.0)
 
 
-def test_keepalives_are_as_configured(tmp_path: Path) -> None:
-    own = {"PublicKey": "C=", "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
-    path = write_tunnel(tmp_path, {}, {"PublicKey": "A="}, {"PublicKey": "B="}, own)
-    known = {"B=": "[2001:db8::1]:7", "C=": "192.0.2.3:8", "gone=": "192.0.2.1:7"}
-    plan = plan_of(path, known, keepalive=7.5)
-    calls = "peer B= endpoint [2001:db8::1]:7 persistent-keepalive 8 peer C= endpoint 192.0.2.3:8"
-    assert commands(plan.start)[-1] == ("wg", "set", "wg0", *calls.split())
-
-
 def test_dns_is_taken_back(tmp_path: Path) -> None:
     path = write_tunnel(tmp_path, {"DNS": "192.0.2.53"})
     plan = plan_of(path)
@@ -361,7 +372,7 @@ def test_the_private_key_is_in_no_command(tmp_path: Path) -> None:
     """Everyone on a machine may read command lines."""
     secret = "s" * 43 + "="
     path = write_tunnel(tmp_path, {"PrivateKey": secret, "ListenPort": "7"}, {"PublicKey": "A="})
-    plan = plan_of(path, {"A=": "192.0.2.1:7"})
+    plan = plan_of(path)
     steps = (*plan.leftovers, *plan.start, *plan.stop, *plan.after, *plan.reload)
     assert all(secret not in word for argv in commands(steps) for word in argv)
-    assert secret not in repr(wireguard.facts_of(read_hub(path), {}))
+    assert secret not in repr((wireguard.facts_of(read_hub(path)), read_hub(path)))

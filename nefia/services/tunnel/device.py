@@ -1,0 +1,180 @@
+"""The peers of a WireGuard interface that is up, and their routes: by wg(8) and ip(8).
+
+wg-quick is not given them. A peer has to come together with its endpoint: a packet for one without
+makes wireguard-go begin a handshake with nobody, and refuse another for 5 s. And wg-quick runs
+several programs for each peer, which takes it longer for a thousand than a service has to start.
+
+Nothing here needs the lease: where the guard has removed the link, there is nothing to change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+import structlog
+import trio
+from attrs import evolve, frozen
+
+from nefia.base.text import format_second
+from nefia.config.wg_quick import Hub, HubPeer
+
+MAX_ERROR_CHARACTERS = 300
+
+_PEER_FIELDS = 8
+_NO_ENDPOINT = "(none)"
+_NO_KEY = "A" * 43 + "="
+
+Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
+
+_log = structlog.get_logger("nefia.services")
+
+
+@frozen(kw_only=True)
+class PeerFigures:
+    """One line of `wg show INTERFACE dump`. `endpoint` is "" if none is known.
+
+    `latest_handshake` in seconds of wall-clock time since 1970, 0 if there was none.
+    """
+
+    public_key: str
+    endpoint: str
+    latest_handshake: int
+    received_bytes: int
+    sent_bytes: int
+
+    def to_json(self) -> dict[str, Any]:
+        handshake = self.latest_handshake
+        return {
+            "public_key": self.public_key,
+            "endpoint": self.endpoint or None,
+            "latest_handshake": format_second(handshake) if handshake else None,
+            "received_bytes": self.received_bytes,
+            "sent_bytes": self.sent_bytes,
+        }
+
+
+def parse_dump(text: str) -> tuple[PeerFigures, ...]:
+    """The peers of `wg show INTERFACE dump`: the first line is the interface, with its key.
+
+    A line of another form, which a later wg may write, is left out.
+    """
+    lines = (line.split("\t") for line in text.splitlines()[1:])
+    return tuple(
+        PeerFigures(
+            public_key=public_key,
+            endpoint="" if endpoint == _NO_ENDPOINT else endpoint,
+            latest_handshake=int(handshake),
+            received_bytes=int(received),
+            sent_bytes=int(sent),
+        )
+        for public_key, _, endpoint, _, handshake, received, sent, _ in (
+            line for line in lines if len(line) == _PEER_FIELDS
+        )
+    )
+
+
+async def execute(argv: Sequence[str], text: str) -> str:
+    """The output of a program that is given `text`. Raises OSError with what it has said."""
+    done = await trio.run_process(
+        argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
+    )
+    if done.returncode:
+        said = " ".join(done.stderr.decode("ascii", "replace").split())
+        raise OSError(f"{argv[0]}: {said[:MAX_ERROR_CHARACTERS]}")
+    return done.stdout.decode("ascii", "replace")
+
+
+class Device:
+    """An interface that has come up with `hub`, for as long as it is up; of one task at a time.
+
+    `keepalive`, in seconds, is for peers that are called. Secrets are in no command line.
+    """
+
+    def __init__(self, name: str, hub: Hub, keepalive: int, run: Execute = execute) -> None:
+        self._name = name
+        self._hub = hub
+        self._keepalive = str(keepalive)
+        self._run = run
+        self._given: Mapping[str, HubPeer] = {}
+        self._routes: set[str] = set()
+
+    async def figures(self) -> dict[str, PeerFigures]:
+        """By public key. Raises OSError."""
+        text = await self._run(("wg", "show", self._name, "dump"), "")
+        return {peer.public_key: peer for peer in parse_dump(text)}
+
+    async def set_key(self, private_key: str) -> None:
+        """Raises OSError."""
+        await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
+
+    async def set_peers(
+        self, wanted: Mapping[str, HubPeer], present: Iterable[str], endpoints: Mapping[str, str]
+    ) -> None:
+        """Have these and no others; one that is as it should be is not touched. Raises OSError.
+
+        All by public key. Those that are not `present` are called at their `endpoints`.
+        """
+        there = set(present)
+        if unwanted := sorted(there - wanted.keys()):
+            words = [word for key in unwanted for word in ("peer", key, "remove")]
+            await self._run(("wg", "set", self._name, *words), "")
+        given = self._given
+        if wanted is not given:
+            await self._set_routes(routes_of(self._hub, wanted.values()))
+        sections = [
+            _section(peer if key in there else self._called(peer, endpoints.get(key, "")))
+            for key, peer in wanted.items()
+            if key not in there or given.get(key) != peer
+        ]
+        if sections:
+            await self._run(("wg", "addconf", self._name, "/dev/stdin"), "".join(sections))
+        self._given = wanted
+
+    def _called(self, peer: HubPeer, endpoint: str) -> HubPeer:
+        """An endpoint alone starts no handshake, a keepalive does."""
+        if not endpoint:
+            return peer
+        return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
+
+    async def _set_routes(self, wanted: set[str]) -> None:
+        """A route that the machine has already stays, and costs other peers nothing."""
+        table = "main" if self._hub.table == "auto" else self._hub.table
+        lines = [
+            f"route {verb} {network} dev {self._name} table {table}\n"
+            for verb, networks in (("del", self._routes - wanted), ("add", wanted - self._routes))
+            for network in sorted(networks)
+        ]
+        try:
+            if lines:
+                await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
+        except OSError as error:
+            _log.warning("routes_not_set", interface=self._name, error=str(error))
+        self._routes = wanted
+
+
+def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
+    """What wg-quick would route into the interface, but for a default route of its own making."""
+    if hub.table == "off":
+        return set()
+    networks = [ip.network for peer in peers for ip in peer.allowed_ips]
+    if hub.table != "auto":
+        return set(map(str, networks))
+    own = [address.network for address in hub.addresses]
+    return {
+        str(each)
+        for each in networks
+        if each.prefixlen
+        and not any(each.network_address in it and each.prefixlen >= it.prefixlen for it in own)
+    }
+
+
+def _section(peer: HubPeer) -> str:
+    values = {
+        "PublicKey": peer.public_key,
+        "PresharedKey": peer.preshared_key or _NO_KEY,
+        "AllowedIPs": ",".join([str(ip.network) for ip in peer.allowed_ips]),
+        "Endpoint": peer.endpoint,
+        "PersistentKeepalive": peer.keepalive or "off",
+    }
+    return "[Peer]\n" + "".join([f"{key}={value}\n" for key, value in values.items() if value])
