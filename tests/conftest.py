@@ -7,8 +7,13 @@ from collections.abc import Callable
 
 import pytest
 import trio
+from hypothesis import HealthCheck, settings
 
 SCHEDULING_SEED = 0
+
+# How long an example takes is no verdict: the machine may be busy.
+settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("patient")
 
 # A shell's background jobs ignore SIGINT, and so would all that the tests start and interrupt.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -10,14 +10,14 @@ import secrets
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
-from itertools import islice
+from functools import lru_cache, partial
+from itertools import count, islice
 from typing import Any, TypeAlias
 
 import structlog
 import trio
 from attrs import frozen
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream
 from nefia.admin.rows import Access
@@ -49,6 +49,7 @@ from nefia.state.records import (
     Outcome,
     Refusal,
     SessionOutcome,
+    SweepOutcome,
     TasksOutcome,
     TaskState,
 )
@@ -63,6 +64,10 @@ CLAIM_SECONDS = 15.0
 """What a claim may take besides its wait."""
 NEXT_LEADER_SECONDS = 0.05
 """How long a forwarded claim pauses while it knows no leader."""
+
+MAX_ROTATIONS = 4096
+"""Claims of any queue take turns among the queues. They are counted for each host by itself: with
+one count, two hosts that claim alternately would each get of every other queue only."""
 
 READS_A_ROUND = 4
 """Answers that are made in one round of the event loop, whoever asks: a page of a list takes some
@@ -103,6 +108,8 @@ class Actions:
         self._node = node
         self.lifetimes = lifetimes
         self._shown_by = Views(0)
+        begun = count()
+        self._rotations = lru_cache(MAX_ROTATIONS)(lambda *hosts: count(next(begun)))
         self._reads = trio.Semaphore(READS_A_ROUND)
         self._looks = trio.Semaphore(LOOKS_A_ROUND)
 
@@ -338,7 +345,7 @@ class Actions:
             assert isinstance(outcome, TasksOutcome)
             if outcome.tasks or not claim.wait:
                 return _claimed(self._views(), request, outcome)
-            await self._node.waiters.wait(claim.queue, claim.host, remaining)
+            await self._node.waiters.wait(claim.queue, claim.hosts, remaining)
 
     async def queue_get(self, request: AdminRequest) -> dict[str, Any]:
         machine = await self._machine(request)
@@ -467,7 +474,7 @@ def _apply(actions: Actions, request: AdminRequest) -> Command:
         raise InvalidArgument(f'"command" is no base64: {error}') from None
 
 
-def _claim(_: Actions, request: AdminRequest) -> ClaimTasks:
+def _claim(actions: Actions, request: AdminRequest) -> ClaimTasks:
     params = request.params
     return ClaimTasks(
         worker=params.worker,
@@ -475,6 +482,8 @@ def _claim(_: Actions, request: AdminRequest) -> ClaimTasks:
         host=params.host,
         lease_ms=params.lease_ms,
         limit=params.limit or 1,
+        or_no_host=params.or_no_host,
+        rotation=0 if params.queue else next(actions._rotations(params.host, params.or_no_host)),
     )
 
 
@@ -516,6 +525,10 @@ def _released(views: Views, _: AdminRequest, outcome: TasksOutcome) -> dict[str,
     return {"tasks": views.tasks(outcome.tasks)}
 
 
+def _swept(_: Views, __: AdminRequest, outcome: SweepOutcome) -> dict[str, Any]:
+    return asdict(outcome)
+
+
 CHANGES: dict[str, _Change] = {
     "session_open": _Change(_open_session, _record),
     "queue_push": _Change(_push, _pushed),
@@ -523,6 +536,8 @@ CHANGES: dict[str, _Change] = {
     "apply": _Change(_apply, _applied),
     **{name: _Change(_params, _record) for name, action in ACTIONS.items() if action.made},
     "queue_release": _Change(_params, _released),
+    "queue_cancel_all": _Change(_params, _swept),
+    "queue_retry_all": _Change(_params, _swept),
     "queue_remove": _Change(_params, _nothing),
 }
 """The actions that are one command each; all others are methods of `Actions`, by their names."""

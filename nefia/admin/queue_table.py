@@ -8,6 +8,7 @@ from attrs import evolve
 from msgspec import Meta
 
 from nefia.admin.parameters import (
+    BOOLEAN,
     INTEGER,
     JSON,
     NAME,
@@ -41,6 +42,7 @@ from nefia.state.commands import (
     ReleaseClaim,
     RemoveTasks,
     RetryTask,
+    SweepTasks,
 )
 from nefia.state.records import TaskState
 
@@ -130,6 +132,24 @@ _LEASE = Parameter(
     key="lease_ms",
 )
 
+
+def _sweep(verb: str, *states: str) -> Action:
+    return Action(
+        f"queue_{verb}_all",
+        Access.CHANGE,
+        f"`queue_{verb}` for all tasks in a state, {limits.MAX_SWEPT_TASKS} at a time.",
+        '`{"matched", "affected", "cursor"}`: two counts, and null if that were all',
+        (
+            Parameter("state", one_of(*states), "Those in this state."),
+            Parameter("queue", TEXT, "Only this queue's.", default=""),
+            Parameter("host", TEXT, "Only this host's.", default=""),
+            Parameter("cursor", TEXT, "That of the answer before, to go on.", default=""),
+            Parameter("dry_run", BOOLEAN, "Only count them.", default=False),
+        ),
+        made=SweepTasks,
+    )
+
+
 QUEUE_ACTIONS = (
     Action(
         "queue_push",
@@ -148,12 +168,20 @@ QUEUE_ACTIONS = (
         '`{"task": {...} or null}`, with `limit` `{"tasks": [...]}`',
         (
             Parameter("worker", NAME, "Who will do it."),
-            Parameter("queue", QUEUE_OR_ANY, "Only of this queue; empty: of any.", default=""),
+            Parameter(
+                "queue", QUEUE_OR_ANY, "Only of this queue; empty: of all in turn.", default=""
+            ),
             Parameter(
                 "host",
                 TEXT,
                 "Only tasks for exactly this host; empty: all tasks, whatever their host.",
                 default="",
+            ),
+            Parameter(
+                "or_no_host",
+                BOOLEAN,
+                "With `host`, also tasks that are for no host; without, only those.",
+                default=False,
             ),
             _LEASE,
             Parameter(
@@ -201,7 +229,7 @@ QUEUE_ACTIONS = (
             Parameter(
                 "retry_after",
                 duration(),
-                "Else an exponential backoff.",
+                "Else seconds at first, then minutes.",
                 default=None,
                 key="retry_after_ms",
             ),
@@ -233,6 +261,8 @@ QUEUE_ACTIONS = (
         (_TASK_ID,),
         made=RetryTask,
     ),
+    _sweep("cancel", "pending", "leased"),
+    _sweep("retry", "dead", "cancelled"),
     Action(
         "queue_remove",
         Access.CHANGE,

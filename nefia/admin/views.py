@@ -121,9 +121,6 @@ class Views:
     def pushed(self, tasks: tuple[Task, ...]) -> list[TaskView] | list[dict[str, Any]]:
         """Tasks of one push: whole, or their ids and states alone if that were too much to send."""
         whole = self.tasks(tasks)
-        # The sizes of records are upper bounds; most batches need no closer look.
-        if sum([task.size_bytes for task in tasks]) <= MAX_ANSWER_BYTES:
-            return whole
         if len(json_bytes(whole)) <= MAX_ANSWER_BYTES:
             return whole
         return [{"id": task.id, "state": task.state} for task in whole]

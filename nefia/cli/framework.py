@@ -43,6 +43,10 @@ class Json:
         self.value = value
 
 
+def new_request_id() -> str:
+    return os.urandom(REQUEST_ID_BYTES).hex()
+
+
 class Setup:
     """What the global options say; they are taken both before and after the command."""
 
@@ -123,7 +127,7 @@ class Setup:
 
         A follower passes it on to the leader, unless `forward` is False.
         """
-        request_id = request_id or os.urandom(REQUEST_ID_BYTES).hex()
+        request_id = request_id or new_request_id()
         params |= {"request_id": request_id, "forward": forward or None}
         try:
             return self.ask(action, timeout=timeout, **params)
@@ -272,11 +276,16 @@ def json_value(context: click.Context, parameter: click.Parameter, text: str | N
     if text == "-":
         # The daemon takes no more, and an endless pipe must not fill the memory.
         text = sys.stdin.read(MAX_LINE_BYTES)
+    return parse_json(str(parameter.name), text)
+
+
+def parse_json(name: str, text: str) -> Json:
+    """Raises InvalidArgument, which calls it `name`."""
     try:
         return Json(json.loads(text, parse_float=_finite, parse_constant=_refuse))
     except (ValueError, RecursionError) as error:
         raise InvalidArgument(
-            f"the {parameter.name} is not JSON: {error}",
+            f"the {name} is not JSON: {error}",
             hint="text needs quotes of its own within the shell's: '\"text\"'",
         ) from None
 

@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import os
 import socket
-from typing import Any
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, BinaryIO
 
 import click
 
+from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import parse_duration
 from nefia.cli.completing import task_ids
 from nefia.cli.framework import (
+    F,
     Group,
     Json,
     Setup,
     argument_or_option,
     changing_state,
     json_value,
+    new_request_id,
+    parse_json,
     pass_setup,
     reading_state,
 )
@@ -32,6 +38,9 @@ from nefia.cli.output import (
     show_list,
     show_objects,
 )
+
+MAX_QUOTED_CHARACTERS = 40_000
+"""Of an output that becomes a string: it fits into a result though each takes six bytes in JSON."""
 
 STATES = ("pending", "leased", "done", "dead", "cancelled")
 LIST_COLUMNS = ("id", "queue", "state", "priority", "attempt", "host", "worker", "run_at")
@@ -105,8 +114,14 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
 
 @queue.command()
 @click.option("--worker", help="Who will do it. Else this host and process.")
-@click.option("--queue", help="Only of this queue.")
+@click.option("--queue", help="Only of this queue. Else of all in turn.")
 @click.option("--host", help="Only tasks for this host.")
+@click.option(
+    "--or-no-host",
+    is_flag=True,
+    default=None,
+    help="With --host, also tasks that are for no host; without, only those.",
+)
 @click.option("--lease", metavar="DURATION", help="How long the worker has.")
 @click.option("--wait", metavar="DURATION", help="Wait for a task to become ready.")
 @click.option("--limit", type=int, help="Up to so many tasks at once.")
@@ -166,10 +181,28 @@ def extend(setup: Setup, /, form: str, **params: Any) -> None:
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
 @click.option("--result", callback=json_value, metavar="JSON", help="What came of it; - for stdin.")
+@click.option(
+    "--result-from",
+    type=click.File("rb"),
+    metavar="FILE",
+    help="A command's output, whatever it is; - for stdin. What is no JSON, or too large, "
+    "becomes a string, and is cut if need be.",
+)
 @changing_state
 @pass_setup
-def ack(setup: Setup, /, form: str, **params: Any) -> None:
+def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any) -> None:
     """Say that a task is done."""
+    if result_from is not None:
+        if params.pop("result") is not None:
+            raise click.UsageError("Give either --result or --result-from.")
+        output = result_from.read(MAX_LINE_BYTES).decode(errors="replace")
+        # The daemon knows best what it takes, and a refusal changes nothing.
+        with suppress(InvalidArgument, TooLarge):
+            result = parse_json("result", output or "null")
+            _show_state(setup.change("queue_ack", result=result, **params), form)
+            return
+        is_cut = len(output) > MAX_QUOTED_CHARACTERS
+        params["result"] = output[:MAX_QUOTED_CHARACTERS] + (" [cut]" if is_cut else "")
     _show_state(setup.change("queue_ack", **params), form)
 
 
@@ -177,7 +210,7 @@ def ack(setup: Setup, /, form: str, **params: Any) -> None:
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
 @click.option("--error", metavar="TEXT", help="Why.")
-@click.option("--retry-after", metavar="DURATION", help="Else it is an exponential backoff.")
+@click.option("--retry-after", metavar="DURATION", help="Else seconds at first, then minutes.")
 @changing_state
 @pass_setup
 def fail(setup: Setup, /, form: str, **params: Any) -> None:
@@ -185,22 +218,79 @@ def fail(setup: Setup, /, form: str, **params: Any) -> None:
     _show_state(setup.change("queue_fail", **params), form)
 
 
-@queue.command()
-@click.argument("id", shell_complete=task_ids("pending"))
-@changing_state
-@pass_setup
-def cancel(setup: Setup, /, form: str, **params: Any) -> None:
-    """Cancel a task."""
-    _show_state(setup.change("queue_cancel", **params), form)
+def _one_or_all(*states: str) -> Callable[[F], F]:
+    """The parameters of a command for one task, or for all in one of `states`."""
+    parameters = (
+        click.argument("id", required=False, shell_complete=task_ids(states[0])),
+        click.option("--state", type=click.Choice(states), help="All tasks in this state."),
+        click.option("--queue", help="With --state: only this queue's."),
+        click.option("--host", help="With --state: only this host's."),
+        click.option("--dry-run", is_flag=True, help="With --state: only count them."),
+    )
+
+    def decorate(function: F) -> F:
+        for parameter in reversed(parameters):
+            function = parameter(function)
+        return function
+
+    return decorate
+
+
+def _change_one_or_all(setup: Setup, action: str, done: str, form: str, **params: Any) -> None:
+    """`done` says in a word what becomes of the tasks."""
+    which = {name: params.pop(name) for name in ("state", "queue", "host", "dry_run")}
+    if params["id"] is not None and not any(which.values()):
+        _show_state(setup.change(action, **params), form)
+        return
+    if params["id"] is not None or which["state"] is None:
+        raise click.UsageError("Give either the ID of one task, or --state for all in that state.")
+    if "" in which.values():  # such as a shell's variable that is not set
+        raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
+    matched, affected = _sweep(setup, f"{action}_all", done, params | which)
+    said = f"{matched} would be {done}" if which["dry_run"] else f"{affected} {done}"
+    if affected < matched and not which["dry_run"]:
+        said += f", and {matched - affected} not, since other tasks have their keys now"
+    counts = {"matched": matched, "affected": affected}
+    show_changed(counts, form, f"{which['state'].capitalize()} tasks: {said}.")
+
+
+def _sweep(setup: Setup, action: str, done: str, params: dict[str, Any]) -> tuple[int, int]:
+    """Step by step, each a change of its own; how many matched, and how many were affected."""
+    request_id = params.pop("request_id") or new_request_id()
+    matched = affected = 0
+    cursor: str | None = ""
+    while cursor is not None:
+        try:
+            step = setup.change(
+                action, cursor=cursor, request_id=f"{request_id}/{cursor}", **params
+            )
+        except NefiaError as error:
+            if "request_id" in error.details:  # under it, the steps before answer as they did
+                error.details["request_id"] = request_id
+            if affected:
+                note(f"{affected} tasks were {done}. Of the rest:")
+            raise
+        matched, affected = matched + step["matched"], affected + step["affected"]
+        cursor = step["cursor"]
+    return matched, affected
 
 
 @queue.command()
-@click.argument("id", shell_complete=task_ids("dead"))
+@_one_or_all("pending", "leased")
 @changing_state
 @pass_setup
-def retry(setup: Setup, /, form: str, **params: Any) -> None:
-    """Give a dead or cancelled task another life."""
-    _show_state(setup.change("queue_retry", **params), form)
+def cancel(setup: Setup, /, **params: Any) -> None:
+    """Cancel a task, or all in a state."""
+    _change_one_or_all(setup, "queue_cancel", "cancelled", **params)
+
+
+@queue.command()
+@_one_or_all("dead", "cancelled")
+@changing_state
+@pass_setup
+def retry(setup: Setup, /, **params: Any) -> None:
+    """Give a dead or cancelled task another life, or all of them."""
+    _change_one_or_all(setup, "queue_retry", "retried", **params)
 
 
 @queue.command()

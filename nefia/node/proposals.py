@@ -40,6 +40,7 @@ MAX_UNSETTLED = 16_384
 """Changes that are asked for and not answered yet; beyond it new ones are refused."""
 
 MAX_BATCH_CHANGES = 1024
+MAX_BATCH_WEIGHT = 4096
 MAX_BATCH_BYTES = 1024 * 1024
 """Of the changes of one entry; at least one is taken."""
 
@@ -132,13 +133,14 @@ class Proposals:
         queue = self._queue
         parts: list[bytes] = []
         batch: list[tuple[Change, Proposal]] = []
-        size_bytes = 0
+        size_bytes = weight = 0
         while queue and len(batch) < MAX_BATCH_CHANGES:
             proposal = queue[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
-            if batch and size_bytes > MAX_BATCH_BYTES:
+            weight += proposal.command.weight
+            if batch and (size_bytes > MAX_BATCH_BYTES or weight > MAX_BATCH_WEIGHT):
                 break
             queue.popleft()
             parts.append(part)

@@ -54,21 +54,22 @@ class Waiters:
         self._news = trio.Event()
         replica.observers.append(self.look)
 
-    async def wait(self, queue: str, host: str, seconds: float) -> None:
+    async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
         """Until a claim may find a task, this node leads no more, or the time is up.
 
-        A hint, not a promise. `host` may be "" for any.
+        A hint, not a promise. `hosts` are those of `ClaimTasks`.
         """
         if self._replica.raft.leader is None:
             return
-        place, turn = (queue, host), trio.Event()
-        self._lines.setdefault(place, _Line()).turns[turn] = None
+        places, turn = [(queue, host) for host in hosts], trio.Event()
+        for place in places:
+            self._lines.setdefault(place, _Line()).turns[turn] = None
         try:
-            self._serve([place])
+            self._serve(places)
             with self._clock.deadline_scope(self._clock.now() + seconds):
                 await turn.wait()
         finally:
-            if not turn.is_set():
+            for place in places:
                 self._leave(place, turn)
 
     async def run(self) -> None:

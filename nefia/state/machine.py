@@ -120,6 +120,7 @@ class Machine:
             commands.ReleaseClaim: self._release_claim,
             commands.CancelTask: queue.cancel,
             commands.RetryTask: queue.retry,
+            commands.SweepTasks: queue.sweep,
             commands.RemoveTasks: queue.remove,
             commands.AdvanceTime: self._advance_time,
             commands.RecordEvent: self._record_event,

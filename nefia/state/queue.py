@@ -15,6 +15,8 @@
 
 A task is ready when it is pending and its `run_at_ms` has come. Of those that are ready a claim
 takes the highest priority first, then the oldest: the smallest number, whenever it became ready.
+Where it may take of several queues, those with that priority take turns, so that a flooded one
+starves no other.
 
 A key names one task of its queue while that task lives and for `KEY_MEMORY_MS` after. A push under
 a key that is taken answers with that task, unchanged, even if what it pushes is different: whoever
@@ -26,6 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
+from itertools import islice
 from sys import intern
 
 from msgspec.structs import replace
@@ -36,6 +39,7 @@ from nefia.state.limits import (
     MAX_ANSWER_BYTES,
     MAX_CLAIM_TASKS,
     MAX_EXPIRIES_PER_APPLY,
+    MAX_SWEPT_TASKS,
     MAX_TASKS_BYTES,
     task_number,
 )
@@ -45,28 +49,35 @@ from nefia.state.records import (
     Outcome,
     QueueStats,
     Refusal,
+    SweepOutcome,
     Task,
     TasksOutcome,
     TaskState,
     TimeOutcome,
 )
 from nefia.state.tables import Numbered, page_of
-from nefia.state.task_index import DELAYED, KEY_MEMORY_MS, READY, TaskIndex, turn_ms, turn_number
+from nefia.state.task_index import (
+    DELAYED,
+    KEY_MEMORY_MS,
+    READY,
+    TaskIndex,
+    next_to_claim,
+    turn_ms,
+    turn_number,
+)
 
-BACKOFF_FIRST_MS = 1_000
-BACKOFF_MAX_MS = 600_000
-BACKOFF_MAX_DOUBLINGS = 10
-"""Enough for the maximum; without it a power of two would be computed from any attempt."""
+BACKOFF_MS = (10_000, 300_000, 600_000)
+"""After the first failure, the second, and every later one. A hiccup costs seconds, and the three
+attempts that a task has by default outlast a restart of what it talks to."""
 
 
 def backoff_ms(number: int, attempt: int) -> int:
     """How long a task waits after its failure at `attempt`, which counts from 1.
 
-    Half of the exponential delay and a part of the other half that depends on task and attempt
-    only: tasks that failed together do not come back together, and all nodes agree.
+    Half of `BACKOFF_MS` and a part of the other half that depends on task and attempt only: tasks
+    that failed together do not come back together, and all nodes agree.
     """
-    doublings = min(max(attempt - 1, 0), BACKOFF_MAX_DOUBLINGS)
-    delay_ms = min(BACKOFF_FIRST_MS << doublings, BACKOFF_MAX_MS)
+    delay_ms = BACKOFF_MS[min(attempt, len(BACKOFF_MS)) - 1]
     jitter = blake2b(f"{number} {attempt}".encode(), digest_size=4).digest()
     half_ms = delay_ms // 2
     return half_ms + int.from_bytes(jitter) % (half_ms + 1)
@@ -171,28 +182,28 @@ class Queue:
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Fewer than `limit` tasks where an answer would get too big, but at least one."""
-        shelf = self.index.shelf(command.queue, command.host)
+        among = [self.index.shelf(command.queue, host).ready for host in command.hosts]
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
-        for _ in range(min(command.limit, MAX_CLAIM_TASKS)):
-            number = shelf.ready.next()
+        for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
+            number = next_to_claim(among, command.rotation + taken)
             if number is None:
                 break
             task = self.table[number]
-            claimed_bytes += task.size_bytes
-            if claimed and claimed_bytes > MAX_ANSWER_BYTES:
-                break
-            self.last_token += 1
             leased = replace(
                 task,
                 state=TaskState.LEASED,
                 attempt=task.attempt + 1,
                 worker=worker,
-                token=self.last_token,
+                token=self.last_token + 1,
                 lease_expires_ms=now + command.lease_ms,
                 updated_ms=now,
             )
+            claimed_bytes += leased.answer_bytes
+            if claimed and claimed_bytes > MAX_ANSWER_BYTES:
+                break
+            self.last_token += 1
             self._replace(task, leased)
             claimed.append(leased)
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
@@ -282,6 +293,23 @@ class Queue:
             finished_ms=0,
         )
         return self._change(task, reborn)
+
+    def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
+        """Each as if it were asked for alone; one whose key another has by now is passed over."""
+        after, state = task_number(command.cursor) or 0, TaskState(command.state)
+        numbers = self.index.numbers_after(after, command.queue, state, command.host)
+        tasks = [self.table[number] for number in islice(numbers, MAX_SWEPT_TASKS)]
+        cursor = None if next(numbers, None) is None else tasks[-1].id
+        if command.dry_run:
+            return SweepOutcome(len(tasks), 0, cursor)
+        outcomes = [
+            self.retry(commands.RetryTask(task.id), now)
+            if task.is_finished
+            else self.cancel(commands.CancelTask(task.id), now)
+            for task in tasks
+        ]
+        affected = sum(isinstance(outcome, TasksOutcome) for outcome in outcomes)
+        return SweepOutcome(len(tasks), affected, cursor)
 
     def remove(self, command: commands.RemoveTasks, _: int) -> Outcome:
         """Those that are there; none of them if a worker has one."""

@@ -11,6 +11,7 @@ it is asked wherever one comes in. How records go together is the business of `c
 from __future__ import annotations
 
 from enum import StrEnum
+from json.encoder import encode_basestring
 from typing import TypeAlias
 
 from attrs import frozen
@@ -22,13 +23,22 @@ from nefia.state import limits
 from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS, between, in_order
 
 RECORD_OVERHEAD_BYTES = 2048
-"""What a record counts besides its free text wherever bytes are bounded: names, ids, keys."""
+"""What a record counts besides its free text where memory is bounded: names, ids, indexes."""
+
+ANSWER_OVERHEAD_BYTES = 400
+"""What a record takes in an answer besides its texts: keys, numbers and instants."""
 
 OUTCOME_OVERHEAD_BYTES = 512
 """The same of what is remembered of a request, and of each task in that: names are kept once."""
 
 MAX_JSON_BYTES_PER_CHARACTER = 6
 """A control character is `\\u0000` in JSON."""
+
+
+def _answer_bytes(*texts: str) -> int:
+    """Of a record with these texts. In JSON each has its quotes, and a comma or colon."""
+    escaped = encode_basestring("".join(texts)).encode(errors="backslashreplace")
+    return ANSWER_OVERHEAD_BYTES + len(escaped) + 3 * len(texts)
 
 
 class _Value(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -75,8 +85,14 @@ class Session(_Value, frozen=True):
         return min(self.ttl_end_ms, self.last_used_ms + self.idle_timeout_ms)
 
     @property
+    def answer_bytes(self) -> int:
+        """No less than the session takes in an answer, and not much more."""
+        texts = self.id, self.host, self.root, self.cwd, self.user, self.shell
+        return _answer_bytes(*texts, *self.labels, *self.labels.values())
+
+    @property
     def size_bytes(self) -> int:
-        """No less than the session takes in an answer."""
+        """What it counts where memory is bounded."""
         paths = len(self.root) + len(self.cwd) + len(self.shell)
         labels = sum(len(name) + len(text) for name, text in self.labels.items())
         return RECORD_OVERHEAD_BYTES + MAX_JSON_BYTES_PER_CHARACTER * (paths + labels)
@@ -170,8 +186,14 @@ class Task(_Value, frozen=True):
         return self.state in _FINISHED
 
     @property
+    def answer_bytes(self) -> int:
+        """No less than the task takes in an answer, and not much more."""
+        texts = self.queue, self.host, self.key, self.worker, self.error
+        return _answer_bytes(*texts) + len(self.payload) + len(self.result)
+
+    @property
     def size_bytes(self) -> int:
-        """No less than the task takes in an answer."""
+        """What it counts where memory is bounded."""
         texts = len(self.payload) + len(self.result)
         return RECORD_OVERHEAD_BYTES + texts + MAX_JSON_BYTES_PER_CHARACTER * len(self.error)
 
@@ -227,6 +249,14 @@ class TimeOutcome(_Value, frozen=True, tag=3):
     """Time has passed, or something was recorded: nothing that has an answer."""
 
 
+class SweepOutcome(_Value, frozen=True, tag=10):
+    """So many tasks `matched`, and so many were `affected`; `cursor` is None if that were all."""
+
+    matched: int
+    affected: int
+    cursor: str | None
+
+
 HINTS = {
     "not_found": "List what there is; what is finished or has expired is removed after a while.",
     "lease_lost": "Claim again; another worker may have the task by now.",
@@ -252,7 +282,9 @@ class ApplicationOutcome(_Value, frozen=True, tag=5):
     result: bytes
 
 
-Outcome: TypeAlias = SessionOutcome | TasksOutcome | TimeOutcome | Refusal | ApplicationOutcome
+Outcome: TypeAlias = (
+    SessionOutcome | TasksOutcome | SweepOutcome | TimeOutcome | Refusal | ApplicationOutcome
+)
 
 
 class Request(_Value, frozen=True):
@@ -365,10 +397,9 @@ class Event:
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
 
     @property
-    def size_bytes(self) -> int:
+    def answer_bytes(self) -> int:
         """No less than the event takes in an answer."""
-        texts = len(self.detail) + len(self.reason)
-        return RECORD_OVERHEAD_BYTES + MAX_JSON_BYTES_PER_CHARACTER * texts
+        return _answer_bytes(self.kind, self.node_id, self.detail, self.reason, self.asked_by)
 
 
 @frozen

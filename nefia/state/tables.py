@@ -290,7 +290,7 @@ class Numbered(Counted[int, R]):
 
 class _Sized(Protocol):
     @property
-    def size_bytes(self) -> int: ...
+    def answer_bytes(self) -> int: ...
 
 
 S = TypeVar("S", bound=_Sized)
@@ -306,7 +306,7 @@ def page_of(records: Iterable[S], limit: int) -> tuple[tuple[S, ...], bool]:
     page: list[S] = []
     page_bytes = 0
     for record in records:
-        page_bytes += record.size_bytes
+        page_bytes += record.answer_bytes
         if len(page) == limit or (page and page_bytes > MAX_ANSWER_BYTES):
             return tuple(page), True
         page.append(record)

@@ -1,7 +1,7 @@
 """Where to find tasks: what is derived from them, so that no operation looks at all of them.
 
-A task stands on the shelf of its queue and on that of all queues, and if it is for a host also on
-that host's shelf of either: each filter is one shelf. nefia's own queues are not among "all".
+A task stands on the shelf of its queue and on that of all queues, and also on its host's shelf of
+either, or that of no host: each filter is one shelf. nefia's own queues are not among "all".
 `TaskIndex.place_of` says where on a shelf it stands; adding and removing both follow it.
 """
 
@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
-from nefia.state.commands import OWN_QUEUE_PREFIX
+from nefia.state.commands import NO_HOST, OWN_QUEUE_PREFIX
 from nefia.state.records import QueueRates, Task, TaskState
 
 ANY = ""
@@ -23,8 +23,8 @@ ANY = ""
 KEY_MEMORY_MS = 24 * 3_600_000
 """How long a key is held after its task is finished (SPEC 8)."""
 
-COMMON_PRIORITY = 0
-"""Its line stays when it is empty, since most shelves have no other."""
+Line: TypeAlias = tuple[int, str]
+"""Where a ready task waits: the negative of its priority, so that the best is first; its queue."""
 
 Turn: TypeAlias = int
 """A time, and in the last `NUMBER_BITS` bits the number of the task whose turn it is then.
@@ -172,10 +172,10 @@ class TaskIndex:
             self._wait_no_more(task, place, shelves)
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
         for (queue, host), shelf in zip(filters(task.queue, task.host), shelves, strict=True):
-            shelf.remove(place, task.priority, block, bit)
+            shelf.remove(place, (-task.priority, task.queue), block, bit)
             if not shelf.at(place) and shelf.is_empty and (queue, host) != (ANY, ANY):
                 del self._shelves[queue, host]
-                self._groups.pop((queue, host), None)
+                self._groups.pop((task.queue, task.host), None)
                 if queue != ANY and host == ANY:
                     self.queues.remove(queue)
 
@@ -203,16 +203,17 @@ class TaskIndex:
         if place in OFFERED:
             self.offers[queue, host] = None
         for shelf in shelves:
-            shelf.add(place, priority, block, bits)
+            shelf.add(place, (-priority, queue), block, bits)
         return shelves
 
     def _move(self, task: Task, old: int, new: int, shelves: tuple[Shelf, ...]) -> None:
         if new in OFFERED:
             self.offers[task.queue, task.host] = None
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
+        line = -task.priority, task.queue
         for shelf in shelves:
-            shelf.remove(old, task.priority, block, bit)
-            shelf.add(new, task.priority, block, bit)
+            shelf.remove(old, line, block, bit)
+            shelf.add(new, line, block, bit)
 
     def _wait(self, task: Task, place: int, shelves: tuple[Shelf, ...]) -> None:
         line, turn = self._waiting(task, place)
@@ -263,9 +264,7 @@ class TaskIndex:
 
 def filters(queue: str, host: str) -> list[tuple[str, str]]:
     """The shelves of tasks of `queue` and `host`, by their own queue and host."""
-    names = [(queue, ANY)]
-    if host:
-        names.append((queue, host))
+    names = [(queue, ANY), (queue, host or NO_HOST)]
     if not queue.startswith(OWN_QUEUE_PREFIX):
         names += [(ANY, host) for _, host in names]
     return names
@@ -285,15 +284,15 @@ class Shelf:
         self.delayed: SortedList[Turn] = SortedList()
         self.flow = Flow()
 
-    def add(self, place: int, priority: int, block: int, bits: int) -> None:
+    def add(self, place: int, line: Line, block: int, bits: int) -> None:
         if place == READY:
-            self.ready.add(priority, block, bits)
+            self.ready.add(line, block, bits)
         else:
             self.places[place].add(block, bits)
 
-    def remove(self, place: int, priority: int, block: int, bits: int) -> None:
+    def remove(self, place: int, line: Line, block: int, bits: int) -> None:
         if place == READY:
-            self.ready.remove(priority, block, bits)
+            self.ready.remove(line, block, bits)
         else:
             self.places[place].remove(block, bits)
 
@@ -309,43 +308,52 @@ class Shelf:
 
 
 class Lines:
-    """The numbers of the ready tasks of a shelf, in a line for each priority, and `all` of them."""
+    """The numbers of a shelf's ready tasks: `all`, and `by_line`, whose keys are in `order`."""
 
-    __slots__ = ("_lines", "_priorities", "all")
+    __slots__ = ("all", "by_line", "order")
 
     def __init__(self) -> None:
         self.all = NumberSet()
-        self._lines = {-COMMON_PRIORITY: NumberSet()}
-        """By the negative of the priority."""
-        self._priorities: SortedList[int] = SortedList([-COMMON_PRIORITY])
+        self.by_line: dict[Line, NumberSet] = {}
+        """None is empty."""
+        self.order: SortedList[Line] = SortedList()
 
     def __len__(self) -> int:
         return len(self.all)
 
-    def add(self, priority: int, block: int, bits: int) -> None:
-        line = self._lines.get(-priority)
-        if line is None:
-            line = self._lines[-priority] = NumberSet()
-            self._priorities.add(-priority)
-        line.add(block, bits)
+    def add(self, line: Line, block: int, bits: int) -> None:
+        numbers = self.by_line.get(line)
+        if numbers is None:
+            numbers = self.by_line[line] = NumberSet()
+            self.order.add(line)
+        numbers.add(block, bits)
         self.all.add(block, bits)
 
-    def remove(self, priority: int, block: int, bits: int) -> None:
-        line = self._lines[-priority]
-        line.remove(block, bits)
+    def remove(self, line: Line, block: int, bits: int) -> None:
+        numbers = self.by_line[line]
+        numbers.remove(block, bits)
         self.all.remove(block, bits)
-        if priority != COMMON_PRIORITY and not line:
-            del self._lines[-priority]
-            self._priorities.remove(-priority)
+        if not numbers:
+            del self.by_line[line]
+            self.order.remove(line)
 
-    def next(self) -> int | None:
-        """The number of the task of the highest priority, and of those the oldest."""
-        if not self.all:
-            return None
-        best = self._lines[self._priorities[0]]
-        if not best:  # the common one, the only line that stays when it is empty
-            best = self._lines[self._priorities[1]]
-        return best.first()
+
+def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
+    """The number of a task of the highest priority: the oldest of the queue whose turn it is.
+
+    As `rotation` counts up, each queue that has such a task has its turn, once for each of `among`.
+    """
+    orders = [lines.order for lines in among if lines.by_line]
+    if not orders:
+        return None
+    worse = (min([order[0][0] for order in orders]) + 1, "")
+    counts = [order.bisect_left(worse) for order in orders]
+    rotation %= sum(counts)
+    while rotation >= counts[0]:
+        rotation -= counts.pop(0)
+        del orders[0]
+    line = orders[0][rotation]
+    return min([lines.by_line[line].first() for lines in among if line in lines.by_line])
 
 
 class NumberSet:

@@ -134,7 +134,7 @@ class Node:
         self.forwarded.append((request, timeout_seconds))
         return {"forwarded": True}
 
-    async def wait(self, queue: str, host: str, seconds: float) -> None:
+    async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
         self.waits.append(seconds)
         with trio.move_on_after(seconds):
             await self.pushed.wait()

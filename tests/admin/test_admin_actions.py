@@ -8,9 +8,12 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from nefia.admin import actions, views
+from nefia.admin.parameters import json_bytes
 from nefia.admin.table import ACTIONS
+from nefia.admin.views import Views
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -435,3 +438,22 @@ async def test_services_are_listed_restarted_and_reloaded(node: Node) -> None:
     assert await ask(node, "service_reload", name="wg0") == {}
     told = [("told", "wg0", what) for what in ("restarted", "reloaded")]
     assert node.asked == [("restart", "wg0"), told[0], ("reload", "wg0"), told[1]]
+
+
+async def test_a_thousand_small_tasks_fit_into_a_list_and_a_claim() -> None:
+    node = Node()
+    await ask(node, "queue_push", tasks=[{"payload": {"to": "ada@example.org"}}] * 1000)
+    for action, params in (("queue_claim", {"worker": "web-1:4711"}), ("queue_list", {})):
+        assert len((await ask(node, action, limit=1000, **params))["tasks"]) == 1000
+
+
+@pytest.mark.parametrize("text", ["a", '"' * 100, "é" * 60])
+async def test_a_record_takes_no_more_of_an_answer_than_it_counts(text: str) -> None:
+    node, views = Node(), Views(0)
+    await ask(node, "queue_push", payload=text, queue=text, host=text, key=text, priority=-999_999)
+    most = 2**63 - 1
+    task = replace(node.state.get_task("1"), number=most, token=most, error="\x01" + text)
+    task = replace(task, lease_expires_ms=1, finished_ms=1, attempt=1000, max_attempts=1000)
+    assert len(json_bytes(views.task(task))) < task.answer_bytes
+    opened = await ask(node, "session_open", host=text, cwd=text, labels={text: text})
+    assert len(json_bytes(opened)) < node.state.get_session(opened["session"]["id"]).answer_bytes

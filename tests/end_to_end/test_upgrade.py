@@ -10,6 +10,7 @@ from pathlib import Path
 from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.gathering import Pusher
 from nefia.cli.processes import Way
+from nefia.state.wire import FEATURES
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.waiting import until
@@ -17,14 +18,15 @@ from tests.waiting import until
 QUEUE = "upgrade"
 MIN_CHANGES = 50
 """Of those that go on meanwhile; there are some 50 a second, and it takes two or three."""
+NEWER = FEATURES + 1
 GREETED = "greeted"
 """The kind of event that the newer build's command leaves in the history."""
 
 GATE = "while raft.log.configuration_at(raft.commit_index)[1].features < GREETING:"
 NEWER_BUILD = (
-    Patch("nefia/state/wire.py", "FEATURES = 2\n", "FEATURES = 3\nGREETING = 3\n"),
+    Patch("nefia/state/wire.py", f"FEATURES = {FEATURES}\n", f"FEATURES = GREETING = {NEWER}\n"),
     Patch(
-        "nefia/state/commands.py",
+        "nefia/state/commands/for_cluster.py",
         "class AdvanceTime(",
         """class Greet(Command, frozen=True, tag=99):
     action = "greet"
@@ -116,7 +118,7 @@ def ends_as_too_old(daemon: Daemon) -> None:
     assert daemon.process is not None
     assert daemon.process.wait(20) == EXIT_CODES[NewerFormat.code]
     told = daemon.log_text
-    assert "this cluster has the feature level 2 and this version of nefia knows 1" in told
+    assert f"has the feature level {NEWER} and this version of nefia knows {FEATURES}" in told
     assert "Run the version of nefia here that the other nodes run" in told
     assert "Traceback" not in told
 
@@ -128,20 +130,20 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
             leader = cluster.wait_leader()
             followers = [daemon for daemon in cluster.daemons if daemon is not leader]
             run_from(new, followers[0])
-            await_met(cluster, followers[0], 2)
+            await_met(cluster, followers[0], NEWER)
             run_from(old, followers[0])
-            await_met(cluster, followers[0], 1)
+            await_met(cluster, followers[0], FEATURES)
             for follower in followers:
                 run_from(new, follower)
-                await_met(cluster, follower, 2)
-            assert level(cluster) == 1
+                await_met(cluster, follower, NEWER)
+            assert level(cluster) == FEATURES
             # To a newer one. It is tried again where the leader is busy with a change of its own.
             until(lambda: leader.ask("transfer_leader", timeout=CALL_SECONDS), "another leads")
             cluster.wait_equal()
-            assert level(cluster) == 1
+            assert level(cluster) == FEATURES
             assert not any(map(greeted_by, cluster.daemons))
             run_from(new, leader)
-            until(lambda: level(cluster) == 2, "the level rises")
+            until(lambda: level(cluster) == NEWER, "the level rises")
             until(lambda: all(map(greeted_by, cluster.daemons)), "the new command is applied")
         # Too late now to go back.
         assert leader.stop() == 0

@@ -60,6 +60,7 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "payload": (b"1", b'"\\ud800"'),
     "host": ("", "a", "b"),
     "queue": ("a", "b", "_own"),
+    "cursor": ("", "1"),
     "key": ("", "k"),
     "state": tuple(TaskState),
 }

@@ -52,8 +52,8 @@ LIAR_MUTANTS = (
     _mutant(
         "garbage stays until Python looks for cycles",
         "nefia/net/channel.py",
-        "            ends.append(end.with_traceback(None))\n",
-        "            ends.append(end)\n",
+        "            _forget_tracebacks(end)\n",
+        "",
         ACCEPTING,
     ),
     _mutant(

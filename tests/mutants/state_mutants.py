@@ -13,7 +13,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a restore's records are not checked before they are proposed",
-        "nefia/state/commands.py",
+        "nefia/state/commands/for_cluster.py",
         "            session.check()\n        for task in tasks:\n            task.check()\n",
         "            pass\n",
         RESTORING,

@@ -13,7 +13,7 @@ from nefia.node.proposals import (
     MAX_UNSETTLED,
     Proposals,
 )
-from nefia.state.commands import AdvanceTime, Batch, Change, NewTask, PushTasks
+from nefia.state.commands import AdvanceTime, Batch, Change, ClaimTasks, NewTask, PushTasks
 from nefia.state.records import Outcome, TimeOutcome
 from nefia.state.wire import decode_batch
 
@@ -54,6 +54,14 @@ def test_a_batch_is_bounded_in_bytes_but_never_empty() -> None:
     for command in (large, large, larger):
         proposals.add(command, "", lambda _: None, deadline=math.inf)
     assert [len(proposals.next_batch(0)[1]) for _ in range(3)] == [1, 1, 1]
+
+
+def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
+    """A thousand claims of a thousand tasks each are 50 kB, and would take ten seconds to apply."""
+    proposals = Proposals()
+    for _ in range(5):
+        proposals.add(ClaimTasks("w", "", "", 1000, 1000), "", lambda _: None, deadline=math.inf)
+    assert [len(proposals.next_batch(0)[1]) for _ in range(2)] == [4, 1]
 
 
 def test_too_many_are_refused_until_some_have_ended() -> None:

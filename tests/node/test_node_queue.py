@@ -73,6 +73,27 @@ async def test_claims_wait_for_their_queue_and_host_only(cluster: Cluster) -> No
     assert any_of_both.task["payload"] == 1
 
 
+@pytest.mark.parametrize("host", ["web-1", ""])
+async def test_a_claim_waits_for_its_host_or_none(cluster: Cluster, host: str) -> None:
+    claim = claim_of(cluster, "n2", host="web-1", or_no_host=True, forward=True)
+    await cluster.push("n1", "another's", host="web-2")
+    await cluster.push("n1", "its own", host=host, delay="2s")
+    await trio.sleep(2 + SOON_SECONDS)
+    assert claim.task is not None
+    assert claim.task["payload"] == "its own"
+
+
+async def test_a_flooded_queue_starves_no_other_for_any_host(cluster: Cluster) -> None:
+    got: dict[str, list[str]] = {"web-1": [], "web-2": []}
+    for name in ("flood", "small"):
+        tasks = [{"payload": 0, "queue": name, "host": host} for host in got]
+        await cluster.ask("n1", "queue_push", tasks=tasks * 10)
+    for host in [*got] * 4:
+        claimed = await cluster.ask("n1", "queue_claim", worker="w", host=host)
+        got[host].append(claimed["task"]["queue"])
+    assert [queues.count("small") for queues in got.values()] == [2, 2]
+
+
 async def test_the_end_of_a_delay_wakes_a_claim(cluster: Cluster) -> None:
     claim = claim_of(cluster, "n1")
     began = trio.current_time()
@@ -103,7 +124,7 @@ async def test_the_next_is_woken_where_the_first_does_not_come(
     woken: list[float] = []
 
     async def wait_and_leave() -> None:
-        await waiters.wait("", "", 3600)
+        await waiters.wait("", ("",), 3600)
         woken.append(trio.current_time())
 
     for _ in range(3):
@@ -200,7 +221,7 @@ async def test_a_leader_and_a_follower_show_what_they_apply(cluster: Cluster, na
         await cluster.ask("n1", "session_touch", id=session["id"])
         await cluster.push("n1", "secret", max_attempts=3)
         for end in ("fail", "none", "ack"):
-            await trio.sleep(2)
+            await trio.sleep(11)  # for the backoff, and the lease
             task = (await cluster.ask("n1", "queue_claim", worker="w", lease="1s"))["task"]
             params = {"id": task["id"], "token": task["token"]}
             if end == "fail":

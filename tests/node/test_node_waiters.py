@@ -57,7 +57,7 @@ async def test_those_who_are_woken_together_come_in_turns(
     with counted_rounds() as rounds:
 
         async def wait(number: int) -> None:
-            await waiters.wait("", "", 3600)
+            await waiters.wait("", ("",), 3600)
             rounds.note()
             came.append(number)
 

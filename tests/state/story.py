@@ -56,6 +56,8 @@ class _Teller:
             (3, lambda: c.RetryTask(self._task(self._dice.one_of(TO_RETRY))[0])),
             (1, lambda: c.Remember("wg0", self._dice.one_of("ab"), self._dice.one_of(("", "1")))),
             (4, lambda: c.SetRetention(*self._dice.one_of(RETENTIONS))),
+            (1, lambda: c.SweepTasks("leased", self._dice.one_of(QUEUES))),
+            (1, lambda: c.SweepTasks("cancelled", "", self._dice.one_of(HOSTS))),
             (1, c.AdvanceTime),
         )
         self._deck = tuple([kind for weight, kind in kinds for _ in range(weight)])
@@ -118,7 +120,9 @@ class _Teller:
         lease_ms = dice.one_of((2, 1_000, 30_000, HOUR_MS, 0, -3))
         limit = dice.one_of((1, 1, 1, 4))
         queue, host = dice.one_of(QUEUES), dice.one_of(HOSTS)
-        return c.ClaimTasks(dice.one_of("vw"), queue, host, lease_ms, limit, dice.happens(30))
+        wait, or_no_host, rotation = dice.happens(30), dice.happens(30), dice.below(9)
+        worker = dice.one_of("vw")
+        return c.ClaimTasks(worker, queue, host, lease_ms, limit, wait, or_no_host, rotation)
 
     def _answer(self) -> c.Command:
         dice, (task_id, token) = self._dice, self._task(TaskState.LEASED)

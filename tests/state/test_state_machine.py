@@ -241,6 +241,7 @@ STRANGE: list[Command] = [
     FailTask("3", 3, NO_TEXT, -HUGE),
     commands.ReleaseClaim(f"{NO_TEXT}0.11"),
     CancelTask("1" * 5000),
+    commands.SweepTasks("dead", cursor="1" * 5000),
     commands.RemoveTasks(("1" * 5000, "", "-1", "1", "1")),
     commands.RetryTask("\u0663"),
     AdvanceTime(),

@@ -167,14 +167,20 @@ class Model:
         ]
 
     def _claim(self, command: ClaimTasks) -> list[int]:
-        ready = self.ready(command.queue, command.host)
-        ready.sort(key=lambda task: (-task.new.priority, task.id))
-        for task in ready[: command.limit]:
+        claimed: list[int] = []
+        while len(claimed) < command.limit and (ready := self.ready(command.queue, command.host)):
+            best = [
+                task for task in ready if all(task.new.priority >= t.new.priority for t in ready)
+            ]
+            queues = sorted({task.new.queue for task in best})
+            turn = queues[(command.rotation + len(claimed)) % len(queues)]
+            task = next(task for task in best if task.new.queue == turn)
             self.tokens += 1
             task.state, task.token, task.lost = "leased", self.tokens, 0
             task.attempt += 1
             task.lease_end = self.now + command.lease_ms
-        return [task.id for task in ready[: command.limit]]
+            claimed.append(task.id)
+        return claimed
 
     def _session(self, prefix: str, close: bool) -> str:
         found = [name for name in self.sessions if name.startswith(prefix)]

@@ -10,9 +10,11 @@ import pytest
 from nefia.base.errors import InvalidArgument, NotFound
 from nefia.state import queue
 from nefia.state.commands import (
+    DEFAULT_MAX_ATTEMPTS,
     AckTask,
     AdvanceTime,
     CancelTask,
+    ClaimTasks,
     Command,
     ExtendTask,
     FailTask,
@@ -20,10 +22,12 @@ from nefia.state.commands import (
     PushTasks,
     RemoveTasks,
     RetryTask,
+    SetRetention,
+    SweepTasks,
 )
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.queue import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, backoff_ms
-from nefia.state.records import Task, TasksOutcome, TaskState, TimeOutcome
+from nefia.state.queue import BACKOFF_MS, backoff_ms
+from nefia.state.records import SweepOutcome, Task, TasksOutcome, TaskState, TimeOutcome
 from nefia.state.task_index import NumberSet
 from tests.state.state_driver import DAY_MS, Driver
 
@@ -93,7 +97,28 @@ def test_a_claim_takes_from_its_queue_and_host() -> None:
     assert driver.claim("b").id == "4"
     assert driver.claims("b", "web-3") == []
     assert driver.claims("c") == []
-    assert [task.id for task in driver.claims(limit=10)] == ["1", "2", "5"]
+    assert [task.id for task in driver.claims(limit=10)] == ["1", "5", "2"]
+
+
+def test_queues_take_turns_but_not_against_a_higher_priority() -> None:
+    driver = Driver()
+    for name in "aaaabb":
+        driver.push(queue=name)
+    for _ in range(2):
+        driver.push(queue="c", priority=1)
+    assert "".join(task.queue for task in driver.claims(limit=10)) == "ccababaa"
+
+
+@pytest.mark.parametrize("name", ["default", ""])
+@pytest.mark.parametrize(("host", "ids"), [("web-1", "5124"), ("", "24")])
+def test_a_claim_for_this_host_or_none(name: str, host: str, ids: str) -> None:
+    driver = Driver()
+    for its in ("web-1", "", "web-2", ""):
+        driver.push(host=its)
+    driver.push(host="web-1", priority=1)
+    outcome = driver.do(ClaimTasks("w", name, host, LEASE_MS, 10, or_no_host=True))
+    assert isinstance(outcome, TasksOutcome)
+    assert "".join(task.id for task in outcome.tasks) == ids
 
 
 def test_a_delayed_task_is_ready_at_its_time_and_in_its_place() -> None:
@@ -113,7 +138,7 @@ def test_a_batch_of_claims_ends_before_the_answer_gets_too_big() -> None:
         driver.push(b'"' + b"x" * 200_000 + b'"')
     claimed = driver.claims(limit=4)
     assert len(claimed) == 2
-    assert sum(task.size_bytes for task in claimed) <= MAX_ANSWER_BYTES
+    assert sum(task.answer_bytes for task in claimed) <= MAX_ANSWER_BYTES
     assert driver.machine.queue_stats()["default"].pending == 2
 
 
@@ -252,7 +277,7 @@ def test_a_failed_task_comes_back_after_its_backoff_until_it_is_dead() -> None:
     assert (failed.state, failed.error) == (TaskState.PENDING, "no route")
     assert failed.run_at_ms == driver.now_ms + backoff_ms(1, 1)
     assert driver.claims() == []
-    driver.wait(BACKOFF_FIRST_MS)
+    driver.wait(BACKOFF_MS[0])
     again = driver.claim()
     assert again.attempt == 2
     dead = driver.task(FailTask(again.id, again.token, "no route", 0))
@@ -267,12 +292,39 @@ def test_the_worker_may_say_when_to_try_again() -> None:
     assert driver.claim().attempt == 2
 
 
-def test_backoff_doubles_with_jitter_up_to_its_maximum() -> None:
+def test_backoff_grows_with_jitter_up_to_its_maximum() -> None:
     for attempt in range(1, 200):
-        full_ms = min(BACKOFF_FIRST_MS * 2 ** (attempt - 1), BACKOFF_MAX_MS)
+        full_ms = {1: 10_000, 2: 300_000}.get(attempt, 600_000)
         delays = {backoff_ms(number, attempt) for number in range(1, 50)}
         assert len(delays) > 1
         assert all(full_ms // 2 <= delay_ms <= full_ms for delay_ms in delays)
+
+
+def test_by_default_a_task_outlasts_minutes_of_failures() -> None:
+    for number in range(1, 100):
+        pauses = [backoff_ms(number, attempt) for attempt in range(1, DEFAULT_MAX_ATTEMPTS)]
+        assert sum(pauses) >= 150_000
+
+
+def test_all_in_a_state_are_cancelled_and_retried_in_steps() -> None:
+    driver = Driver()
+    driver.do(PushTasks((NewTask(b"1", "a"),) * 1000))
+    driver.push(queue="b")
+    driver.push(queue="a")
+    assert driver.do(SweepTasks("pending", "a", dry_run=True)) == SweepOutcome(1000, 0, "1000")
+    assert driver.do(SweepTasks("pending", "a")) == SweepOutcome(1000, 1000, "1000")
+    assert driver.do(SweepTasks("pending", "a", cursor="1000")) == SweepOutcome(1, 1, None)
+    assert driver.do(SweepTasks("cancelled", cursor="999")) == SweepOutcome(2, 2, None)
+    assert {task.id for task in driver.claims(limit=10)} == {"1000", "1001", "1002"}
+
+
+def test_a_sweep_passes_over_a_task_whose_key_another_has() -> None:
+    driver = Driver()
+    driver.do(SetRetention(2 * DAY_MS, DAY_MS))
+    driver.do(CancelTask(driver.push(key="k").id))
+    driver.wait(DAY_MS)
+    driver.push(key="k")
+    assert driver.do(SweepTasks("cancelled")) == SweepOutcome(1, 0, None)
 
 
 def test_cancel() -> None:

@@ -119,11 +119,11 @@ def test_lists_come_in_pages_in_the_order_of_ids() -> None:
 def test_a_page_ends_before_the_answer_gets_too_big() -> None:
     driver = Driver()
     for number in range(20):
-        driver.open(id=f"{number:016x}", labels={"note": "x" * 10_000})
+        driver.open(id=f"{number:016x}", labels={"note": "\x01" * 10_000})
     page, cursor = driver.machine.list_sessions(limit=20)
     assert 1 < len(page) < 20
     assert cursor == page[-1].id
-    assert sum(session.size_bytes for session in page) <= MAX_ANSWER_BYTES
+    assert sum(session.answer_bytes for session in page) <= MAX_ANSWER_BYTES
 
 
 @pytest.mark.parametrize("limit", [0, -1, 1001])

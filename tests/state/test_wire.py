@@ -93,6 +93,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.ReleaseClaim("r-1"),
     c.CancelTask("t-1"),
     c.RetryTask("t-1"),
+    c.SweepTasks("dead", "mail", "web-1", "17", dry_run=True),
     c.RemoveTasks(("t-1", "t-2")),
     c.AdvanceTime(),
     c.RecordEvent("elected", "node-1", 3, "it timed out", "", 1_790_000_000_000),

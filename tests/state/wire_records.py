@@ -17,6 +17,7 @@ from nefia.state.records import (
     Request,
     Session,
     SessionOutcome,
+    SweepOutcome,
     Task,
     TasksOutcome,
     TaskState,
@@ -65,6 +66,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     TasksOutcome((task(7, TaskState.LEASED),), (True,)),
     TasksOutcome((), ()),
     TimeOutcome(),
+    SweepOutcome(3, 2, "17"),
     Refusal("conflict", "Task 7 is done already."),
     ApplicationOutcome(b"\x00\xff"),
 )

@@ -60,7 +60,7 @@ class Outbox:
 
     async def _work(self) -> None:
         while True:
-            await self._node.waiters.wait(OUTBOX_QUEUE, "", IDLE_SECONDS)
+            await self._node.waiters.wait(OUTBOX_QUEUE, ("",), IDLE_SECONDS)
             held_until = self._clock.now() + LEASE_SECONDS
             try:
                 task = await self._claim()

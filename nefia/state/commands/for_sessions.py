@@ -1,0 +1,89 @@
+"""Commands that change sessions (`state.sessions`)."""
+
+from __future__ import annotations
+
+from msgspec.structs import force_setattr
+
+from nefia.state import limits
+from nefia.state.commands.command import Command
+from nefia.state.limits import (
+    free_text,
+    in_order,
+    labels,
+    lasts,
+    not_empty,
+    printable,
+    session_id,
+)
+
+
+class OpenSession(Command, frozen=True, tag=1):
+    """`id` is 16 random hex digits, made by the leader. Lifetimes come from its configuration."""
+
+    action = "session_open"
+    may_differ = frozenset({"id", "ttl_ms", "idle_timeout_ms"})
+
+    id: str
+    host: str
+    root: str
+    cwd: str
+    user: str
+    shell: str
+    labels: dict[str, str]
+    ttl_ms: int
+    idle_timeout_ms: int
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "labels", in_order(self.labels))
+
+    def check(self) -> None:
+        session_id(self.id)
+        not_empty("host", self.host, limits.MAX_HOST_BYTES)
+        printable("user", self.user)
+        for label in ("root", "cwd", "shell"):
+            free_text(label, getattr(self, label))
+        labels(self.labels)
+        lasts("ttl", self.ttl_ms, 1, limits.MAX_LIFETIME_MS)
+        lasts("idle timeout", self.idle_timeout_ms, 1, limits.MAX_LIFETIME_MS)
+
+
+class TouchSession(Command, frozen=True, tag=2):
+    action = "session_touch"
+    ends_later = True
+
+    id: str
+
+    def check(self) -> None:
+        session_id(self.id)
+
+
+class UpdateSession(Command, frozen=True, tag=3):
+    """None leaves a field as it is; `labels` replaces all labels."""
+
+    action = "session_update"
+    ends_later = True
+
+    id: str
+    cwd: str | None
+    labels: dict[str, str] | None
+
+    def __post_init__(self) -> None:
+        if self.labels is not None:
+            force_setattr(self, "labels", in_order(self.labels))
+
+    def check(self) -> None:
+        session_id(self.id)
+        if self.cwd is not None:
+            free_text("cwd", self.cwd)
+        if self.labels is not None:
+            labels(self.labels)
+
+
+class CloseSession(Command, frozen=True, tag=4):
+    action = "session_close"
+    ends_later = True
+
+    id: str
+
+    def check(self) -> None:
+        session_id(self.id)
