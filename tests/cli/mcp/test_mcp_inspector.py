@@ -55,7 +55,7 @@ def inspect(daemon: Daemon, method: str, *options: str, serve: tuple[str, ...] =
 
 def test_a_session(daemon: Daemon) -> None:
     tools = inspect(daemon, "tools/list")["tools"]
-    assert len(tools) == 5
+    assert len(tools) == 11
 
     made = inspect(daemon, "tools/call", "--tool-name", "nefia.cluster.init")
     assert made["isError"] is False
