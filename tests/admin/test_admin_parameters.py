@@ -45,6 +45,8 @@ VALUES = (
 RIGHT = {
     "any JSON": "1",
     "integer": "1",
+    "`dead` or `cancelled`": '"dead"',
+    "`pending` or `leased`": '"pending"',
     "list of objects": '[{"payload":1}]',
     "list of strings": '["1"]',
 }

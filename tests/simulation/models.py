@@ -278,9 +278,11 @@ class Task:
     ready_from: float | None = None
     lease_to: float | None = None
 
-    @property
-    def rank(self) -> tuple[int, int]:
-        return -self.shown.new.priority, self.shown.number
+    def comes_before(self, other: Task) -> bool:
+        own, its = self.shown.new, other.shown.new
+        if own.priority != its.priority:
+            return own.priority > its.priority
+        return own.queue == its.queue and self.shown.number < other.shown.number
 
     @property
     def surely_ready(self) -> bool:
@@ -399,12 +401,15 @@ class QueueModel(_Model[QueueState]):
             yield state.put(task), (task.shown, True)
 
     def claim(self, state: QueueState, operation: Operation) -> Iterator[Outcome[QueueState]]:
-        """Nobody but a task of which it is not sure may come before one that surely is ready."""
+        """Nobody but a task of which it is not sure may come before one that surely is ready.
+
+        Which queue has its turn among those of the highest priority is left open.
+        """
         args, token = operation.args, state.last_token + 1
         worker, lease_to = args["worker"], _earliest_lease_end(operation)
         wanted = [task for task in state.tasks if _is_wanted(task.shown.new, args)]
-        best = min((task.rank for task in wanted if task.surely_ready), default=None)
-        if best is None:
+        ready = [task for task in wanted if task.surely_ready]
+        if not ready:
             yield state, (None, None)
         told = self.answered_claims.get(token)
         if operation.pending and told is not None and told != args.get("request_id"):
@@ -413,7 +418,7 @@ class QueueModel(_Model[QueueState]):
         if foreseen is not None:
             wanted = [task for task in wanted if (task.shown.number, worker) == foreseen]
         for candidate in wanted:
-            if best is not None and candidate.rank > best:
+            if any(task.comes_before(candidate) for task in ready):
                 continue
             for task in _with_age(candidate, operation):
                 ready_from = task.ready_from or 0.0
