@@ -70,6 +70,7 @@ PROOFS = {
     "damage": "disasters damage --count 100",
     "power": "disasters kill --count 100",
     "crowd": "crowd",
+    "work": "work_trials",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
     "damping": "fitness_trials kills flapping",
 }

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +16,8 @@ from tests.end_to_end import fake_cloud
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.documents import blocks, program
 from tests.end_to_end.sites import CLIENT_SIDE, OUTSIDE, Site
-from tests.hosts import TOOLS, Host, needs
-from tests.opened import Opened
+from tests.end_to_end.systemd import Systemd, only_child
+from tests.hosts import TOOLS, needs
 from tests.waiting import until
 
 DOCUMENT = "docs/services.md"
@@ -34,17 +33,6 @@ protocol bgp {
     ipv4 { import all; export none; };
 }
 """
-TARGETS = ("default", "sysinit", "basic", "shutdown", "sockets")
-BUS = ("dbus.socket", "dbus.service")
-SYSTEM_UNITS = Path("/lib/systemd/system")
-BOOT = """
-echo $$ > "$1/cgroup.procs"
-exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -c '
-    mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec env -i PATH="$PATH" container=nefia \\
-        SYSTEMD_UNIT_PATH="$0" /lib/systemd/systemd --log-target=null --show-status=no' "$2"
-"""
-"""systemd as the first process of a machine that has no other units than those in a directory."""
-
 pytestmark = pytest.mark.netns
 
 
@@ -140,47 +128,6 @@ def test_only_where_the_uplink_works(place: Path) -> None:
         assert not has_address(leader)
 
 
-class Machine(Opened):
-    """A host with a systemd of its own, which knows `units` alone."""
-
-    def __init__(self, units: Path) -> None:
-        self._units = units
-
-    def open(self, stack: ExitStack) -> None:
-        mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-        group = next(Path(where) for _, where, kind, *_ in mounts if kind == "cgroup2")
-        self._group = group / f"nefia-{os.getpid()}"
-        self._group.mkdir()
-        stack.callback(until, self._is_removed, "its control groups are empty")
-        self._host = stack.enter_context(Host())
-        booting = self._host.keep("sh", "-c", BOOT, "sh", str(self._group), str(self._units))
-        self.prefix = (
-            "nsenter",
-            f"--target={only_child(booting)}",
-            *("--net", "--mount", "--pid", "--cgroup"),
-        )
-        until(lambda: self.systemctl("is-active", "default.target") == "active", "it has booted")
-        self.systemctl("start", *BUS)
-
-    def _is_removed(self) -> bool:
-        """Groups go from the innermost outwards, and each once nothing runs there."""
-        try:
-            for path, _, _ in os.walk(self._group, topdown=False):
-                os.rmdir(path)
-        except OSError:
-            return False
-        return True
-
-    def systemctl(self, *arguments: str) -> str:
-        return Daemon.run([*self.prefix, "systemctl", *arguments]).stdout.strip()
-
-
-def only_child(pid: int) -> int:
-    """Once it has one."""
-    children = Path(f"/proc/{pid}/task/{pid}/children")
-    return int(until(children.read_text, f"{pid} has a child"))
-
-
 @needs(*TOOLS, "systemctl", "dbus-daemon", "flock")
 def test_a_systemd_unit(place: Path) -> None:
     etc, units = place / "etc", place / "units"
@@ -188,11 +135,7 @@ def test_a_systemd_unit(place: Path) -> None:
     install("app-lease.service", units / "app-lease.service")
     install("nefia.conf", units / "app.service.d/nefia.conf")
     (units / "app.service").write_text("[Service]\nExecStart=/bin/sleep 1000\n")
-    for name in TARGETS:
-        (units / f"{name}.target").write_text("[Unit]\nDefaultDependencies=no\n")
-    for name in BUS:
-        (units / name).symlink_to(SYSTEM_UNITS / name)
-    with Machine(units) as machine:
+    with Systemd(units) as machine:
         daemon = Daemon(place, "node-1", "127.0.0.1:9700", prefix=machine.prefix)
         values = json.loads(daemon.config.read_text()) | {"services": services("flock", etc)}
         daemon.config.write_text(json.dumps(values))

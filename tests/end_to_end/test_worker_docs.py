@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from shutil import which
-from typing import Any
 
 import pytest
 
-from tests.end_to_end.cluster import Daemon, all_tasks, new_cluster
-from tests.end_to_end.documents import program
+from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
+from tests.end_to_end.work_trials import at_work, finished, ticks, workers
+from tests.hosts import TOOLS, needs
 from tests.waiting import until
-
-DOCUMENT = "docs/worker.md"
 
 
 @pytest.fixture
@@ -28,67 +23,40 @@ def daemon(place: Path) -> Iterator[Daemon]:
         yield cluster.form().wait_leader()
 
 
-@contextmanager
-def running(argv: list[str], **environment: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A worker and all that it starts, for as long as the context lasts."""
-    worker = subprocess.Popen(argv, env=os.environ | environment, start_new_session=True)
-    try:
-        yield worker
-        assert worker.poll() is None, "the worker has ended by itself"
-    finally:
-        os.killpg(worker.pid, 9)
-        worker.wait()
+needs_jq = pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
 
 
-def finished(daemon: Daemon) -> list[dict[str, Any]]:
-    return [task for task in all_tasks(daemon) if task["state"] not in ("pending", "leased")]
+@needs_jq
+def test_results_of_every_kind_through_a_crash(place: Path) -> None:
+    with new_cluster(place, 1) as cluster:
+        workers(cluster.form(), place, failovers=1, copies=1)
 
 
-def test_in_python(daemon: Daemon, place: Path) -> None:
-    script = place / "worker.py"
-    script.write_text(program(DOCUMENT, "worker.py"))
-    with running([sys.executable, str(script), str(daemon.socket), "squares"]):
-        daemon.call("queue_push", queue="squares", payload={"number": 12})
-        daemon.call("queue_push", queue="squares", payload={"no": 1}, max_attempts=1)
-        daemon.call("queue_push", queue="other", payload={"number": 1})
+@needs_jq
+def test_failures_are_told_and_retried_in_bulk(daemon: Daemon, place: Path) -> None:
+    with at_work([daemon], place):
+        for queue, work in (("python", "{}['x' * 100_000]"), ("shell", "exit 3")):
+            payload = {"name": queue, "work": work}
+            daemon.call("queue_push", queue=queue, payload=payload, max_attempts=1)
         until(lambda: len(finished(daemon)) == 2, "both tasks are over")
-        # It goes on while its daemon is away.
-        daemon.kill()
-        daemon.start()
-        daemon.wait_ready()
-        until(lambda: daemon.ask("queue_push", queue="squares", payload={"number": 5}), "a push")
-        until(lambda: len(finished(daemon)) == 3, "the task is over")
-    done, dead, last = finished(daemon)
-    assert (done["state"], done["result"]) == ("done", {"squared": 144})
-    assert (dead["state"], dead["error"]) == ("dead", "KeyError('number')")
-    assert (last["state"], last["result"]) == ("done", {"squared": 25})
+    python, shell = finished(daemon)
+    assert (python["state"], python["error"][:12]) == ("dead", "KeyError('xx")
+    assert (shell["state"], shell["error"]) == ("dead", "deliver ended with 3")
+    daemon.call("queue_push", tasks=[{"payload": 0}] * 1000)
+    for command, said in {
+        "retry --state dead --dry-run": "Dead tasks: 2 would be retried.\n",
+        "retry --state dead --queue shell": "Dead tasks: 1 retried.\n",
+        "cancel --state pending --queue=": "",
+        "cancel 3 --dry-run": "",
+        "cancel --state pending": "Pending tasks: 1001 cancelled.\n",
+    }.items():
+        assert daemon.cli("queue", *command.split()).stdout == said
 
 
-@pytest.mark.skipif(which("jq") is None, reason="the example needs jq")
-def test_in_shell(daemon: Daemon, place: Path) -> None:
-    tools = place / "bin"
-    tools.mkdir()
-    commands = {
-        "worker.sh": program(DOCUMENT, "worker.sh"),
-        "nefia": f'#!/bin/sh\nexec {sys.executable} -m nefia "$@"\n',
-        "deliver": '#!/bin/sh\nread -r payload && [ "$payload" != \'"bad"\' ] && '
-        'printf \'{"got": %s}\' "$payload"\n',
-    }
-    for name, text in commands.items():
-        (tools / name).write_text(text)
-        (tools / name).chmod(0o755)
-    environment = {
-        "PATH": f"{tools}:{os.environ['PATH']}",
-        "NEFIA_STATE_DIR": str(daemon.state_dir),
-        "NO_COLOR": "1",
-    }
-    with running([str(tools / "worker.sh"), "mail"], **environment):
-        daemon.call("queue_push", queue="mail", payload={"to": "a  b"})
-        daemon.call("queue_push", queue="mail", payload="bad", max_attempts=1)
-        until(lambda: len(finished(daemon)) == 2, "both tasks are over")
-    done, dead = finished(daemon)
-    assert (done["state"], done["result"]) == ("done", {"got": {"to": "a  b"}})
-    assert (dead["state"], dead["error"]) == ("dead", "deliver ended with 1")
+@pytest.mark.netns
+@needs(*TOOLS, "systemctl", "dbus-daemon")
+def test_one_task_a_tick(cluster: Cluster, place: Path) -> None:
+    ticks(cluster, place, count=1, seconds=4)
 
 
 def test_watching_from_the_command_line(daemon: Daemon) -> None:
