@@ -165,13 +165,21 @@ def test_a_frozen_daemon_is_ended_too(start: Start) -> None:
 
 
 @pytest.mark.end_to_end
-def test_a_daemon_that_cannot_start_is_shown_with_its_log(start: Start, tmp_path: Path) -> None:
+def test_a_port_that_is_taken_is_told_at_once(start: Start, tmp_path: Path) -> None:
     [daemon] = nodes.lay_out(tmp_path, 1)
     host, _, port = daemon.address.rpartition(":")
     with socket.create_server((host, int(port))):
         dev = start("--nodes", "1", "--directory", str(tmp_path))
-        dev.until(r"(?s)no_daemon: the daemon of node-1 ended at its start \(exit code 2\).*in use")
-        assert dev.process.wait(LIMIT_SECONDS) == 8
+        dev.until(r"address_unavailable: .*in use")
+        assert dev.process.wait(LIMIT_SECONDS) == 1
+
+
+def test_a_daemon_that_cannot_start_is_shown_with_its_log(start: Start, tmp_path: Path) -> None:
+    _, second = nodes.lay_out(tmp_path, 2)
+    (second.directory / "admin.sock").mkdir()
+    dev = start("--nodes", "2", "--directory", str(tmp_path))
+    dev.until(r"(?s)no_daemon: the daemon of node-2 ended at its start \(exit code .*admin.sock")
+    assert dev.process.wait(LIMIT_SECONDS) == 8
 
 
 def test_written_configurations_are_right_and_read_again(tmp_path: Path) -> None:

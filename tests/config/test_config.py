@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -28,7 +27,7 @@ from nefia.config.reactor import (
     Template,
     websocket_url,
 )
-from nefia.config.reader import MAX_CONFIG_BYTES, MAX_MISTAKES_SHOWN
+from nefia.config.reader import MAX_CONFIG_BYTES, MAX_DEPTH, MAX_MISTAKES_SHOWN
 from tests import ROOT
 from tools import configuration
 
@@ -284,11 +283,11 @@ def test_a_file_of_the_greatest_size_is_read_and_a_larger_one_is_not(tmp_path: P
     assert mistakes(path) == [f"{path}:1: is larger than 64KiB; is this nefia.yaml?"]
 
 
-def test_brackets_nested_too_deeply_are_a_mistake(tmp_path: Path) -> None:
-    began = time.process_time()
-    [message] = mistakes(written(tmp_path, "[" * 10_000))
+@pytest.mark.parametrize("levels", [MAX_DEPTH + 2, 10_000])
+def test_brackets_nested_too_deeply_are_a_mistake(tmp_path: Path, levels: int) -> None:
+    """Long before Python's own limit: to get there took 13 s."""
+    [message] = mistakes(written(tmp_path, "[" * levels))
     assert "nested too deeply" in message
-    assert time.process_time() - began < 1.0, "it once took 13 s"
 
 
 def test_an_alias_within_its_own_anchor_ends(tmp_path: Path) -> None:

@@ -135,6 +135,8 @@ class Cluster:
         while not done():
             self._pause(WATCH_SECONDS)
             for daemon in self.daemons:
+                if daemon.awaited is not None:  # on loopback, time will not mend that
+                    raise daemon.awaited
                 if (code := daemon.ended()) is not None:
                     raise NoDaemon(
                         f"the daemon of {daemon.id} ended at its start ({_cause(code)}):\n"

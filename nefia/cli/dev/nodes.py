@@ -23,7 +23,14 @@ from typing import Any
 from attrs import define, field
 
 from nefia.admin import SOCKET_NAME
-from nefia.base.errors import InvalidConfiguration, NefiaError, NoDaemon, OutcomeUnknown, Permission
+from nefia.base.errors import (
+    AddressUnavailable,
+    InvalidConfiguration,
+    NefiaError,
+    NoDaemon,
+    OutcomeUnknown,
+    Permission,
+)
 from nefia.cli.processes import Way
 from nefia.config import load
 from nefia.storage.locking import DirectoryLock
@@ -149,6 +156,8 @@ class DevNode:
     directory: Path
     address: str
     pidfd: int = -1
+    awaited: AddressUnavailable | None = None
+    """What it has said of a port that it waits for."""
     _process: subprocess.Popen[bytes] | None = None
     _silent_until: float = 0.0
     _way: Way = field(init=False)
@@ -212,6 +221,8 @@ class DevNode:
             return self.ask("status", LOOK_SECONDS)
         except OutcomeUnknown:
             self._silent_until = now + SILENCE_SECONDS
+        except AddressUnavailable as error:
+            self.awaited = error
         except NefiaError:
             pass  # it is starting, or ending
         return None
