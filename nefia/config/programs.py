@@ -22,10 +22,12 @@ CommandLine: TypeAlias = Sequence[str]
 SHELL = re.compile(r"(ba|da|z|k)?sh")
 SCRIPT_FOLLOWS = re.compile(r"-[a-zA-Z]*c")
 """The option with which a shell runs the text behind it."""
-INTERPRETER = re.compile(r"python[0-9.]*|perl|ruby|node")
-NO_SCRIPT = ("-c", "-e", "-m")
-"""With these an interpreter runs no file that is named."""
-VALUE_FOLLOWS = ("-o", "+o", "-O", "+O", "-W", "-X", "-I", "-r")
+INTERPRETERS = {
+    SHELL: (("-s",), ("-o", "+o", "-O", "+O")),
+    re.compile(r"python[0-9.]*"): (("-c", "-m"), ("-W", "-X")),
+    re.compile(r"perl|ruby|node"): (("-e",), ("-I", "-r")),
+}
+"""The options with which each runs no file that is named, and those that a value follows."""
 
 _PROGRAMS = ("env", "nice", "ionice", "nohup", "setsid", "stdbuf", "sudo")
 _WORDS = ("exec", "command", "time", "if", "then", "else", "elif", "while", "until", "do", "!", "{")
@@ -34,8 +36,11 @@ WRAPPERS = dict.fromkeys((*_PROGRAMS, *_WORDS), 0) | dict.fromkeys(_WITH_OPERAND
 """They go on to another program, behind so many words that are neither it nor an option."""
 
 TUNNEL_HOOK = re.compile(r"^\s*(?:Pre|Post)(?:Up|Down)\s*=(.*)$", re.IGNORECASE | re.MULTILINE)
-BETWEEN_COMMANDS = re.compile(r"[;&|()`\n]+")
-SHELL_WORD = re.compile(r"""[^\s<>'"]+""")
+QUOTED = r"""(?:'[^']*'|"[^"]*")"""
+SUBSTITUTION = re.compile(r"\$\(([^()$]*)|`([^`]*)`")
+"""It is run even within quotes."""
+SHELL_COMMAND = re.compile(rf"(?:{QUOTED}|[^;&|()`\n])+")
+SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 
 def lacking(config: Config) -> list[str]:
@@ -82,8 +87,9 @@ def _programs(line: CommandLine) -> Iterator[str]:
     name = os.path.basename(program)
     if name in WRAPPERS:
         yield from _programs(_behind(arguments, WRAPPERS[name]))
-    elif SHELL.fullmatch(name) or INTERPRETER.fullmatch(name):
-        yield from _interpreted(arguments, is_shell=bool(SHELL.fullmatch(name)))
+    for interpreter in INTERPRETERS:
+        if interpreter.fullmatch(name):
+            yield from _interpreted(interpreter, arguments)
     # Whatever else is there to be run may be run.
     yield from (each for each in arguments if os.path.isabs(each) and shutil.which(each))
 
@@ -100,16 +106,17 @@ def _behind(arguments: CommandLine, operands: int) -> CommandLine:
     return ()
 
 
-def _interpreted(arguments: CommandLine, *, is_shell: bool) -> Iterator[str]:
+def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterator[str]:
     """The script, or what the text has run that stands in its place."""
+    no_script, value_follows = INTERPRETERS[interpreter]
     words = iter(arguments)
     for each in words:
-        if is_shell and SCRIPT_FOLLOWS.fullmatch(each):
+        if interpreter is SHELL and SCRIPT_FOLLOWS.fullmatch(each):
             yield from _programs_in(next(words, ""))
             return
-        if each == "-s" or (each in NO_SCRIPT and not is_shell):
+        if each in no_script:
             return
-        if each in VALUE_FOLLOWS:
+        if each in value_follows:
             next(words, "")
         elif not each.startswith(("-", "+")):
             yield each if "/" in each else f"./{each}"
@@ -118,8 +125,11 @@ def _interpreted(arguments: CommandLine, *, is_shell: bool) -> Iterator[str]:
 
 def _programs_in(script: str) -> Iterator[str]:
     """Of a line of shell; names that are not in the PATH are taken for the shell's own."""
-    for command in BETWEEN_COMMANDS.split(script):
-        words = [word for word in SHELL_WORD.findall(command) if not word.startswith("$")]
+    substituted = map("".join, SUBSTITUTION.findall(script))
+    for command in SHELL_COMMAND.findall("\n".join([script, *substituted])):
+        written = SHELL_WORD.findall(command)
+        unquoted = [re.sub(QUOTED, lambda found: found[0][1:-1], word) for word in written]
+        words = [word for word in unquoted if not word.startswith("$")]
         while words and "=" in words[0]:
             del words[0]
         yield from (each for each in _programs(words) if "/" in each or shutil.which(each))

@@ -123,6 +123,9 @@ def test_whatever_a_command_line_names_to_be_run_decides(
         (("sh", "a.sh"), ("./a.sh",)),
         (("python3", "-m", "http.server"), ()),
         (("sh", "-s"), ()),
+        (("python3", "-s", "-O", "-I", "{0}"), ("{0}",)),
+        (("sh", "-c", "sed 's|a/b|c|' | sh -c 'true; {0}'"), ("{0}",)),
+        (("sh", "-c", 'echo "$({0})"; {1} "a"'), ("{0}", "{1}")),
     ],
 )
 def test_what_is_missing_is_found_wherever_a_line_names_it(
