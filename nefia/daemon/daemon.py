@@ -42,6 +42,7 @@ from nefia.base.errors import (
     DataInUse,
     DiskFailed,
     NefiaError,
+    NoLeader,
     NotInitialized,
     ShuttingDown,
     unwrapped,
@@ -184,7 +185,9 @@ class Daemon:
         self._actions: Actions | None = None
         self._returns = Returns(self.answer)
         self._node: Node | None = None
-        self._unavailable = NefiaError("the daemon is starting", hint="try again in a moment")
+        self._unavailable: NefiaError = NoLeader(
+            "the daemon is starting", hint="try again in a moment"
+        )
         self._lifetimes = SessionLifetimes(
             ttl_ms=config.session_ttl_minutes * 60_000,
             idle_timeout_ms=config.session_idle_timeout_minutes * 60_000,
@@ -260,13 +263,13 @@ class Daemon:
         )
         nursery.start_soon(self._returns.run)
         # Clients are answered before, since it may take long, and they should hear why.
+        if self._http is not None:  # first: a node that may yet end for want of it must not lead
+            await nursery.start(self._http.run, self._wait_for)
         await nursery.start(self._run_node_for_ever)
         if self._rotation is not None:
             nursery.start_soon(self._rotation.run)
         if self._inviter is not None:
             nursery.start_soon(self._inviter.run)
-        if self._http is not None:
-            await nursery.start(self._http.run)
         _log.info("ready", admin_socket=str(socket_path))
 
     @asynccontextmanager

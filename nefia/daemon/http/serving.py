@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, cast
 
 import structlog
@@ -13,6 +14,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, LifespanState
 from hypercorn.utils import wrap_app
 
+from nefia.base.errors import NefiaError
 from nefia.base.streams import TcpNetwork
 from nefia.daemon import ports
 from nefia.daemon.http.app import AnswerLine, Source, make_app
@@ -52,11 +54,12 @@ class HttpListener:
 
     async def run(
         self,
+        waits: Callable[[NefiaError], None] = lambda _: None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Until cancelled. Raises what `ports.listen` does."""
+        """Until cancelled. `waits` and what is raised: see `ports.listen`."""
         network = TcpNetwork(STALLED_SECONDS)
-        listeners = await ports.listen(network, "http.listen", self._address)
+        listeners = await ports.listen(network, "http.listen", self._address, waits)
         _log.info("http_ready", listen=self._address)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.meters.watch_loop)

@@ -136,5 +136,6 @@ def test_an_address_that_is_taken_is_waited_for(place: Path) -> None:  # noqa: F
         first.wait_ready()
         second.start()
         until(lambda: "http.listen: cannot listen on 127.0.0.1:" in second.log_text, "it says so")
+        assert "address_unavailable: http.listen" in second.cli("cluster", "status").stderr
         first.kill()
         until(lambda: "http_ready" in second.log_text, "it listens")
