@@ -77,6 +77,14 @@ def test_handing_over(cluster: Cluster, leader: Daemon) -> None:
     assert_nothing_is_left(cluster)
 
 
+def test_on_the_leaders_own_machine(leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in every real cluster, no other daemon is there to ask."""
+    monkeypatch.setattr(course, "find_ways", lambda own, *_: [own])
+    plan = prepare(DrillKind.TRANSFER, str(leader.socket), leader.pid)
+    evidence, _ = DrillCourse(plan, 30.0, print).run()
+    assert judge(evidence).passed, judge(evidence)
+
+
 def test_freezing(cluster: Cluster, leader: Daemon) -> None:
     report = drill(follower(cluster, leader), "--kind", "freeze")
     # A frozen leader is only missed after heartbeat_timeout, 1 s after its last heartbeat.

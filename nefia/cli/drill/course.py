@@ -216,7 +216,9 @@ class DrillCourse:
             self._after = None
 
     def _successor_seen(self) -> bool:
-        found = leader_of(self._watch.look(self._drill.before.node_id))
+        # Who has handed over still answers, and on its own machine is the only one who does.
+        away = None if self._drill.kind is DrillKind.TRANSFER else self._drill.before.node_id
+        found = leader_of(self._watch.look(away))
         if found is None or found.term <= self._drill.before.term:
             return False
         self._after = found
