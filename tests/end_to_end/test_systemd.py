@@ -179,8 +179,8 @@ def test_a_manager_that_is_gone_is_no_reason_to_end(
         daemon.kill()
 
 
-def settings() -> dict[str, str]:
-    lines = [line for line in UNIT.read_text().splitlines() if "=" in line and line[0] != "#"]
+def settings(unit: Path = UNIT) -> dict[str, str]:
+    lines = [line for line in unit.read_text().splitlines() if "=" in line and line[0] != "#"]
     return dict(line.split("=", 1) for line in lines)
 
 
@@ -194,6 +194,18 @@ def test_the_unit_fits_the_daemon(place: Path) -> None:
     assert "AF_NETLINK" in unit["RestrictAddressFamilies"]
     assert unit["DeviceAllow"] == "/dev/net/tun rw"
     assert unit["ProtectKernelTunables"] == "no"
+
+
+@pytest.mark.parametrize("name", ["nefia.service", "nefia-guard.service"])
+def test_a_unit_sees_an_environment_below_root_or_home(name: str) -> None:
+    assert settings(UNIT.with_name(name))["ProtectHome"] == "read-only"
+
+
+def test_the_guard_may_make_itself_urgent() -> None:
+    """`machines.py` sees it do so."""
+    unit = settings(UNIT.with_name("nefia-guard.service"))
+    assert unit["RestrictRealtime"] == "no"
+    assert "CAP_SYS_NICE" in unit["CapabilityBoundingSet"]
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze")
