@@ -65,8 +65,8 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
         cluster_id = initialize(config, force=force, settle=settle)
     line(f"Wrote {CERT}, {KEY}, {CA} and {CA_KEY} to {path.parent}, and entered them in {path}.")
     note(
-        f"Whoever has {CA_KEY} can make nodes. Next: nefia daemon here, and nefia cluster invite "
-        "ID for each further node."
+        f"Whoever has {CA_KEY} can make nodes. Next: systemctl enable --now nefia (or nefia "
+        "daemon) here, and nefia cluster invite ID for each further node."
     )
     return cluster_id
 

@@ -58,7 +58,7 @@ def invite(setup: Setup, node_id: str, timeout: float | None) -> None:
     line(f"nefia cluster join {invited['address']} --token {invited['token']}")
     note(
         f"Run it on the machine that is to be {node_id}, before {invited['expires_at']}, then "
-        "nefia daemon there. Whoever has this line can join in its place: send it by a safe way."
+        "start nefia there. Whoever has this line can join in its place: send it by a safe way."
     )
 
 
@@ -98,7 +98,7 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
     _settle(answer, config, own_address, setup.state_dir)
     line(f"This machine is {answer['node_id']} of the cluster {answer['cluster_id']}.")
     _check(setup, config)
-    note("Next: nefia daemon. The node is added by itself once that runs.")
+    note("Next: systemctl enable --now nefia, or nefia daemon. The node is then added by itself.")
 
 
 def _is_taken(path: Path) -> bool:
