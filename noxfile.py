@@ -9,6 +9,16 @@ nox.options.reuse_existing_virtualenvs = True
 nox.options.sessions = ["lint", "types", "tests"]
 
 SOURCES = ("nefia", "tests", "benchmarks", "tools", "noxfile.py")
+PYTHONS = ("3.11", "3.12", "3.13")
+QUICK = (
+    "tests/base",
+    "tests/cli/test_cli_event.py::test_over_tls",
+    "tests/end_to_end/test_systemd.py::test_ready_and_stopping",
+    "tests/net/test_net_acceptor.py",
+    "tests/state/test_wire.py",
+    "tests/tls/test_certificates.py",
+)
+"""Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
 
 
 def install(session: nox.Session, group: str) -> None:
@@ -19,11 +29,18 @@ def install(session: nox.Session, group: str) -> None:
 PYPROJECT = nox.project.load_toml("pyproject.toml")
 
 
-@nox.session
+@nox.session(python=PYTHONS)
 def tests(session: nox.Session) -> None:
-    """The suite, as in README.md."""
+    """The suite, as in README.md, on each Python that is there; on one: `nox -s tests-3.13`."""
     install(session, "test")
     session.run("pytest", *(session.posargs or ["-n", "2", "--dist", "worksteal"]))
+
+
+@nox.session(python=PYTHONS, venv_backend="uv")
+def quick(session: nox.Session) -> None:
+    """Some seconds of the suite, for .ci/run. With uv, since pip would take longer than they."""
+    install(session, "test")
+    session.run("pytest", "--quiet", "-p", "no:cacheprovider", *QUICK, *session.posargs)
 
 
 @nox.session

@@ -125,7 +125,7 @@ def test_without_a_cluster_it_is_this_nodes(tmp_path: Path) -> None:
 
 
 def test_over_tls(tmp_path: Path, token_file: Path) -> None:
-    files = certified(tmp_path / "tls")
+    files = certified(tmp_path / "tls", strict=False)
     config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key, token_file=token_file)
     with serving(config) as node:
         options = ("--url", f"wss://{config.listen}", "--token-file", str(token_file))

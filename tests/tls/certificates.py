@@ -29,7 +29,10 @@ USAGES = {
 
 @frozen(kw_only=True)
 class Recipe:
-    """See the file. `ca`: this is an authority itself. `addresses`: for who is met by them."""
+    """See the file. `ca`: this is an authority itself. `addresses`: for who is met by them.
+
+    `names_signer`: by its key identifier, which Python asks for by default from 3.13 on.
+    """
 
     usages: tuple[str, ...] | None = None
     signer: str = "authority"
@@ -39,6 +42,7 @@ class Recipe:
     addresses: tuple[str, ...] = ()
     good: bool = False
     ca: bool = False
+    names_signer: bool = True
 
 
 RECIPES = {name: Recipe(**each) for name, each in tomllib.loads(RECIPES_FILE.read_text()).items()}
@@ -108,7 +112,7 @@ def _bake(recipe: Recipe, name: str) -> Baked:
         .add_extension(x509.BasicConstraints(recipe.ca, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-    if signing:
+    if signing and recipe.names_signer:
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.key.public_key())
         builder = builder.add_extension(issuer, critical=False)
     if recipe.ca:

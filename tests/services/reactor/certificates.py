@@ -16,6 +16,8 @@ class ReactorFiles(TlsFiles):
         return ssl.create_default_context(cafile=self.ca)
 
 
-def certified(directory: Path, address: str = "127.0.0.1") -> ReactorFiles:
-    files = write(directory, bake(Recipe(ids=(), addresses=(address,)), address))
+def certified(directory: Path, address: str = "127.0.0.1", *, strict: bool = True) -> ReactorFiles:
+    files = write(
+        directory, bake(Recipe(ids=(), addresses=(address,), names_signer=strict), address)
+    )
     return ReactorFiles(files.cert, files.key, files.ca)
