@@ -6,7 +6,6 @@ built in a fresh system of it (mmdebstrap) by packaging/debian/rules.
 
 from __future__ import annotations
 
-import shlex
 import shutil
 import subprocess
 import sys
@@ -14,10 +13,14 @@ import tempfile
 from email.utils import formatdate
 from pathlib import Path
 
+from tools.debian_system import layer, system
+
 ROOT = Path(__file__).parent.parent
 RELEASES = {"bookworm": "deb12", "trixie": "deb13"}
 NEEDED = "ca-certificates,debhelper,dpkg-dev,make,python3-venv"
-AUTHORITIES = Path("/etc/ssl/certs/ca-certificates.crt")
+NETWORK = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
+"""Files by which this machine reaches PyPI: a network may have an authority of its own."""
+BUILD = "cd /root/nefia && env -u TMPDIR PATH=/usr/sbin:/usr/bin DH_QUIET=1 debian/rules binary"
 CHANGELOG = """\
 nefia ({version}) {release}; urgency=medium
 
@@ -28,12 +31,12 @@ nefia ({version}) {release}; urgency=medium
 
 
 def build(source: Path, release: str, out: Path) -> Path:
-    """The package, in `out`, of the program in the git checkout `source`, packed by this one."""
+    """The package, in `out`, of the git checkout `source`, with its units and locked versions."""
     with tempfile.TemporaryDirectory(prefix="nefia-deb-") as name:
         place = Path(name) / "nefia"
-        shutil.copytree(ROOT / "packaging", place / "packaging")
-        debian = shutil.copytree(ROOT / "packaging" / "debian", place / "debian")
-        shutil.copy(ROOT / "LICENSE", debian / "copyright")
+        shutil.copytree(source / "packaging", place / "packaging")
+        debian = shutil.copytree(source / "packaging" / "debian", place / "debian")
+        shutil.copy(source / "LICENSE", debian / "copyright")
         wheel = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(place))
         subprocess.run(wheel, cwd=source, check=True, stdout=subprocess.DEVNULL)
         [built] = place.glob("*.whl")
@@ -55,16 +58,14 @@ def commits(source: Path) -> int:
 def _build_in(release: str, source: Path, out: Path) -> None:
     """Raises CalledProcessError, with what failed on stderr."""
     out.mkdir(parents=True, exist_ok=True)
-    hooks = [
-        f"copy-in {shlex.quote(str(source))} /root",
-        'chroot "$1" sh -c "cd /root/nefia && debian/rules binary"',
-        f'cp "$1"/root/nefia_*.deb {shlex.quote(str(out))}',
-    ]
-    if AUTHORITIES.exists():  # a network may have one of its own
-        hooks.insert(0, f"copy-in {AUTHORITIES} {AUTHORITIES.parent}")
-    argv = ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={NEEDED}", "--format=null"]
-    argv += [f"--customize-hook={hook}" for hook in hooks]
-    subprocess.run([*argv, release, "/dev/null"], check=True)
+    root = source.with_name("system")
+    with layer(system(release, f"--include={NEEDED}"), root):
+        shutil.copytree(source, root / "root/nefia")
+        for path in filter(Path.exists, map(Path, NETWORK)):
+            shutil.copy(path, root / path.relative_to("/"))
+        subprocess.run(["chroot", root, "sh", "-c", BUILD], check=True)
+        [package] = root.glob("root/nefia_*.deb")
+        shutil.copy(package, out)
 
 
 def main() -> None:

@@ -3,7 +3,7 @@
     python -m tests.end_to_end.machines [--from COMMIT] [--release NAME] [--packages EARLIER LATER]
 
 As root. Each machine has a systemd of its own (`nspawn`). The hub is made of the package of an
-earlier commit, by the commands that docs/operations.md has, and later upgraded to that of this one.
+earlier commit, as README.md says, and upgraded to this one by the playbook of docs/operations.md.
 A remote host pings it through its tunnel all the while, and changes go on, of which no acknowledged
 one may be lost. What is typed on the machines is printed with the time since they had booted.
 """
@@ -11,6 +11,7 @@ one may be lost. What is typed on the machines is printed with the time since th
 from __future__ import annotations
 
 import argparse
+import os
 import shlex
 import shutil
 import subprocess
@@ -19,15 +20,17 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from attrs import frozen
 
 from nefia.admin import SOCKET_NAME
-from nefia.cli.drill.gathering import Pusher, node_at
+from nefia.admin.why import degradations
+from nefia.cli.drill.gathering import Pusher, Watch, node_at
 from nefia.cli.processes import Way
-from tests.end_to_end.nspawn import Machine, base_image
+from tests.end_to_end.documents import blocks, program
+from tests.end_to_end.nspawn import LOOK_SECONDS, Machine, base_image
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
 from tests.hosts import Host, Switch
 from tests.opened import Opened
@@ -39,22 +42,7 @@ QUEUE = "machines"
 LATE_SECONDS = 3.0
 """After its systemd has started nefia, a machine gets its address."""
 SETTLE_SECONDS = 2.0
-CONFIG = f"""\
-cluster:
-  enabled: true
-  node_id: "node-1"
-  bind_addr: "10.99.0.1:9700"
-  advertise_addr: "10.99.0.1:9700"
-services:
-  - name: hub-address
-    kind: address
-    address: {FLOATING}/24
-    interface: eth0
-  - name: wg0
-    kind: wireguard
-    config: /etc/wireguard/wg0.conf
-    source: {FLOATING}
-"""
+[CONFIG] = [block.text for block in blocks("README.md") if "hub-address" in block.text]
 
 
 class Hub(Opened):
@@ -73,6 +61,17 @@ class Hub(Opened):
         self.remote = stack.enter_context(Host())
         switch.plug_in(self.remote, "10.99.0.100/24")
         self._began = time.monotonic()
+        stack.enter_context(self._journals_on_failure())
+
+    @contextmanager
+    def _journals_on_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            for machine in self.machines:
+                with suppress(AssertionError):  # it is off
+                    self.type(machine, "journalctl -u nefia -u nefia-guard -n 40 -o short-precise")
+            raise
 
     def say(self, text: str) -> None:
         print(f"{time.monotonic() - self._began:7.1f} s  {text}", flush=True)
@@ -80,9 +79,9 @@ class Hub(Opened):
     def type(self, machine: Machine, command: str, *, shows: bool = True) -> str:
         """A line as an operator types it. Raises AssertionError if it fails."""
         self.say(f"{machine.name}# {command}")
-        done = machine.run("sh", "-c", command)
+        done = machine.run("sh", "-c", f"exec 2>&1; {command}")
         if shows:
-            for line in (done.stdout + done.stderr).splitlines():
+            for line in done.stdout.splitlines():
                 print(f"{'':11}{line}", flush=True)
         return done.stdout
 
@@ -90,27 +89,28 @@ class Hub(Opened):
         sockets = {m.name: m.root / "var/lib/nefia" / SOCKET_NAME for m in self.machines}
         return [Way(name, str(path), None) for name, path in sockets.items()]
 
-    def leader(self) -> Machine | None:
-        """The one that says so."""
-        for machine, way in zip(self.machines, self.ways(), strict=True):
-            status = way.status(1.0)
-            way.close()
-            if status is not None and status["is_leader"]:
-                return machine
-        return None
-
     def settled(self) -> Machine:
         """The leader, once no node has anything to complain of and the tunnel answers."""
 
         def content() -> Machine | None:
-            check = ("nefia", "cluster", "status", "--check")
-            if any(machine.run(*check, check=False).returncode for machine in self.machines):
-                return None
-            return self.leader()
+            time.sleep(LOOK_SECONDS)
+            leader = None
+            for machine, way in zip(self.machines, self.ways(), strict=True):
+                status = way.status(1.0)
+                way.close()
+                if status is None or degradations(status):
+                    return None
+                if status["is_leader"]:
+                    leader = machine
+            return leader
 
         leader: Machine = until(content, "all nodes are content")
         until(self.answers, "the hub answers through the tunnel")
         return leader
+
+    def follower(self) -> Machine:
+        leader = self.settled()
+        return next(each for each in self.machines if each is not leader)
 
     def answers(self) -> bool:
         return "1 received" in self.remote.run("ping", "-c1", "-W1", HUB_IN_TUNNEL, check=False)
@@ -164,13 +164,14 @@ def form(hub: Hub, package: Path, directory: Path) -> None:
     hub.type(first, "nefia cluster init --tls")
     hub.type(first, "systemctl enable --now nefia")
     for machine in others:
-        line = hub.type(first, f"nefia cluster invite {machine.name}").strip()
+        told = hub.type(first, f"nefia cluster invite {machine.name}")
+        [line] = [each for each in told.splitlines() if each.startswith("nefia cluster join")]
         hub.type(machine, line)
         hub.type(machine, "systemctl enable --now nefia")
     hub.settled()
     hub.type(first, "nefia cluster members")
     hub.type(first, "nefia service list")
-    hub.type(first, "nefia drill --yes")
+    hub.type(others[-1], "nefia drill --yes")
     hub.say("The hub is there, and has passed a drill.")
 
 
@@ -178,7 +179,7 @@ def form(hub: Hub, package: Path, directory: Path) -> None:
 
 
 def transfer(hub: Hub, leader: Machine) -> None:
-    hub.type(leader, "nefia cluster transfer-leader")
+    hub.type(leader, f"nefia cluster transfer-leader --to {hub.follower().name}")
 
 
 def kill(hub: Hub, leader: Machine) -> None:
@@ -186,9 +187,10 @@ def kill(hub: Hub, leader: Machine) -> None:
 
 
 def reboot(hub: Hub, leader: Machine) -> None:
-    hub.type(leader, "systemctl reboot")
-    until(lambda: not leader.is_up(), "it goes down")
-    leader.await_booted()
+    hub.say(f"{leader.name}# systemctl reboot")
+    leader.run("systemctl", "reboot", check=False)  # which may end the command itself
+    leader.await_shutdown()
+    leader.boot()
 
 
 def cut_power(hub: Hub, leader: Machine) -> None:
@@ -196,6 +198,9 @@ def cut_power(hub: Hub, leader: Machine) -> None:
     hub.say(f"{leader.name}: its power is cut; back, it gets its address {LATE_SECONDS:.0f} s late")
     leader.cut_power()
     leader.boot()
+    status = ("systemctl", "show", "--property=StatusText", "nefia")
+    until(lambda: "Waiting" in leader.run(*status).stdout, "the daemon waits for its address")
+    hub.type(leader, shlex.join(status))
     time.sleep(LATE_SECONDS)
     leader.connect()
 
@@ -226,19 +231,40 @@ def listening(hub: Hub, what: str, found: list[Silence]) -> Iterator[None]:
     hub.say(f"{what}: the tunnel was silent for {found[-1].seconds:.2f} s")
 
 
-def upgrade(hub: Hub, package: Path, found: list[Silence]) -> None:
-    """As docs/operations.md says: one node after the other, the leader last."""
-    leader = hub.settled()
-    followers = [machine for machine in hub.machines if machine is not leader]
-    for machine in (*followers, leader):
-        with listening(hub, f"upgrade of {machine.name}, {role(machine, leader)}", found):
-            install(hub, machine, package)
-        hub.type(machine, "nefia cluster members -o wide")
-    hub.type(leader, "nefia cluster status -o wide")
+def upgrade(hub: Hub, package: Path, directory: Path) -> None:
+    """By the playbook, with an `ssh` that enters the machines. The leader changes once."""
+    cases = (f'{m.name}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in hub.machines)
+    scripts = {
+        "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
+        "upgrade.sh": program("docs/operations.md", "upgrade.sh"),
+    }
+    for name, text in scripts.items():
+        (directory / name).write_text(text)
+        (directory / name).chmod(0o755)
+    before, started = elections(hub), invocations(hub)
+    names = [machine.name for machine in hub.machines]
+    hub.say(f"upgrade.sh {package.name} {' '.join(names)}")
+    environment = os.environ | {"PATH": f"{directory}:{os.environ['PATH']}"}
+    subprocess.run(["upgrade.sh", package, *names], env=environment, input=b"", check=True)
+    assert not started & invocations(hub), "a daemon or a guard of the earlier package still runs"
+    causes = [cause for term, cause in elections(hub).items() if term not in before]
+    hub.say(f"elections meanwhile: {causes}")
+    assert ["hands over" in cause for cause in causes] == [True]
 
 
-def role(machine: Machine, leader: Machine) -> str:
-    return "the leader" if machine is leader else "a follower"
+def elections(hub: Hub) -> dict[int, str]:
+    """By term, why its leader was elected."""
+    watch = Watch(hub.ways())
+    for way in watch.ways:
+        watch.remember_history(way)
+        way.close()
+    return watch.causes
+
+
+def invocations(hub: Hub) -> set[str]:
+    """The ids that systemd has given the present runs of all daemons and guards."""
+    show = ("systemctl", "show", "--value", "--property=InvocationID", "nefia", "nefia-guard")
+    return {each for machine in hub.machines for each in machine.run(*show).stdout.split()}
 
 
 @contextmanager
@@ -268,10 +294,23 @@ def changes_go_on(hub: Hub) -> Iterator[None]:
     assert not pusher.clean_up()
 
 
+def try_units(hub: Hub) -> None:
+    """The guard's sandbox denies it nothing, and a reload with a faulty nefia.yaml fails."""
+    machine = hub.follower()
+    run = "_SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID nefia-guard)"
+    logged = hub.type(machine, f"journalctl -o cat {run}", shows=False)
+    assert "guard_ready" in logged, logged
+    assert "not_urgent" not in logged, logged
+    assert "memory_not_locked" not in logged, logged
+    hub.type(machine, "systemctl reload nefia")
+    hub.type(machine, "echo 'broken: [' >> /etc/nefia/nefia.yaml; ! systemctl reload nefia")
+    hub.type(machine, "systemctl is-active nefia")
+    hub.type(machine, "sed -i '$d' /etc/nefia/nefia.yaml; systemctl reload nefia")
+
+
 def remove(hub: Hub) -> None:
     """Removal keeps data, keys and configuration; purge does not."""
-    leader = hub.settled()
-    machine = next(each for each in hub.machines if each is not leader)
+    machine = hub.follower()
     data, configuration = machine.root / "var/lib/nefia", machine.root / "etc/nefia"
     hub.type(machine, "apt-get remove --yes nefia", shows=False)
     assert not (machine.root / "usr/bin/nefia").exists()
@@ -310,8 +349,10 @@ def main() -> int:
                 for what, wound in WOUNDS.items():
                     with listening(hub, what, found):
                         wound(hub, hub.settled())
-                upgrade(hub, later, found)
+                with listening(hub, "upgrade of all three", found):
+                    upgrade(hub, later, directory)
             hub.type(hub.settled(), "nefia drill --yes")
+            try_units(hub)
             remove(hub)
     print("\n| what | the tunnel was silent |", "|---|---|", sep="\n")
     for each in found:

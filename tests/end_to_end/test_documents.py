@@ -43,6 +43,7 @@ PROGRAMS = {
     "counter.py": "test_embedding.py",
     "floating_ip.py": "test_recipes.py",
     "hub.conf": "test_recipes.py",
+    "upgrade.sh": "machines.py",
     "unit.sh": "test_recipes.py",
     "nefia.conf": "test_recipes.py",
     "app-lease.service": "test_recipes.py",

@@ -1,0 +1,43 @@
+"""Small systems of Debian, made once by mmdebstrap and kept in the user's cache directory.
+
+Whoever uses one writes into a layer above it, and so finds it fresh each time. As root.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+
+def system(release: str, *options: str) -> Path:
+    """The root directory of a minimal Debian, by these options of mmdebstrap."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "nefia"
+    image = cache / f"{release}-{hashlib.sha256(repr(options).encode()).hexdigest()[:8]}"
+    if not image.exists():
+        cache.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache) as name:
+            unfinished = Path(name) / "root"
+            # It mounts /dev and /proc there, which no clean-up of ours may ever see.
+            argv = ("unshare", "--mount", "mmdebstrap", "--quiet", "--variant=minbase", *options)
+            subprocess.run([*argv, release, unfinished], check=True)
+            unfinished.rename(image)
+    return image
+
+
+@contextmanager
+def layer(image: Path, root: Path) -> Iterator[None]:
+    """Within the block, `root` is a writable copy of `image`. What is written lies beside it."""
+    above, work = root.with_suffix(".above"), root.with_suffix(".work")
+    for each in (root, above, work):
+        each.mkdir(parents=True)
+    layers = f"lowerdir={image},upperdir={above},workdir={work}"
+    subprocess.run(["mount", "-t", "overlay", "-o", layers, "nefia", root], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", root], check=True)
