@@ -41,6 +41,7 @@ from nefia.services.guard.ipc import (
     LeaseHeld,
     Over,
     Pledged,
+    Recipients,
     Reload,
     Renew,
     Section,
@@ -48,7 +49,6 @@ from nefia.services.guard.ipc import (
     Statuses,
     Stop,
     ToGuard,
-    Witnesses,
 )
 from nefia.services.guard.kinds import cleaning_of, to_section
 from nefia.services.guard.tenure import FENCE_AT
@@ -108,7 +108,7 @@ class GuardClient:
         self._services: dict[str, ExternalService] = {}
         self._stop_budget = 0.0
         self._pledge = ""
-        self._witnesses: Sequence[tuple[str, int]] = ()
+        self._recipients: Sequence[tuple[str, int]] = ()
         self._silence: trio.CancelScope | None = None
         self._silent_until = math.inf
         """When the guard must have said that the tenure ends, or it stands still itself."""
@@ -166,9 +166,9 @@ class GuardClient:
         if self._connection is not None:
             self._configure(self._connection)
 
-    def take_witnesses(self, addresses: Sequence[tuple[str, int]]) -> None:
-        self._witnesses = addresses
-        self.tell(Witnesses(list(addresses)))
+    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
+        self._recipients = addresses
+        self.tell(Recipients(list(addresses)))
 
     # What its services ask.
 
@@ -215,7 +215,7 @@ class GuardClient:
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)
             self._connection = connection
             self._loss, self._lost = None, trio.Event()
-            connection.send(Witnesses(list(self._witnesses)))
+            connection.send(Recipients(list(self._recipients)))
             self._found.set()
             self._configure(connection)
             async with trio.open_nursery() as nursery:

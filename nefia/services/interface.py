@@ -157,7 +157,7 @@ class Guard(Protocol):
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Other services than before."""
 
-    def take_witnesses(self, addresses: Sequence[tuple[str, int]]) -> None:
+    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
         """Whom it has to show the secret of a tenure that is over: IP addresses and ports."""
 
     def service(self, config: ServiceConfig) -> Service:

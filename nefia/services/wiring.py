@@ -20,8 +20,8 @@ from nefia.services.health import Health
 from nefia.services.interface import Guard, Service
 from nefia.services.leadership import Leadership
 from nefia.services.program import Program
+from nefia.services.recipients import keep_recipients
 from nefia.services.tunnel.hub import Tunnel
-from nefia.services.witnesses import keep_witnesses
 from nefia.state.commands import Remember
 
 STRAYS_SECONDS = 10.0
@@ -84,7 +84,7 @@ class Equipment:
             nursery.start_soon(self._examination.run)
         nursery.start_soon(self._watch_for_strays)
         if guard is not None:
-            nursery.start_soon(keep_witnesses, node, guard, clock)
+            nursery.start_soon(keep_recipients, node, guard, clock)
 
     def _introduce(self) -> None:
         names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))

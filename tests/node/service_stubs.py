@@ -303,7 +303,7 @@ class StubGuard:
 
     # What the daemon calls.
 
-    def take_witnesses(self, addresses: Sequence[tuple[str, int]]) -> None:
+    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
         pass
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from nefia.base.system import send_datagrams
 from nefia.services.guard.logger import GuardLog
 
-MAX_WITNESSES = 64
+MAX_RECIPIENTS = 64
 _UCRED = struct.Struct("3i")  # socket(7), SO_PEERCRED: pid, uid, gid
 
 
@@ -19,14 +19,14 @@ class Herald:
 
     def __init__(self, log: GuardLog) -> None:
         self._log = log
-        self._witnesses: list[tuple[str, int]] = []
+        self._recipients: list[tuple[str, int]] = []
 
-    def know(self, witnesses: Sequence[tuple[str, int]]) -> None:
+    def know(self, recipients: Sequence[tuple[str, int]]) -> None:
         """IP addresses and ports; those that are told from now on."""
-        self._witnesses = list(witnesses[:MAX_WITNESSES])
+        self._recipients = list(recipients[:MAX_RECIPIENTS])
 
     def tell(self, secret: bytes) -> None:
-        if trouble := send_datagrams(secret, self._witnesses):
+        if trouble := send_datagrams(secret, self._recipients):
             self._log.warning("proof_not_sent", reason=trouble)
 
 

@@ -62,7 +62,7 @@ class Begin(_Message, frozen=True, tag="begin"):
     stop_budget: float
 
 
-class Witnesses(_Message, frozen=True, tag="witnesses"):
+class Recipients(_Message, frozen=True, tag="recipients"):
     """Whom to show the secret of a tenure that is over (`base.pledge`): IP addresses and ports."""
 
     addresses: list[tuple[str, int]]
@@ -135,7 +135,7 @@ class Ask(_Message, frozen=True, tag="ask"):
 
 
 ToGuard: TypeAlias = (
-    Configure | Witnesses | Begin | Renew | End | Start | Stop | Fence | Reload | Ask
+    Configure | Recipients | Begin | Renew | End | Start | Stop | Fence | Reload | Ask
 )
 
 

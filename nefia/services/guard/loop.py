@@ -32,13 +32,13 @@ from nefia.services.guard.ipc import (
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
+    Recipients,
     Reload,
     Renew,
     Start,
     Statuses,
     Stop,
     ToGuard,
-    Witnesses,
     decode_to_guard,
     encode,
 )
@@ -226,7 +226,7 @@ class GuardLoop:
                 machine.renew(now, lease_end)
             case Configure(seq, services):
                 self._clean(seq, [from_section(section) for section in services])
-            case Witnesses(addresses):
+            case Recipients(addresses):
                 self._herald.know(addresses)
             case Begin(seq, term, lease_end, stop_budget):
                 machine.begin(now, seq, term=term, lease_end=lease_end, stop_budget=stop_budget)

@@ -25,7 +25,7 @@ LOOK_SECONDS = 0.5
 _log = structlog.get_logger("nefia.services")
 
 
-async def keep_witnesses(node: Node, guard: Guard, clock: NodeClock) -> None:
+async def keep_recipients(node: Node, guard: Guard, clock: NodeClock) -> None:
     """For ever. While this node leads, they are greeted too, so that they know of a closed port."""
     seen: Configuration | None = None
     greeted_at = clock.now()
@@ -36,7 +36,7 @@ async def keep_witnesses(node: Node, guard: Guard, clock: NodeClock) -> None:
             seen, greeted_at = configuration, now
             others = [each.address for each in configuration.members if each.id != raft.node_id]
             addresses = await _resolved(others)
-            guard.take_witnesses(addresses)
+            guard.take_recipients(addresses)
             pledge = node.replica.applier.machine.succession.pledge
             if raft.leader is not None and pledge:
                 send_datagrams(pledge.encode(), addresses)
@@ -51,7 +51,7 @@ async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
         try:
             [first, *_] = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
         except OSError as error:
-            _log.info("witness_not_found", address=address, reason=str(error))
+            _log.info("recipient_not_found", address=address, reason=str(error))
         else:
             found.append((str(first[4][0]), port))
     return found
