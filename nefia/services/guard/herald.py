@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import struct
 from collections.abc import Sequence
@@ -39,3 +40,9 @@ def process_behind(connection: socket.socket) -> int | None:
         return os.pidfd_open(pid)
     except OSError:
         return None
+
+
+def has_ended(pidfd: int) -> bool:
+    poll = select.poll()
+    poll.register(pidfd, select.POLLIN)
+    return bool(poll.poll(0))

@@ -19,7 +19,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.pledge import SECRET_BYTES
 from nefia.config import ServiceConfig
 from nefia.services.guard.children import Child, Children
-from nefia.services.guard.herald import Herald, process_behind
+from nefia.services.guard.herald import Herald, has_ended, process_behind
 from nefia.services.guard.ipc import (
     MAX_MESSAGE_BYTES,
     VERSION,
@@ -178,6 +178,9 @@ class GuardLoop:
             self._say(hello)
 
     def _daemon_ended(self) -> None:
+        assert self._process is not None
+        if not has_ended(self._process):
+            return  # the event was of the daemon before, whose pidfd had this number
         self._forget_process()
         if self._peer is not None:
             self._hear()  # what it has said last, and the end of its connection
