@@ -10,10 +10,10 @@ from nefia.state.limits import MAX_MEMORIES
 from nefia.state.records import Counters, Memory, Outcome, Refusal, TimeOutcome
 from nefia.state.tables import Table
 
-_PLEDGE = ("nefia.pledge", "acquired")
-"""Where the pledge stands: a record of its own kind could not be read by older versions."""
 OWN_PREFIX = "/"
 """Of the names under which nefia itself remembers something (`state.duty`): no service has one."""
+_PLEDGE = (f"{OWN_PREFIX}pledge", "acquired")
+"""Where the pledge stands: a record of its own kind could not be read by older versions."""
 
 
 class Succession:

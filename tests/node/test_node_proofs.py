@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.base.pledge import SECRET_BYTES, pledge_of
-from nefia.node.proofs import GREETING_SECONDS, SILENCE_SECONDS, Proofs
+from nefia.node.proofs import GREETING_SECONDS, MAX_EARLY, SILENCE_SECONDS, Proofs
 from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
@@ -16,11 +16,16 @@ SECRET = b"s" * SECRET_BYTES
 PLEDGE = pledge_of(SECRET)
 
 
+async def pledge(cluster: Cluster, pledged: str) -> None:
+    replica = cluster.up["n1"].node.replica
+    await replica.change(PledgeTenure(replica.raft.term, pledged))
+    await cluster.until(cluster.is_calm)
+
+
 @pytest.fixture
 async def proofs(cluster: Cluster) -> Proofs:
     """A follower's, of a cluster whose leader has given that pledge."""
-    await cluster.up["n1"].node.replica.change(PledgeTenure(1, PLEDGE))
-    await cluster.until(cluster.is_calm)
+    await pledge(cluster, PLEDGE)
     return cluster.up["n2"].node.proofs
 
 
@@ -36,6 +41,21 @@ async def test_the_secret_proves_it_however_often_it_comes(proofs: Proofs) -> No
         proofs.take(SECRET)
         assert await proves(proofs, PLEDGE)
     assert not await proves(proofs, pledge_of(b"another"))
+
+
+async def test_a_secret_may_come_before_its_pledge_is_applied(cluster: Cluster) -> None:
+    """A leader that dies at once has told nobody that its `acquired` is committed."""
+    proofs = cluster.up["n2"].node.proofs
+    proofs.take(SECRET)
+    await pledge(cluster, PLEDGE)
+    assert await proves(proofs, PLEDGE)
+
+
+async def test_rubbish_does_not_push_a_proof_out(proofs: Proofs) -> None:
+    proofs.take(SECRET)
+    for number in range(2 * MAX_EARLY):
+        proofs.take(number.to_bytes(SECRET_BYTES))
+    assert await proves(proofs, PLEDGE)
 
 
 async def test_nothing_else_does(proofs: Proofs) -> None:
@@ -66,3 +86,12 @@ async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: Proof
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning
     assert cluster.up["n1"].node.proofs.warning == ""
+
+
+async def test_no_greeting_is_missed_of_a_leader_that_has_pledged_nothing(
+    cluster: Cluster, proofs: Proofs
+) -> None:
+    """As when `services:` was emptied: the last pledge stays in the state."""
+    await cluster.up["n1"].node.membership.transfer("n3")
+    await trio.sleep(2 * SILENCE_SECONDS)
+    assert proofs.warning == ""
