@@ -266,8 +266,7 @@ class Election:
         committed_index, committed = raft.log.configuration_at(raft.commit_index)
         removed = not granted and committed_index > 0 and committed.get(message.sender) is None
         if granted:
-            hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
-            self.due = max(self.due, hold)
+            self._leave_the_field_to(message.sender)
         raft.send(
             PreVoteReply(
                 sender=raft.node_id,
@@ -279,6 +278,16 @@ class Election:
                 removed_by_term=raft.log.term_at_or_before(committed_index) if removed else 0,
             )
         )
+
+    def _leave_the_field_to(self, rival: str) -> None:
+        """Two whose pre-votes cross would both win them, and split the vote: one gives up."""
+        raft = self._raft
+        hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
+        asks_too = self._campaign is not None and isinstance(self._campaign.question, PreVote)
+        if asks_too and best_first((raft.node_id, rival), raft.fitness)[0] == rival:
+            self._campaign, self.due = None, hold
+        else:
+            self.due = max(self.due, hold)
 
     def on_request_vote(self, message: RequestVote) -> None:
         raft = self._raft

@@ -382,6 +382,21 @@ def test_who_granted_a_pre_vote_leaves_the_field_to_that_candidate() -> None:
     assert cluster["c"].election.due >= cluster.now + 0.1
 
 
+def test_survivors_that_ask_at_the_same_moment_do_not_split_the_vote() -> None:
+    """On a busy machine the first is late by more than the stagger."""
+    cluster = Cluster(members("abc"))
+    term = cluster.elect("a").term
+    cluster.cut("a", "bc")
+    for node_id in "bc":
+        cluster[node_id].peer_lost(cluster.now, "a")
+    cluster.now += 2 * RANK_STAGGER_SECONDS
+    for node_id in "cb":
+        cluster[node_id].tick(cluster.now)
+        cluster.perform(node_id)
+    cluster.deliver()
+    assert (cluster["b"].role, cluster["b"].term) == (Role.LEADER, term + 1)
+
+
 def test_a_restarted_node_may_ask_once_it_has_tried_its_peers() -> None:
     cluster = Cluster(members("abc"))
     raft = cluster["b"]
