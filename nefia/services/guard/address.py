@@ -10,6 +10,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Callable
+from functools import cache
 from ipaddress import IPv4Address, IPv6Address, ip_interface
 
 from nefia.config.services import AddressConfig
@@ -113,12 +114,10 @@ class _Floating:
 
     def announce(self) -> None:
         """Raises OSError: no such interface, or one that carries no Ethernet frames."""
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
-            raw.setblocking(False)
-            raw.bind((self._interface, 0))
-            mac = raw.getsockname()[4]
-            if len(mac) != _MAC_BYTES:
-                return
+        raw = _packet_socket()
+        raw.bind((self._interface, 0))
+        mac = raw.getsockname()[4]
+        if len(mac) == _MAC_BYTES:
             for frame in _frames(self._address.ip, mac):
                 raw.send(frame)
 
@@ -130,6 +129,13 @@ class _Floating:
             except OSError:
                 # The next one may get through; whether the address is there is not the question.
                 return
+
+
+@cache
+def _packet_socket() -> socket.socket:
+    """One for the life of the guard, which receives nothing: to close one waits 10 ms and more for
+    the kernel, and the next service with it. Raises OSError."""
+    return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK)
 
 
 def _frames(address: IPv4Address | IPv6Address, mac: bytes) -> tuple[bytes, ...]:

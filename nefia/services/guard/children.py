@@ -36,6 +36,7 @@ INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID)
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
+_MAX_STAT_BYTES = 4096
 _PROC = Path("/proc")
 _PF_EXITING = 0x4  # linux/sched.h
 _RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGCHLD)
@@ -156,8 +157,6 @@ class Children:
 
     def census(self) -> tuple[frozenset[int], bool]:
         """The runs that have a process, and whether there is one of none."""
-        if not has_children():
-            return frozenset(), False
         runs = self._attributed().values()
         return frozenset(run for run in runs if run is not None), None in runs
 
@@ -176,6 +175,8 @@ class Children:
 
     def _descendants(self) -> Iterator[_Process]:
         """All that live, parents before their children."""
+        if not has_children():
+            return  # to read all of /proc takes milliseconds, in which an address is nobody's
         below: dict[int, list[_Process]] = {}
         for process in _processes():
             below.setdefault(process.parent, []).append(process)
@@ -261,7 +262,7 @@ def _processes() -> Iterator[_Process]:
     for name in os.listdir(_PROC):
         if name.isdecimal():
             with suppress(OSError):
-                text = (_PROC / name / "stat").read_bytes()
+                text = _stat_of(name)
                 # The name, in parentheses, may hold anything.
                 fields = text[text.rindex(b")") + 2 :].split()
                 state, threads = fields[0], int(fields[17])
@@ -275,6 +276,15 @@ def _processes() -> Iterator[_Process]:
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
                 )
+
+
+def _stat_of(pid: str) -> bytes:
+    """Without pathlib and file objects, which cost more than the kernel does. Raises OSError."""
+    fd = os.open(f"{_PROC}/{pid}/stat", os.O_RDONLY)
+    try:
+        return os.read(fd, _MAX_STAT_BYTES)
+    finally:
+        os.close(fd)
 
 
 def _read(fd: int, count: int) -> bytes | None:

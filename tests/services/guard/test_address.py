@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any
 
 import pytest
 
@@ -62,7 +60,9 @@ def test_it_is_announced_again_with_later_renewals(monkeypatch: pytest.MonkeyPat
     times: list[float] = []
     now = 100.0
     monkeypatch.setattr(address, "Netlink", _Deaf)
-    monkeypatch.setattr(socket, "socket", lambda *_: _Ethernet(lambda: times.append(now - 100.0)))
+    monkeypatch.setattr(
+        address, "_packet_socket", lambda: _Ethernet(lambda: times.append(now - 100.0))
+    )
     plan = address.plan_of(
         AddressConfig(name="floating", address=FLOATING_6, interface="eth0"), lambda: now
     )
@@ -98,15 +98,11 @@ class _Deaf:
     request_gone = request
 
 
-class _Ethernet(nullcontext[Any]):
+class _Ethernet:
     """A packet socket that tells of each frame."""
 
     def __init__(self, tell: Callable[[], None]) -> None:
-        super().__init__(self)
         self._tell = tell
-
-    def setblocking(self, _is_blocking: bool) -> None:
-        pass
 
     def bind(self, _address: tuple[str, int]) -> None:
         pass
