@@ -112,7 +112,7 @@ def _timeouts(config: Config) -> Iterator[Finding]:
 
 def _stop_budget(config: Config) -> Iterator[Finding]:
     raft = config.cluster.raft
-    budget = raft.heartbeat_timeout - raft.leader_lease
+    budget = round(raft.heartbeat_timeout - raft.leader_lease, 6)  # 0.35 - 0.15 < 0.2
     if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < MIN_STOP_BUDGET:
         yield Finding(
             ("cluster.raft.leader_lease", "cluster.raft.heartbeat_timeout", "services"),

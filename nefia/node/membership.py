@@ -57,6 +57,8 @@ RECORD_SECONDS = 0.5
 PROMOTION_SECONDS = 60.0
 """How long an add waits for the learner to catch up. It goes on without the waiting."""
 TRANSFER_SECONDS = 10.0
+LEAVING_SECONDS = 2.0
+"""In its place, how long a node that stops waits for its successor."""
 LEVEL_AGAIN_SECONDS = 0.01
 LEVEL_ENTRIES = 64
 """Who lacks no more of the log can take over at once."""
@@ -375,7 +377,7 @@ class Membership:
         recorded = self.clock.now()
         async with self._stood_down(reason or "leadership is handed over"):
             stopped = self.clock.now()
-            phases = await self._hand_over(to)
+            phases = await self._hand_over(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
         before = {
             "record_ms": _milliseconds(recorded - asked),
             "stop_ms": _milliseconds(stopped - recorded),
@@ -462,8 +464,8 @@ class Membership:
                 self.replica.resign("services have stopped, and the hand-over has failed")
             raise
 
-    async def _hand_over(self, to: str | None) -> dict[str, int]:
-        """The durations of its phases in milliseconds."""
+    async def _hand_over(self, to: str | None, seconds: float) -> dict[str, int]:
+        """The durations of its phases in milliseconds; together they have `seconds`."""
         raft = self.replica.raft
         self.replica.require_leader()
         began, term = self.clock.now(), raft.term
@@ -475,14 +477,14 @@ class Membership:
         def elected() -> bool:
             return raft.term > term and raft.leader_id is not None
 
-        await self.until(decided, TRANSFER_SECONDS)
+        await self.until(decided, seconds)
         caught_up = self.clock.now()
         if raft.leader and not raft.leader.transferring:
             raise PeerUnreachable(
                 f"{target} did not catch up in time, so this node still leads",
                 hint="see the lag in nefia cluster members -o wide",
             )
-        if not await self.until(elected, TRANSFER_SECONDS):
+        if not await self.until(elected, began + seconds - caught_up):
             raise OutcomeUnknown(
                 f"leadership was handed to {target}, but no new leader is known yet",
                 changed=True,

@@ -6,7 +6,6 @@ import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any
@@ -66,8 +65,6 @@ from nefia.storage.store import LogStore
 
 RELAY_SECONDS = 1.0
 """How long a follower waits for the leader's view before it shows its own."""
-HAND_OVER_SECONDS = 2.0
-"""How long a node that stops waits for its successor."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -263,21 +260,14 @@ class Node:
         """A planned stop: services, then leadership, then goodbye. Then cancel `run`."""
         reason = "the daemon stops"
         self.rivals.leaving = True
-        if self.leads:
-            if len(self._raft.log.configuration.voters) > 1:
-                with suppress(NefiaError):  # it ends all the same, and somebody has to lead then
-                    await self.membership.require_successor(None, able=False)
-            await self.services.stand_down(reason)
         if self.leads and len(self._raft.log.configuration.voters) > 1:
-            with self._clock.deadline_scope(self._clock.now() + HAND_OVER_SECONDS):
-                await self._hand_over(reason)
+            try:
+                await self.membership.transfer(None, reason, leaves=True)
+            except NefiaError as error:
+                _log.warning("hand_over_failed", reason=error.message)
+        if self.leads:
+            await self.services.stand_down(reason)
         await self._mesh.goodbye()
-
-    async def _hand_over(self, reason: str) -> None:
-        try:
-            await self.membership.transfer(None, reason, leaves=True)
-        except NefiaError as error:
-            _log.warning("hand_over_failed", reason=error.message)
 
     async def renew_connections(self) -> None:
         """See `Mesh.renew`."""
@@ -323,6 +313,8 @@ class Node:
         if self.joining.is_waiting:
             shown["hint"] = self.joining.hint
         warnings = list(report.voters_are_slow(self._raft))
+        if too_short := self.replica.close_calls.warning(now):
+            warnings.append(too_short)
         if self.likeness.warning:
             warnings.append(self.likeness.warning)
         shown["disk"] = asdict(self._store.room)

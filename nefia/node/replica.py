@@ -27,6 +27,7 @@ from nefia.base.errors import (
     NotLeader,
     Overloaded,
 )
+from nefia.node.close_calls import CloseCalls
 from nefia.node.installer import Installer
 from nefia.node.proposals import Applier, Promise, Proposals, Settle
 from nefia.raft.bounds import ProtocolViolation
@@ -102,6 +103,7 @@ class Replica:
         self.observers: list[Callable[[], None]] = []
         """Called then, and when a snapshot has taken the place of the state."""
         self.notice_observers: list[Callable[[Notice], None]] = []
+        self.close_calls = CloseCalls(raft.options.leader_lease)
         self._store = store
         self._installer = installer
         self._clock = clock
@@ -393,7 +395,9 @@ class Replica:
         lease_end = self.raft.lease_end
         if self.raft.leader is None:
             self._fail_reads()
-        if lease_end == self._lease_end and self._leadership is not None:
+        if lease_end != self._lease_end:
+            self.close_calls.lease_replaced(now, self._lease_end)
+        elif self._leadership is not None:
             return
         self._lease_end = lease_end
         if lease_end > now:

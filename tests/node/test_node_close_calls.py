@@ -1,0 +1,40 @@
+"""Status says when a machine does not keep up with the fast profile (docs/services.md)."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.node.close_calls import ONE_PAUSE_SECONDS, TOO_MANY, WINDOW_SECONDS, CloseCalls
+from nefia.raft.timing import Options
+from tests.node.cluster import SETTINGS, Cluster
+
+FAST = Options(heartbeat_timeout=0.35, election_timeout=0.35, leader_lease=0.15)
+
+
+@pytest.mark.parametrize(("pause_seconds", "warns"), [(0.03, False), (0.11, True)])
+async def test_a_leader_that_pauses_for_most_of_its_lease_says_so(
+    nursery: trio.Nursery, pause_seconds: float, warns: bool
+) -> None:
+    cluster = Cluster(nursery, settings=evolve(SETTINGS, options=FAST))
+    await cluster.form("n1", "n2", "n3")
+    leader = cluster.up["n1"].node
+    for _ in range(TOO_MANY):
+        assert "warning" not in leader.status()
+        cluster.pause("n1")
+        await trio.sleep(pause_seconds)
+        cluster.resume("n1")
+        await trio.sleep(ONE_PAUSE_SECONDS)
+    assert leader.leads
+    assert ("leader_lease (150ms) is too short" in leader.status().get("warning", "")) == warns
+
+
+def test_one_pause_counts_once_and_old_ones_not_at_all() -> None:
+    calls = CloseCalls(FAST.leader_lease)
+    for now in (0.0, 0.01, 0.02, 10.0):
+        calls.lease_replaced(now, now)
+    assert not calls.warning(10.0)
+    calls.lease_replaced(20.0, 19.0)
+    assert calls.warning(20.0)
+    assert not calls.warning(WINDOW_SECONDS + 1)
