@@ -88,6 +88,7 @@ PROOFS = {
     "power": "disasters kill --count 100",
     "crowd": "crowd",
     "work": "work_trials",
+    "fast": "handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
     "damping": "fitness_trials kills flapping",
 }

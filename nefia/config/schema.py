@@ -133,7 +133,7 @@ class ClusterConfig:
     bind_addr: str = setting(
         optional(BIND_ADDRESS, absent=""),
         "",
-        "Where Raft TCP listens, as `host:port`; `0.0.0.0:9700` or `[::]:9700` for every "
+        "Where Raft listens (TCP and UDP), as `host:port`; `0.0.0.0:9700` or `[::]:9700` for every "
         "address. Needed if enabled.",
     )
     advertise_addr: str = setting(

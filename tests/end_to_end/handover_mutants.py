@@ -27,8 +27,8 @@ LONG_BUDGET = {"heartbeat_timeout": "3s", "election_timeout": "3s"}
 MUTANTS = {
     "no wait for predecessors": Mutant(
         "nefia/services/leadership.py",
-        "await self._clock.sleep_until(raft.leader.clear_at)",
-        "pass",
+        "self._clock.deadline_scope(raft.leader.clear_at)",
+        "self._clock.deadline_scope(-math.inf)",
         "kill_stubborn",
         LONG_BUDGET,
     ),

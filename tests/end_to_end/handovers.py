@@ -1,6 +1,6 @@
 """Hand-overs of the leader's services between real daemons, as seen from outside (issue 8).
 
-    python -m tests.end_to_end.handovers [--trials 100] [--kinds kill freeze ...]
+    python -m tests.end_to_end.handovers [--trials 100] [--kinds kill freeze ...] [--fast]
     python -m tests.end_to_end.handovers --mutants [NAME ...]
 
 The first prints a table, and fails if two services ever lived at once. The second takes the safety
@@ -51,6 +51,12 @@ STOP_TIMEOUT = "500ms"
 LOOK_SECONDS = 0.05
 MUTANT_TRIALS = 5
 START_SAMPLES = 20
+FAST = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
+"""The fast profile of docs/services.md."""
+NO_UDP = """table inet no_udp {
+    chain outgoing { type filter hook output priority 0; udp dport 9700 drop; }
+}
+"""
 
 _GUARD = re.compile(r"guard_(?:started|found)\b.*?\bpid\W+(\d+)")
 _random = Random()
@@ -257,6 +263,23 @@ def kill(scene: Scene, leader: Daemon) -> float:
     return at
 
 
+def kill_with_guard(scene: Scene, leader: Daemon) -> float:
+    """Nobody is left to prove anything."""
+    guard = guard_of(leader)
+    assert guard is not None
+    leader.pause()  # or it would start another
+    os.kill(guard, signal.SIGKILL)
+    return kill(scene, leader)
+
+
+def kill_without_udp(scene: Scene, leader: Daemon) -> float:
+    host = scene.hosts.all[scene.host_of(leader)]
+    host.run("nft", NO_UDP)
+    at = kill(scene, leader)
+    host.run("nft", "delete table inet no_udp")
+    return at
+
+
 def freeze(scene: Scene, leader: Daemon) -> float:
     at = boottime()
     leader.pause()
@@ -319,6 +342,14 @@ def transfer(scene: Scene, leader: Daemon) -> float:
     return at
 
 
+def drain(scene: Scene, leader: Daemon) -> float:
+    at = boottime()
+    leader.call("drain", id=leader.node_id)
+    scene.await_successor()
+    scene.cluster.wait_leader().call("resume", id=leader.node_id)
+    return at
+
+
 def _signal_guard(number: signal.Signals) -> Fault:
     def fault(scene: Scene, leader: Daemon) -> float:
         guard = guard_of(leader)
@@ -341,11 +372,14 @@ class Kind:
 
 KINDS = {
     "kill": Kind("kill -9", kill),
+    "kill_both": Kind("kill -9, of its guard too", kill_with_guard),
     "freeze": Kind("SIGSTOP for 5 s", freeze),
     "stutter": Kind("SIGSTOP for 0.3-0.7 s, again and again", stutter),
     "disk": Kind("disk hangs", hang_disk),
     "sigterm": Kind("SIGTERM", terminate),
     "transfer": Kind("transfer", transfer),
+    "drain": Kind("drain", drain),
+    "kill_no_udp": Kind("kill -9, UDP closed", kill_without_udp, on_hosts=True),
     "cut": Kind("cut off", _cut("incoming", "outgoing"), on_hosts=True),
     "cut_incoming": Kind("hears nothing", _cut("incoming"), on_hosts=True),
     "cut_outgoing": Kind("is not heard", _cut("outgoing"), on_hosts=True),
@@ -359,12 +393,14 @@ KINDS = {
 }
 
 
-def measure(names: Sequence[str], trials: int) -> Iterator[tuple[str, HandOver]]:
+def measure(
+    names: Sequence[str], trials: int, raft: Mapping[str, str] | None = None
+) -> Iterator[tuple[str, HandOver]]:
     """By kind, in the order given. Kinds that can share a cluster do, if they are neighbours."""
     for (manners, on_hosts), group in groupby(
         names, key=lambda name: (KINDS[name].manners, KINDS[name].on_hosts)
     ):
-        with staged(manners, on_hosts=on_hosts) as scene:
+        with staged(manners, on_hosts=on_hosts, raft=raft) as scene:
             for name in group:
                 for _ in range(trials):
                     yield name, scene.try_once(KINDS[name].fault)
@@ -412,13 +448,13 @@ def row(title: str, hand_overs: Sequence[HandOver]) -> str:
     )
 
 
-def tabulate(kinds: Sequence[str], trials: int) -> bool:
+def tabulate(kinds: Sequence[str], trials: int, raft: Mapping[str, str]) -> bool:
     """Whether all was well."""
     print(f"The service itself takes {measure_start() * 1000:.0f} ms to begin.\n")
     print("| the leader | hand-overs | overlaps | gap | worst | from the fault | worst |")
     print("|---|---|---|---|---|---|---|", flush=True)
     is_well = True
-    for name, group in groupby(measure(kinds, trials), key=itemgetter(0)):
+    for name, group in groupby(measure(kinds, trials, raft), key=itemgetter(0)):
         hand_overs: list[HandOver] = []
         try:
             for _, hand_over in group:
@@ -447,12 +483,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.end_to_end.handovers")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), metavar="KIND")
     parser.add_argument("--trials", type=int, default=100, help="of each kind (default 100)")
+    parser.add_argument("--fast", action="store_true", help="with the fast profile")
     parser.add_argument("--mutants", nargs="*", choices=MUTANTS, metavar="NAME")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # in good order
     if options.mutants is not None:
         return 0 if try_mutants(options.mutants) else 1
-    return 0 if tabulate(options.kinds, options.trials) else 1
+    return 0 if tabulate(options.kinds, options.trials, FAST if options.fast else {}) else 1
 
 
 if __name__ == "__main__":

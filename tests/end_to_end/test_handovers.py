@@ -12,8 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from tests import ROOT
+from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.handover_mutants import MUTANTS, Mutant
-from tests.end_to_end.handovers import KINDS, HandOver, measure, violation
+from tests.end_to_end.handovers import FAST, KINDS, HandOver, kill, measure, staged, violation
 from tests.end_to_end.patched import patched_tree, planted
 from tests.end_to_end.test_disk import needs_strace
 from tests.hosts import needs_hosts
@@ -23,7 +25,7 @@ TRIALS = 1
 WITHOUT_WAITING = "no wait for predecessors"
 PLAIN = ("kill", "stutter", "sigterm", "transfer")
 STUBBORN = ("kill_stubborn", "transfer_stubborn", "guard")
-CUT = ("cut", "cut_incoming", "cut_outgoing")
+CUT = ("kill_no_udp", "cut", "cut_incoming", "cut_outgoing")
 
 
 def exclusive(names: Sequence[str]) -> None:
@@ -37,6 +39,19 @@ def exclusive(names: Sequence[str]) -> None:
 
 def test_services_of_two_leaders_never_meet() -> None:
     exclusive(PLAIN)
+
+
+def test_after_a_crash_the_successor_goes_by_the_proof() -> None:
+    """With a wait that is too long to come first, however busy the machine is."""
+    long_wait = PATIENT | {"heartbeat_timeout": "10s", "election_timeout": "10s"}
+    with staged("polite", on_hosts=False, raft=long_wait) as scene:
+        assert scene.try_once(kill).overlaps == ()
+        assert any("tenure_proven_over" in each.log_text for each in scene.cluster.daemons)
+
+
+def test_the_fast_profile_is_the_documented_one() -> None:
+    text = (ROOT / "docs" / "services.md").read_text()
+    assert all(f"{key}: {value}" in text for key, value in FAST.items())
 
 
 def test_services_of_a_leader_that_was_frozen_meet_no_others() -> None:
