@@ -52,3 +52,5 @@ class Mutant:
     new: str
     tests: tuple[str, ...]
     simulated: bool = True
+    simulator: str = "core"
+    """Or another of `run.SIMULATORS`, in its place."""

@@ -7,6 +7,7 @@ from tests.mutants.fitness_mutants import FITNESS_MUTANTS
 from tests.mutants.healing_mutants import HEALING_MUTANTS
 from tests.mutants.liar_mutants import LIAR_MUTANTS
 from tests.mutants.mistakes import Mutant
+from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
 
@@ -475,6 +476,7 @@ MUTANTS = (
         SERVICES,
         simulated=False,
     ),
+    *PROOF_MUTANTS,
     *FITNESS_MUTANTS,
     *HEALING_MUTANTS,
     *STORAGE_MUTANTS,

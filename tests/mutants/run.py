@@ -36,15 +36,21 @@ SHOWN_CHARACTERS = 110
 SURVIVED = "SURVIVED"
 SIMULATOR, TEST = "simulator, ", "test: "
 
+SIMULATORS = {
+    "core": ("tests.simulation.core_simulator", "simulate(seed, float(sys.argv[2])).violation"),
+    "successions": ("tests.simulation.successions", "simulate(seed).violation"),
+    "guard": ("tests.services.guard.guard_world", "simulate(seed, 200) and ''"),
+}
+"""Where `simulate` is, and how it is asked for the violation of a seed, which it may also raise."""
 SIMULATION = """
 import sys, nefia
-from tests.simulation.core_simulator import simulate
+from {} import simulate
 assert nefia.__file__.startswith(sys.argv[3]), nefia.__file__
 for seed in range(int(sys.argv[1])):
     try:
-        violation = simulate(seed, float(sys.argv[2])).violation
+        violation = {}
     except Exception as error:
-        violation = f"{type(error).__name__}: {error}"
+        violation = f"{{type(error).__name__}}: {{error}}"
     print(" ".join(violation.split()), flush=True)
     if violation:
         break
@@ -86,7 +92,7 @@ def judged(mutant: Mutant, seeds: int, seconds: float) -> Verdict:
         tree = Path(directory).resolve()
         copy_tree(tree)
         (tree / mutant.file).write_text(planted(mutant, tree))
-        verdict = simulated(tree, seeds, seconds) if mutant.simulated else Verdict()
+        verdict = simulated(tree, mutant, seeds, seconds) if mutant.simulated else Verdict()
         if not verdict.by:
             with suppress(subprocess.TimeoutExpired):
                 verdict = evolve(verdict, by=tested(tree, mutant.tests, TESTS_TIMEOUT_SECONDS))
@@ -103,9 +109,10 @@ def control(mutants: Sequence[Mutant]) -> None:
             raise RuntimeError(f"nothing is planted, and yet there fails {failed}")
 
 
-def simulated(tree: Path, seeds: int, seconds: float) -> Verdict:
+def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict:
     """The first seed that breaks a promise, and which, if any does in time."""
-    command = [sys.executable, "-c", SIMULATION, str(seeds), str(seconds), str(tree)]
+    program = SIMULATION.format(*SIMULATORS[mutant.simulator])
+    command = [sys.executable, "-c", program, str(seeds), str(seconds), str(tree)]
     try:
         end = subprocess.run(
             command, cwd=tree, capture_output=True, text=True, timeout=SIMULATION_TIMEOUT_SECONDS

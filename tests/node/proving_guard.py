@@ -45,6 +45,8 @@ class ProvingGuard(StubGuard):
         self._tell = tell
         self._on_begin = on_begin
         self._proof = self._new_proof()
+        self._proofs: list[TenureProof] = []
+        """Of all tenures of the present daemon."""
 
     def _new_proof(self) -> TenureProof:
         proof = TenureProof(lambda: self._random.randbytes(SECRET_BYTES))
@@ -54,14 +56,15 @@ class ProvingGuard(StubGuard):
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         await super().begin(term, lease_end, stop_budget)
         self._proof = self._new_proof()
+        self._proofs.append(self._proof)
         pledge = "" if self._random.random() < PLEDGELESS else self._proof.tenure_begins()
         self._on_begin(self.node, pledge)
         return pledge
 
     def end(self, reason: str) -> None:
-        if self.has_daemon():
+        if self.has_daemon() and self._back.is_set():
             self._proof.forgo()
-        super().end(reason)
+            super().end(reason)
 
     def vanish(self) -> None:
         self._proof.forgo()
@@ -69,6 +72,7 @@ class ProvingGuard(StubGuard):
 
     def tenure_over(self) -> None:
         self._proof.tenure_over(self.clock.now())
+        self._nursery.start_soon(self._prove, self._proof)
 
     def cut_off(self) -> None:
         """The daemon lives, but its guard has lost it; another may be had after `return_`."""
@@ -77,13 +81,17 @@ class ProvingGuard(StubGuard):
         self._lost.set()
 
     def daemon_ended(self) -> None:
-        self._nursery.start_soon(self._see_off, self._proof)
+        self._nursery.start_soon(self._end, self._proof)
+        while self._proofs:
+            proof = self._proofs.pop()
+            proof.daemon_ended(self.clock.now())
+            self._nursery.start_soon(self._prove, proof)
 
-    async def _see_off(self, proof: TenureProof) -> None:
-        proof.daemon_ended(self.clock.now())
-        await self._end(proof)
-        while proof.due < math.inf:
-            await self.clock.sleep_until(proof.due)
+    async def _prove(self, proof: TenureProof) -> None:
+        while (due := proof.due) < math.inf:
+            await self.clock.sleep_until(due)
+            if proof.due != due:
+                return  # whatever has moved it has begun another of these
             for prove in proof.tick(self.clock.now()):
                 self._tell(self.node, prove.secret)
 

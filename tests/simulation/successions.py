@@ -15,6 +15,7 @@ from random import Random
 
 import trio
 from attrs import define, evolve, field
+from structlog.testing import capture_logs
 
 from nefia.base.clock import NodeClock
 from nefia.base.pledge import SECRET_BYTES
@@ -119,7 +120,7 @@ class Successions:
         self._begun.set()
 
     async def _trouble(self) -> None:
-        while True:
+        while not self.services.lives.overlaps():
             with trio.move_on_after(2.0):
                 await self._begun.wait()
             self._begun = trio.Event()
@@ -127,12 +128,26 @@ class Successions:
             await trio.sleep(self._random.uniform(0, within))
             if self._leader in self._cluster.up:
                 kinds = (self._crash, self._crash, self._crash, self._crash_both, self._lose_guard)
-                self._random.choice((*kinds, self._isolate))(self._leader)
+                unseen = (self._isolate, self._crash_unheard, self._lose_guard_and_lead)
+                self._random.choice((*kinds, *unseen))(self._leader)
 
     def _crash(self, name: str) -> None:
         self._say(f"{name} crashes")
         self._cluster.crash(name)
         self._nursery.start_soon(self._revive, name, self._random.uniform(0.05, 1.5))
+
+    def _crash_unheard(self, name: str) -> None:
+        """What it says last reaches nobody."""
+        self._say(f"{name} is cut off for its last moments")
+        self._cluster.isolate(name)
+
+        async def crash() -> None:
+            await trio.sleep(self._random.uniform(0.01, 0.05))
+            if name in self._cluster.up:
+                self._crash(name)
+            await self._heal(0.0)
+
+        self._nursery.start_soon(crash)
 
     def _crash_both(self, name: str) -> None:
         self._crash(name)
@@ -146,6 +161,11 @@ class Successions:
         assert isinstance(guard, ProvingGuard)
         guard.cut_off()
         self._nursery.start_soon(self._guard_returns, name)
+
+    def _lose_guard_and_lead(self, name: str) -> None:
+        """Another leads at once, while the service inside this daemon still ends."""
+        self._lose_guard(name)
+        self._cluster.up[name].node.replica.resign("as if its disk had failed")
 
     async def _guard_returns(self, name: str) -> None:
         await trio.sleep(self._random.uniform(0.26, 0.4))
@@ -220,12 +240,13 @@ async def _run(seed: int, outcome: Outcome) -> None:
         nursery.cancel_scope.cancel()
 
 
-def simulate_successions(seed: int) -> Outcome:
+def simulate(seed: int) -> Outcome:
     outcome = Outcome()
-    run_simulated(partial(_run, seed, outcome), seed=seed)
+    with capture_logs():
+        run_simulated(partial(_run, seed, outcome), seed=seed)
     return outcome
 
 
 if __name__ == "__main__":
-    shown = simulate_successions(int(sys.argv[1]))
+    shown = simulate(int(sys.argv[1]))
     print(*shown.log, shown.violation or "no two at once", sep="\n")

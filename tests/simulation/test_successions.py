@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from tests.simulation.successions import simulate_successions
+from tests.simulation.successions import simulate
 
 SEEDS = int(os.environ.get("NEFIA_TEST_SUCCESSIONS", "8"))
 
@@ -12,7 +12,7 @@ SEEDS = int(os.environ.get("NEFIA_TEST_SUCCESSIONS", "8"))
 def test_no_two_nodes_run_the_services_whoever_dies_and_whatever_is_sent() -> None:
     proven = 0
     for seed in range(SEEDS):
-        outcome = simulate_successions(seed)
+        outcome = simulate(seed)
         replay = f"replay: python -m tests.simulation.successions {seed}"
         assert not outcome.violation, f"{outcome.violation}\n{replay}"
         proven += outcome.proven

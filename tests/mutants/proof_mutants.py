@@ -1,0 +1,133 @@
+"""The conditions of take-over by proof (docs/services.md), each taken away.
+
+A simulation that is aimed at it has to notice each: of a cluster, or of one guard.
+"""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+LEADERSHIP = "nefia/services/leadership.py"
+PROOF = "nefia/services/guard/proof.py"
+PROOFS = "nefia/node/proofs.py"
+SUCCESSION = "nefia/state/succession.py"
+TENURE = "nefia/services/guard/tenure.py"
+NUMBER = 19
+
+
+def _of_cluster(name: str, file: str, old: str, new: str) -> Mutant:
+    tests = ("tests/simulation/test_successions.py",)
+    return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="successions")
+
+
+def _of_guard(name: str, file: str, old: str, new: str) -> Mutant:
+    tests = ("tests/services/guard/test_guard_tenure.py::test_nothing_is_violated",)
+    return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="guard")
+
+
+PROOF_MUTANTS = (
+    _of_guard(
+        "the daemon is told the secret",
+        PROOF,
+        "return pledge_of(self._secret)",
+        "return self._secret.hex()",
+    ),
+    _of_cluster(
+        "the pledge passes for the secret",
+        PROOFS,
+        "shown = pledge_of(data)",
+        "shown = data.hex()",
+    ),
+    _of_guard(
+        "a guard has one secret for all its tenures",
+        PROOF,
+        "        self._secret = self.new_secret()\n",
+        "        self._secret = secret = self.new_secret()\n"
+        "        self.new_secret = lambda: secret\n",
+    ),
+    _of_cluster(
+        "one pledge for each term",
+        SUCCESSION,
+        "        self.term, self.held = max(self.term, command.term), True\n",
+        "        if command.term == self.term:\n            return TimeOutcome()\n"
+        "        self.term, self.held = max(self.term, command.term), True\n",
+    ),
+    _of_cluster(
+        "services start before acquired is committed",
+        LEADERSHIP,
+        "        await self._insist(acquired)\n",
+        "        with trio.move_on_after(0):\n            await self._insist(acquired)\n",
+    ),
+    _of_cluster(
+        "acquired comes before the wait",
+        LEADERSHIP,
+        "            await self._predecessors_are_over()\n",
+        """\
+            over, run = trio.Event(), type(self)._run
+            async def wait():
+                await self._predecessors_are_over()
+                over.set()
+            async def run_later(tenure):
+                await over.wait()
+                return await run(self, tenure)
+            nursery.start_soon(wait)
+            self._run = run_later
+            await trio.sleep(0.02)
+""",
+    ),
+    _of_cluster(
+        "a pledge outlasts an acquired without one",
+        SUCCESSION,
+        'isinstance(command, PledgeTenure) else ""',
+        "isinstance(command, PledgeTenure) else self.pledge",
+    ),
+    _of_cluster(
+        "the pledge is read before the own no-op is applied",
+        LEADERSHIP,
+        "machine = await self._replica.read()",
+        "machine = self._replica.applier.machine",
+    ),
+    _of_cluster(
+        "it counts across recover",
+        SUCCESSION,
+        "if epoch_of(self.term) == epoch_of(term) else",
+        "if True else",
+    ),
+    _of_cluster(
+        "it goes out while services still end",
+        PROOF,
+        "        if self._is_over:\n",
+        "        if self._secret:\n",
+    ),
+    _of_guard(
+        "it goes out before the clean-up",
+        TENURE,
+        "            self._lives.clean_up_all()\n",
+        "            self._lives.clean_up_all()\n"
+        "            self._proof.tenure_over(self._out.now)\n",
+    ),
+    _of_guard(
+        "the end of the connection passes for that of the process",
+        TENURE,
+        '        self._end("the daemon has gone")\n',
+        '        self._end("the daemon has gone")\n        self._proof.daemon_ended(now)\n',
+    ),
+    _of_cluster(
+        "it goes out while the daemon runs a service of its own",
+        PROOF,
+        "        self._has_daemon = True\n",
+        "",
+    ),
+    _of_guard(
+        "the end of a later daemon passes for that of the tenure's",
+        PROOF,
+        "        self.forgo()\n        self._has_daemon = True\n",
+        "        self._has_daemon = True\n",
+    ),
+    _of_cluster(
+        "the secret of a guard that ran another tenure will do",
+        PROOFS,
+        "pledge not in (self._proven, *self._early)",
+        "not self._proven",
+    ),
+)
