@@ -170,9 +170,9 @@ MUTANTS = (
         9,
         "a granted pre-vote is remembered as a vote",
         ELECTION,
-        "            hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)\n",
+        "            self._leave_the_field_to(message.sender)\n",
         "            raft.vote_for(message.sender)\n"
-        "            hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)\n",
+        "            self._leave_the_field_to(message.sender)\n",
         ELECTIONS,
     ),
     Mutant(

@@ -37,8 +37,10 @@ LOST = 0.2
 """Of the datagrams."""
 TROUBLE_WITHIN_SECONDS = (0.003, 0.01, 0.05, 0.4)
 """After a tenure has begun; small ones are in the middle of it."""
+UNHEARD = 0.25
+"""Of the tenures: nobody hears of their `acquired`, or that it is committed."""
 MAX_ENTRIES_LOST = 12
-RECOVERED_SECONDS = 3.0
+RECOVERED_SECONDS = 1.5
 """How long who was recovered is watched."""
 
 
@@ -62,6 +64,7 @@ class Successions:
         self._pledges: set[str] = set()
         self._begun = trio.Event()
         self._leader = ""
+        self._is_troubled = False
         self._kept_down: set[str] = set()
         self.services = ServiceCluster(
             self._cluster, nursery, SERVICES, lambda process: None, self._new_guard
@@ -103,11 +106,12 @@ class Successions:
     async def _intrude(self) -> None:
         """Somebody who hears all that is said, and can say anything."""
         while True:
-            await trio.sleep(self._random.uniform(0.0, 0.02))
+            await trio.sleep(self._random.uniform(0.0, 0.1))
             hashes = [each for p in self._pledges for each in (p.encode(), bytes.fromhex(p))]
             known = [*sorted(self._secrets), *sorted(hashes), self._random.randbytes(SECRET_BYTES)]
             for name in sorted(self._cluster.up):
-                self._cluster.up[name].node.proofs.take(self._random.choice(known))
+                for data in self._random.sample(known, len(known) // 2):
+                    self._cluster.up[name].node.proofs.take(data)
 
     # Troubles.
 
@@ -117,7 +121,10 @@ class Successions:
         self._leader = node
         if pledge:
             self._pledges.add(pledge)
-        self._begun.set()
+        if self._is_troubled and self._random.random() < UNHEARD:
+            self._random.choice((self._crash_unheard, self._crash_once_acquired))(node)
+        else:
+            self._begun.set()
 
     async def _trouble(self) -> None:
         while not self.services.lives.overlaps():
@@ -128,8 +135,8 @@ class Successions:
             await trio.sleep(self._random.uniform(0, within))
             if self._leader in self._cluster.up:
                 kinds = (self._crash, self._crash, self._crash, self._crash_both, self._lose_guard)
-                unseen = (self._isolate, self._crash_unheard, self._lose_guard_and_lead)
-                self._random.choice((*kinds, *unseen))(self._leader)
+                others = (self._isolate, self._lose_guard_and_lead)
+                self._random.choice((*kinds, *others))(self._leader)
 
     def _crash(self, name: str) -> None:
         self._say(f"{name} crashes")
@@ -148,6 +155,18 @@ class Successions:
             await self._heal(0.0)
 
         self._nursery.start_soon(crash)
+
+    def _crash_once_acquired(self, name: str) -> None:
+        process, acquired = self._cluster.up.get(name), trio.Event()
+
+        def look() -> None:
+            assert process is not None
+            if not acquired.is_set() and process.machine.succession.term == process.raft.term:
+                acquired.set()
+                self._crash_unheard(name)
+
+        if process is not None:
+            process.node.replica.observers.append(look)
 
     def _crash_both(self, name: str) -> None:
         self._crash(name)
@@ -194,8 +213,10 @@ class Successions:
         with trio.fail_after(FORMING_SECONDS):
             await self._cluster.form(*names)
         self._nursery.start_soon(self._intrude)
+        self._is_troubled = True
         with trio.move_on_after(SECONDS):
             await self._trouble()
+        self._is_troubled = False
         await self._recover(names)
         self._outcome.violation = "; ".join(
             f"{one} and {other} ran at once" for one, other in self.services.lives.overlaps()
