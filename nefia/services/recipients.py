@@ -47,10 +47,10 @@ async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
     """All IP addresses of each, as a member may listen at only one; none of an unknown name."""
     found: list[tuple[str, int]] = []
     for address in addresses:
-        host, port = parse_address(address)
         try:
+            host, port = parse_address(address)
             known = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-        except OSError as error:
+        except (OSError, ValueError) as error:  # a leader that lies can write any address
             _log.info("recipient_not_found", address=address, reason=str(error))
         else:
             found += [(str(at[0]), port) for *_, at in known]

@@ -395,6 +395,7 @@ class TestTheseTestsNotice:
             assert process.begin() == ""
             assert process.start(shell(detaching(tmp_path / "pid", "unmarked"))) == ""
             pid = pid_in(tmp_path / "pid")
+            pid_in(tmp_path / "pid.main")  # only now is it certain to be an orphan
             process.end()
             assert lives(pid)
             os.kill(pid, signal.SIGKILL)
