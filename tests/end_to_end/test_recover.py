@@ -88,6 +88,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         until(lambda: "of this cluster" in third.log_text, "it is refused")
         until(lambda: "of this cluster" in leader.log_text, "and told so on the other side")
         assert third.status()["leader_id"] is None
+        until(lambda: "do not run it again" in third.cli("cluster", "why").stdout, "why says so")
         assert leader.status()["term"] == status["term"]
         refused = leader.cli("cluster", "add-peer", "node-3", "--addr", third.address)
         assert refused.returncode == 5

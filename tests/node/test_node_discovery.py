@@ -46,6 +46,14 @@ async def test_a_waiting_node_finds_the_cluster_of_its_peers(cluster: Cluster) -
     assert "hint" not in waiting.node.status()
 
 
+async def test_a_node_among_its_own_peers_says_nothing_of_it(nodes: Cluster) -> None:
+    with capture_logs() as logged:
+        waiting = await nodes.start("n1", peers=("n1",))
+        await trio.sleep(6)
+    assert [each for each in logged if each["log_level"] == "warning"] == []
+    assert waiting.node.status()["hint"].endswith("run nefia cluster init here")
+
+
 async def test_who_comes_by_while_others_are_asked_is_asked_the_next_time() -> None:
     async def look(_address: str, peer: str, _seconds: float) -> Welcome:
         around.meet("n3", "n3:9700")
