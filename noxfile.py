@@ -87,6 +87,7 @@ PROOFS = {
     "damage": "disasters damage --count 100",
     "power": "disasters kill --count 100",
     "crowd": "crowd",
+    "peers": "tunnel_peers",
     "work": "work_trials",
     "fast": "handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",

@@ -72,6 +72,7 @@ PURE_IMPORTS = {
             "hashlib",
             "heapq",
             "immutables",
+            "ipaddress",
             "json",
             "itertools",
             "math",

@@ -21,6 +21,7 @@ READING_ACTIONS = frozenset(
         "queue_get",
         "queue_list",
         "queue_stats",
+        "tunnel_list",
         "watch",
     }
 )

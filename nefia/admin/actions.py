@@ -22,6 +22,7 @@ from msgspec.structs import asdict, replace
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream
 from nefia.admin.rows import Access
 from nefia.admin.table import ACTIONS
+from nefia.admin.tunnel_actions import TunnelActions
 from nefia.admin.views import PushedView, Views, event_view
 from nefia.base.asking import who_asks
 from nefia.base.errors import (
@@ -107,6 +108,7 @@ class Actions:
         self._invite = invite
         self._node = node
         self.lifetimes = lifetimes
+        self._tunnels = TunnelActions(node)
         self._shown_by = Views(0)
         begun = count()
         self._rotations = lru_cache(MAX_ROTATIONS)(lambda *hosts: count(next(begun)))
@@ -284,6 +286,18 @@ class Actions:
         machine = await self._machine(request)
         events = machine.history(request.params.limit)
         return _read(request, {"events": [event_view(event) for event in events]})
+
+    # The peers of tunnels.
+
+    async def tunnel_add(self, request: AdminRequest) -> dict[str, Any]:
+        return await self._tunnels.add(request.params, request.request_id)
+
+    async def tunnel_remove(self, request: AdminRequest) -> dict[str, Any]:
+        return await self._tunnels.remove(request.params, request.request_id)
+
+    async def tunnel_list(self, request: AdminRequest) -> dict[str, Any]:
+        await self._machine(request)
+        return _read(request, await self._tunnels.page(request.params))
 
     # Sessions.
 

@@ -20,6 +20,7 @@ from nefia.admin.parameters import (
 )
 from nefia.admin.queue_table import QUEUE_ACTIONS
 from nefia.admin.rows import DEFAULT_PAGE_RECORDS, Access, Action, paging
+from nefia.admin.tunnel_table import TUNNEL_ACTIONS
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands import (
@@ -75,7 +76,7 @@ ACTIONS: dict[str, Action] = {
         Action(
             "settings",
             Access.NODE,
-            "What all nodes should have alike: `raft:`, the services, and the tunnels' files. So a "
+            "What all nodes should have alike: `raft:`, the services, and their files. So a "
             "node finds out in what it differs from its leader.",
             '`{"settings": {key: digest}}`',
         ),
@@ -307,6 +308,7 @@ ACTIONS: dict[str, Action] = {
             made=CloseSession,
         ),
         *QUEUE_ACTIONS,
+        *TUNNEL_ACTIONS,
         Action(
             "apply",
             Access.CHANGE,

@@ -22,6 +22,9 @@ MAX_DURATION_NANOSECONDS = 2**63 - 1
 """292 years, Go's limit."""
 MAX_SIZE_BYTES = 2**63 - 1
 
+PEER_NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,39}"
+"""What a peer of a tunnel may be called: shorter than any key."""
+
 _NANOSECONDS = {
     "h": 3_600_000_000_000,
     "m": 60_000_000_000,

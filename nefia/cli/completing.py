@@ -51,6 +51,11 @@ def _tasks(result: dict[str, Any]) -> Names:
     return ((each["id"], f"{each['state']} in {each['queue']}") for each in result["tasks"])
 
 
+def _peers(result: dict[str, Any]) -> Names:
+    return ((each["name"], " ".join(each["allowed_ips"])) for each in result["peers"])
+
+
+peer_names = _asking("tunnel_list", _peers, consistency="local")
 node_ids = _asking("members", _members)
 service_names = _asking("service_list", _services, consistency="local")
 

@@ -26,6 +26,7 @@ MODULES = frozenset(
         "service",
         "session",
         "snapshot",
+        "tunnel",
         "watch",
     }
 )

@@ -100,11 +100,11 @@ def inspect(file: Path, form: str) -> None:
 @timeout_option
 @pass_setup
 def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float | None) -> None:
-    """Put the sessions and tasks of FILE in place of all that the cluster has now.
+    """Put the sessions, tasks and tunnels' peers of FILE in place of all that the cluster has now.
 
     It goes through the leader and the log, piece by piece, and takes effect on all nodes at once,
     with the last piece. Members and history stay; request ids are forgotten. A new epoch begins:
-    every later term and task token is larger than any before.
+    every later term and task token is larger than any before. Peers that were removed stay so.
     """
     from nefia.state.replacing import encode_step, steps
     from nefia.storage.snapshot_saved import opened, verify
@@ -115,8 +115,11 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
     _check_application(info)
     counts = {each.kind: each.count for each in info.kinds}
     what = f"{counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks of {info.id}"
+    if peers := counts.get("tunnel_peer"):
+        what = f"{peers} peers of tunnels, {what}"
     if dry_run:
-        line(f"{file} is sound. {what} would replace all sessions and tasks; nothing was changed.")
+        replaced = "all sessions, tasks and peers of tunnels"
+        line(f"{file} is sound. {what} would replace {replaced}; nothing was changed.")
         return
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file) as (_, records):

@@ -9,6 +9,7 @@ from attrs import field, frozen
 
 from nefia.base.text import WrongValue
 from nefia.config.keys import (
+    DIAL_ADDRESS,
     PATH,
     TEXT,
     Kind,
@@ -145,6 +146,12 @@ class WireguardConfig(ServiceBase):
         "",
         "The address from which the hub's packets leave: that of an `address` service that stands "
         "before. Peers behind NAT need it. Empty: as the kernel routes.",
+    )
+    endpoint: str | None = setting(
+        optional(DIAL_ADDRESS, absent=None),
+        "",
+        "Where clients reach the hub, as `host:port`: the `Endpoint` in what `nefia tunnel add` "
+        "prints. Empty: `source` with the file's `ListenPort`.",
     )
     keepalive: float = setting(
         duration(SHORTEST_KEEPALIVE, LONGEST_KEEPALIVE),

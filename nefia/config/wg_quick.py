@@ -11,6 +11,8 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
+from nefia.base.text import PEER_NAME
+
 MAX_FILE_BYTES = 4 * 1024 * 1024
 MAX_PEERS = 10_000
 MAX_PARSED_FILES = 8
@@ -30,6 +32,11 @@ _KNOWN = {"[interface]": _OWN, "[peer]": _PEER}
 _SECRETS = ("privatekey", "presharedkey")
 _KEY = re.compile(r"[A-Za-z0-9+/]{43}=")
 """Base64 of 32 bytes."""
+_NAMING = re.compile(
+    rf"#+\s*(?:(?:(?:friendly_)?name|client|begin|begin_peer)[\s=:]+)?({PEER_NAME})[\s#]*",
+    re.IGNORECASE | re.ASCII,
+)
+"""A comment that names a peer, as people and the common set-up scripts write it."""
 _WORD = re.compile("[a-z]{1,20}")
 """What is none may be a key that stands alone."""
 
@@ -39,6 +46,7 @@ class HubPeer:
     """One [Peer]. Keys are base64; `endpoint` and `keepalive` as wg takes them. "" is none."""
 
     public_key: str
+    name: str
     allowed_ips: tuple[Interface, ...] = ()
     preshared_key: str = field(default="", repr=False)
     endpoint: str = ""
@@ -76,7 +84,7 @@ def parse_hub(text: str) -> Hub:
     for name, pairs in sections:
         _check(name, pairs)
     own = [pair for name, pairs in sections if name == "[interface]" for pair in pairs]
-    peers = tuple(_peer(pairs) for name, pairs in sections if name == "[peer]")
+    peers = tuple(map(_peer, (pairs for name, pairs in sections if name == "[peer]"), _names(text)))
     if len(peers) > MAX_PEERS:
         raise ValueError(f"has {len(peers)} peers; {MAX_PEERS} are the most")
     return Hub(
@@ -120,11 +128,29 @@ def _check(section: str, pairs: Pairs) -> None:
             raise ValueError(f"has a {name} that is no key: 44 characters of base64")
 
 
-def _peer(pairs: Pairs) -> HubPeer:
+def _names(text: str) -> Iterator[str]:
+    """Of each [Peer], by a comment behind, below or above that line; "" without one."""
+    lines = ["", *map(str.strip, text.splitlines()), ""]
+    for above, line, below in zip(lines, lines[1:], lines[2:], strict=False):
+        title, sign, comment = line.partition("#")
+        if title.strip().lower() == "[peer]":
+            found = filter(None, map(_NAMING.fullmatch, (sign + comment, below, above)))
+            yield next((each[1] for each in found), "")
+
+
+def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
+    """Of a peer that nobody has named: by its first address, or else its key."""
+    mark = str(allowed_ips[0].ip)[-32:] if allowed_ips else public_key[:8]
+    return "peer-" + re.sub("[^A-Za-z0-9.]+", "-", mark)
+
+
+def _peer(pairs: Pairs, name: str) -> HubPeer:
+    public_key, allowed_ips = _last(pairs, "publickey"), _networks(pairs, "allowedips")
     keepalive = _last(pairs, "persistentkeepalive")
     return HubPeer(
-        public_key=_last(pairs, "publickey"),
-        allowed_ips=_networks(pairs, "allowedips"),
+        public_key=public_key,
+        name=name or name_for(public_key, allowed_ips),
+        allowed_ips=allowed_ips,
         preshared_key=_last(pairs, "presharedkey"),
         endpoint=_last(pairs, "endpoint"),
         keepalive="" if keepalive.lower() in ("off", "0") else keepalive,

@@ -332,6 +332,7 @@ class Node:
             shown["warning"] = "; ".join(warnings)
         if services := self.services.status():
             shown["services"] = services
+            report.pass_on_remarks(services, shown)
         self.annotate(shown)
         return shown
 

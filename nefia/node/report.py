@@ -218,3 +218,11 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
     if not reachable:
         return "Unreachable"
     return "Follower" if member.voter else "Learner"
+
+
+def pass_on_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
+    """What services have to say in their `detail` is said by the status too."""
+    for kind in ("note", "warning"):
+        remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]
+        if said := "; ".join(filter(None, remarks)):
+            status[kind] = said

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 import structlog
 import trio
-from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
@@ -22,25 +21,11 @@ from nefia.services.leadership import Leadership
 from nefia.services.program import Program
 from nefia.services.recipients import keep_recipients
 from nefia.services.tunnel.hub import Tunnel
-from nefia.state.commands import Remember
+from nefia.services.tunnel.shared import OfReplica
 
 STRAYS_SECONDS = 10.0
 
 _log = structlog.get_logger("nefia.services")
-
-
-@frozen
-class _Memory:
-    """Implements `EndpointMemory` by the replicated state."""
-
-    node: Node
-    service: str
-
-    def remembered(self) -> Mapping[str, str]:
-        return self.node.replica.applier.machine.succession.remembered(self.service)
-
-    async def remember(self, key: str, value: str) -> None:
-        await self.node.replica.change(Remember(self.service, key, value))
 
 
 class Equipment:
@@ -124,8 +109,7 @@ class Equipment:
         assert self._guard is not None
         service = self._guard.service(config)
         if isinstance(config, WireguardConfig):
-            memory = _Memory(self._node, config.name)
-            return Tunnel(service, memory, self._clock)
+            return Tunnel(service, OfReplica(self._node.replica, config.name), self._clock)
         return service
 
     async def _watch_for_strays(self) -> None:

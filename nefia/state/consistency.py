@@ -10,7 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
-from nefia.state.records import Counters, Event, Memory, Record, Request, Session, Task, TaskState
+from nefia.state.records import (
+    Counters,
+    Event,
+    Memory,
+    Record,
+    Request,
+    Session,
+    Task,
+    TaskState,
+    TunnelPeer,
+)
+from nefia.state.tunnels import clash_among
 
 
 class Consistency:
@@ -77,6 +88,7 @@ def _checked(
 ) -> Iterator[tuple[str, Record]]:
     consistency = Consistency(counters.time_ms, counters.last_task, counters.last_token)
     names: set[object] = set()
+    peers: dict[tuple[str, str], TunnelPeer] = {}
     newest_event, last_expiry_ms = 0, 0
     for kind, record in records:
         match record:
@@ -102,6 +114,22 @@ def _checked(
                 if (record.service, record.key) in names:
                     raise InvalidArgument(f'"{record.key}" is remembered twice.')
                 names.add((record.service, record.key))
+            case TunnelPeer():
+                heed_peer(record, peers)
             case Counters():
                 raise InvalidArgument("There are counters twice.")
         yield kind, record
+    _require_together(peers.values(), counters.time_ms)
+
+
+def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer]) -> None:
+    """Put it to those `before`. Raises InvalidArgument and TooLarge."""
+    peer.check()
+    if (peer.service, peer.public_key) in before:
+        raise InvalidArgument(f"The key of the peer {peer.name} is there twice.")
+    before[peer.service, peer.public_key] = peer
+
+
+def _require_together(peers: Iterable[TunnelPeer], time_ms: int) -> None:
+    if clash := clash_among(peers, time_ms):
+        raise InvalidArgument(clash)

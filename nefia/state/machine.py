@@ -45,15 +45,17 @@ from nefia.state.records import (
     Task,
     TaskState,
     TimeOutcome,
+    TunnelPeer,
     session_happening,
     task_happening,
 )
-from nefia.state.replacing import Replacement
+from nefia.state.replacing import Part, Replacement
 from nefia.state.requests import Requests, with_texts, without_texts
 from nefia.state.sessions import Sessions
 from nefia.state.succession import Succession
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, sum_of
 from nefia.state.task_index import turn_ms
+from nefia.state.tunnels import Tunnels, clash_among
 
 T = TypeVar("T")
 
@@ -87,6 +89,7 @@ class Machine:
         events: Iterable[Event] = (),
         memories: Iterable[Memory] = (),
         application: Application | None = None,
+        peers: Iterable[TunnelPeer] = (),
     ) -> None:
         self.application = application
         """Of the program that embeds this node; None in a daemon."""
@@ -98,6 +101,7 @@ class Machine:
         self._requests = Requests(requests)
         self._history = History(events)
         self.succession = Succession(counters, memories)
+        self.tunnels = Tunnels(peers)
         self._replacement: Replacement | None = None
         self.replaced = 0
         """How often another state was put in place of this one, unseen by those who watch."""
@@ -132,6 +136,9 @@ class Machine:
             commands.PledgeTenure: self.succession.acquire,
             commands.ReleaseTenure: self.succession.release,
             commands.Remember: self.succession.remember,
+            commands.AddTunnelPeer: self.tunnels.add,
+            commands.RemoveTunnelPeer: self.tunnels.remove,
+            commands.RestoreTunnelPeers: self._restore_part,
             commands.ApplicationCommand: self._apply_to_application,
         }
 
@@ -253,7 +260,7 @@ class Machine:
         self._replacement = Replacement(command, now)
         return TimeOutcome()
 
-    def _restore_part(self, command: commands.RestorePart, now: int) -> Outcome:
+    def _restore_part(self, command: Part, now: int) -> Outcome:
         replacement = self._replacement
         if replacement is None or not replacement.is_next(command):
             return Refusal(
@@ -279,6 +286,9 @@ class Machine:
                 f"The snapshot is {ahead} epochs ahead, and members believe {MAX_EPOCHS_AHEAD}.",
             )
         old, self._replacement = self._queue, None
+        if clash := clash_among(new.peers.values(), new.begin.time_ms):
+            return Refusal("invalid_argument", f"{clash} The restore has ended.")
+        self.tunnels = self.tunnels.replaced_by(new.peers.values())
         new.queue.index.inserted()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
@@ -324,6 +334,7 @@ class Machine:
             + self._queue.table.digest()
             + self._requests.table.digest()
             + self._history.table.digest()
+            + self.tunnels.table.digest()
             + self.succession.table.digest()
             + (self.application.digest() if self.application else 0)
         )
@@ -340,6 +351,7 @@ class Machine:
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
             self._queue.next_expiry_ms,
             self._requests.next_expiry_ms,
+            self.tunnels.next_expiry_ms(self.time_ms),
             self._replacement.end_ms if self._replacement else None,
         )
         return min((time for time in times if time is not None), default=None)
@@ -448,7 +460,7 @@ class Machine:
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
         events, event_numbers = self._history.table.records, self._history.numbers()
-        memories = self.succession.in_order()
+        memories, peers = self.succession.in_order(), self.tunnels.table.records
         application = self.application.records() if self.application else ()
         counters = self._counters()
 
@@ -464,6 +476,8 @@ class Machine:
                 yield "event", events[number]
             for _, memory in memories:
                 yield "memory", memory
+            for place in sorted(peers):
+                yield "tunnel_peer", peers[place]
             yield from application
 
         return records()
@@ -483,6 +497,7 @@ class Machine:
         requests: list[Request] = []
         events: list[Event] = []
         memories: list[Memory] = []
+        peers: list[TunnelPeer] = []
         state: ApplicationState | None = None
         parts: list[ApplicationPart] = []
         for _, record in checked(records):
@@ -499,6 +514,8 @@ class Machine:
                     events.append(record)
                 case Memory():
                     memories.append(record)
+                case TunnelPeer():
+                    peers.append(record)
                 case ApplicationState():
                     state = record
                 case ApplicationPart():
@@ -506,7 +523,7 @@ class Machine:
         assert counters is not None
         application = hosted(host, state, parts)
         all_tasks = tuple(tasks.values())
-        return cls(counters, sessions, all_tasks, requests, events, memories, application)
+        return cls(counters, sessions, all_tasks, requests, events, memories, application, peers)
 
     def _counters(self) -> Counters:
         queue = self._queue

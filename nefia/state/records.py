@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import force_setattr, replace
 
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
-from nefia.state import limits
+from nefia.state import limits, tunnel_terms
 from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS, between, in_order
 
 RECORD_OVERHEAD_BYTES = 2048
@@ -229,6 +229,41 @@ class QueueRates:
     failed: float
 
 
+class PeerState(StrEnum):
+    ACTIVE = "active"
+    EXPIRED = "expired"
+    REMOVED = "removed"
+
+
+class TunnelPeer(_Value, frozen=True):
+    """A peer of the tunnel `service`. It takes the place of one with its key in the tunnel's file,
+    and so the record stays when it has expired (`expires_ms`; 0: never) or `is_removed`.
+
+    `sealed_key` is its preshared key (`tls.tunnel_keys`), `endpoint` where the hub calls it before
+    it was ever heard; both may be empty.
+    """
+
+    service: str
+    name: str
+    public_key: str
+    allowed_ips: tuple[str, ...]
+    sealed_key: bytes = b""
+    endpoint: str = ""
+    keepalive_seconds: int = 0
+    expires_ms: int = 0
+    is_removed: bool = False
+
+    def check(self) -> None:
+        tunnel_terms.peer_terms(self)
+        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds)
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+
+    def state(self, now: int) -> PeerState:
+        if self.is_removed:
+            return PeerState.REMOVED
+        return PeerState.EXPIRED if 0 < self.expires_ms <= now else PeerState.ACTIVE
+
+
 # Outcomes: what a change has come to. The tag, which is never given to another, comes first.
 
 
@@ -282,8 +317,21 @@ class ApplicationOutcome(_Value, frozen=True, tag=5):
     result: bytes
 
 
+class TunnelOutcome(_Value, frozen=True, tag=6):
+    """The peer as the change left it, and whether it was otherwise before."""
+
+    peer: TunnelPeer
+    changed: bool
+
+
 Outcome: TypeAlias = (
-    SessionOutcome | TasksOutcome | SweepOutcome | TimeOutcome | Refusal | ApplicationOutcome
+    SessionOutcome
+    | TasksOutcome
+    | SweepOutcome
+    | TimeOutcome
+    | Refusal
+    | ApplicationOutcome
+    | TunnelOutcome
 )
 
 
@@ -307,6 +355,8 @@ class Request(_Value, frozen=True):
                 raise InvalidArgument(f'"{code}" is no code of an error.')
             case SessionOutcome(session):
                 session.check()
+            case TunnelOutcome(peer):
+                peer.check()
             case TasksOutcome(tasks):
                 for task in tasks:
                     task.check_times()
@@ -320,6 +370,8 @@ class Request(_Value, frozen=True):
             case TasksOutcome(tasks):
                 texts = [len(each.payload) + len(each.result) + len(each.error) for each in tasks]
                 return OUTCOME_OVERHEAD_BYTES * (1 + len(tasks)) + sum(texts)
+            case TunnelOutcome():
+                return RECORD_OVERHEAD_BYTES
             case ApplicationOutcome(result):
                 return OUTCOME_OVERHEAD_BYTES + len(result)
         return OUTCOME_OVERHEAD_BYTES
@@ -424,7 +476,15 @@ class ApplicationPart:
 
 
 Record: TypeAlias = (
-    Counters | Session | Task | Request | Event | Memory | ApplicationState | ApplicationPart
+    Counters
+    | Session
+    | Task
+    | Request
+    | Event
+    | Memory
+    | TunnelPeer
+    | ApplicationState
+    | ApplicationPart
 )
 
 KINDS: dict[str, type[Record]] = {
@@ -434,6 +494,7 @@ KINDS: dict[str, type[Record]] = {
     "request": Request,
     "event": Event,
     "memory": Memory,
+    "tunnel_peer": TunnelPeer,
     "application": ApplicationState,
     "application_part": ApplicationPart,
 }

@@ -16,17 +16,20 @@ from typing import TypeAlias
 import msgspec
 
 from nefia.base.errors import InvalidArgument
-from nefia.state.commands import BeginRestore, EndRestore, RestorePart
-from nefia.state.consistency import Consistency, checked
+from nefia.state.commands import BeginRestore, EndRestore, RestorePart, RestoreTunnelPeers
+from nefia.state.consistency import Consistency, checked, heed_peer
 from nefia.state.queue import Queue
-from nefia.state.records import Counters, Record, Session, Task
+from nefia.state.records import Counters, Record, Session, Task, TunnelPeer
 from nefia.state.sessions import Sessions
+from nefia.state.tunnel_terms import MAX_NETWORKS_TO_REMOVE
 
-Step: TypeAlias = BeginRestore | RestorePart | EndRestore
+Part: TypeAlias = RestorePart | RestoreTunnelPeers
+Step: TypeAlias = BeginRestore | Part | EndRestore
 
 PART_BYTES = 64 * 1024
 """Of the records of a part, which takes one record more: some milliseconds to apply."""
 MAX_PART_TASKS = 500
+MAX_PART_PEERS = 200
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_step = msgspec.msgpack.Decoder(Step).decode
@@ -49,7 +52,7 @@ def decode_step(text: str) -> Step:
 
 
 def steps(restore_id: str, records: Iterable[tuple[str, Record]], term: int) -> Iterator[Step]:
-    """What brings the state of a snapshot, which was taken in `term`: its sessions and tasks.
+    """What brings the state of a snapshot, which was taken in `term`: sessions, tasks, peers.
 
     Its history is that of another time or cluster, and its request ids are of changes that need
     not have happened here; both stay behind. Raises DataDamaged.
@@ -66,13 +69,20 @@ def steps(restore_id: str, records: Iterable[tuple[str, Record]], term: int) -> 
         ready_before_task=counters.ready_before_task,
     )
     number = 0
-    for sessions, tasks in _parts(source):
+    peers: list[TunnelPeer] = []
+    for sessions, tasks in _parts(source, peers):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
+        number += 1
+    for first in range(0, len(peers), MAX_PART_PEERS):
+        yield RestoreTunnelPeers(restore_id, number, tuple(peers[first : first + MAX_PART_PEERS]))
         number += 1
     yield EndRestore(restore_id, number, max(term, counters.last_token))
 
 
-def _parts(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[list[Session], list[Task]]]:
+def _parts(
+    records: Iterable[tuple[str, Record]], peers: list[TunnelPeer]
+) -> Iterator[tuple[list[Session], list[Task]]]:
+    """The tunnels' peers are put into `peers` meanwhile."""
     sessions: list[Session] = []
     tasks: list[Task] = []
     size_bytes = 0
@@ -84,6 +94,8 @@ def _parts(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[list[Session
             case Task():
                 tasks.append(record)
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
+            case TunnelPeer():
+                peers.append(record)
             case _:
                 continue
         if size_bytes >= PART_BYTES or len(tasks) >= MAX_PART_TASKS:
@@ -110,20 +122,35 @@ class Replacement:
         )
         self.sessions = Sessions(())
         self.queue = Queue((), counters)
+        self.peers: dict[tuple[str, str], TunnelPeer] = {}
+        self._peers_networks = 0
         self._consistency = Consistency(begin.time_ms, begin.last_task, begin.last_token)
 
-    def is_next(self, part: RestorePart) -> bool:
+    def is_next(self, part: Part) -> bool:
         return (part.restore_id, part.number) == (self.begin.restore_id, self.parts)
 
-    def add(self, part: RestorePart, now: int) -> None:
+    def add(self, part: Part, now: int) -> None:
         """Raises InvalidArgument for what cannot be part of a state; then no other can follow."""
+        if isinstance(part, RestorePart):
+            self._add_records(part)
+        else:
+            self._add_peers(part)
+        self.parts += 1
+        self.touched_ms = now
+
+    def _add_peers(self, part: RestoreTunnelPeers) -> None:
+        for peer in part.peers:
+            heed_peer(peer, self.peers)
+            self._peers_networks += len(peer.allowed_ips)
+        if max(len(self.peers), self._peers_networks) > MAX_NETWORKS_TO_REMOVE:
+            raise InvalidArgument("The tunnels have more peers than those of any state.")
+
+    def _add_records(self, part: RestorePart) -> None:
         sessions, tasks = part.records()
         self._consistency.heed(sessions, tasks)
         for session in sessions:
             self.sessions.insert(session)
         self.queue.insert(tasks)
-        self.parts += 1
-        self.touched_ms = now
 
     @property
     def end_ms(self) -> int:

@@ -452,6 +452,7 @@ RECORDS: Codec[Record] = Codec(
         6: records.Memory,
         7: records.ApplicationState,
         8: records.ApplicationPart,
+        9: records.TunnelPeer,
     }
 )
 """What snapshots hold."""

@@ -31,14 +31,20 @@ def _configured() -> Iterator[None]:
 
 with _configured():
     from cryptography import x509
+    from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
     from cryptography.x509.oid import ExtendedKeyUsageOID
     from OpenSSL import SSL, crypto
 
 __all__ = [
+    "AESSIV",
+    "HKDF",
     "SSL",
     "ExtendedKeyUsageOID",
+    "InvalidTag",
     "crypto",
     "ec",
     "ed25519",
@@ -46,4 +52,5 @@ __all__ = [
     "rsa",
     "serialization",
     "x509",
+    "x25519",
 ]

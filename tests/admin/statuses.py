@@ -76,3 +76,19 @@ LEADING = {
 }
 FAILED = {"name": "vpn", "state": "waiting", "wanted": True, "error": "wg-quick ended with 1"}
 NONE: dict[str, Any] = {"leader_id": None, "leader_addr": None, "last_contact_ms": 12_340}
+
+
+LAPTOP = {
+    "name": "laptop",
+    "endpoint": None,
+    "latest_handshake": "1970-01-01T00:01:00Z",
+    "received_bytes": 1536,
+    "sent_bytes": 0,
+}
+TUNNEL = {
+    "name": "wg0",
+    "kind": "wireguard",
+    "state": "running",
+    "failures": 0,
+    "detail": {"peer_count": 2, "connected_count": 1, "peers": [LAPTOP, LAPTOP]},
+}

@@ -269,11 +269,12 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
         peers=(
             HubPeer(
                 public_key="A=",
+                name="peer-10.0.0.2",
                 allowed_ips=(ip_interface("10.0.0.2/32"),),
                 endpoint="x:1",
                 keepalive="25",
             ),
-            HubPeer(public_key="B="),
+            HubPeer(public_key="B=", name="peer-B-"),
         ),
     )
 

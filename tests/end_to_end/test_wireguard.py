@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
+from base64 import b64decode
 from pathlib import Path
 
 import pytest
 
+from nefia.config.wg_quick import read_hub
+from tests.end_to_end.tunnel_peers import Office, reaches
 from tests.end_to_end.tunnel_table import MAX_LOSS_SECONDS, Tunnelled
 from tests.end_to_end.tunnels import needs_wireguard
 from tests.waiting import until
@@ -26,3 +30,29 @@ def test_remote_hosts_follow_the_leader(tmp_path: Path) -> None:
             assert max(losses) < MAX_LOSS_SECONDS, (kind, losses)
             until(tunnelled.has_one_hub, "only the leader has a tunnel")
         assert tunnelled.remote_configurations() == before
+
+
+@needs_wireguard
+def test_peers_are_added_and_removed_for_every_hub(tmp_path: Path) -> None:
+    with Office(tmp_path) as office:
+        office.tunnel("add", "laptop", "--preshared-key", "--output", str(office.laptop_file))
+        refused = office.follower().cli("tunnel", "add", "site", "--allowed-ips", "10.231.8.64/26")
+        assert "of the leader's eth0" in refused.stderr
+        office.kill_at_answer("remove", "peer-10.77.0.11")
+        office.await_hub()
+        office.laptop.run("wg-quick", "up", str(office.laptop_file))
+        until(lambda: reaches(office.laptop), "the laptop has its tunnel")
+        assert "2 imported, 1 known" in office.tunnel("import", str(office.network.hub_file))
+        office.follower().call("service_reload", name="tunnel", forward=True)
+        laptop, *others = json.loads(office.tunnel("list", "-o", "json"))["peers"]
+        assert laptop["endpoint"].startswith("10.231.8.40:")
+        assert [each["name"] for each in others] == ["peer-10.77.0.12", "peer-10.77.0.13"]
+        assert office.peers_as_set().keys() == {each["public_key"] for each in (laptop, *others)}
+        assert "still names peer-10.77.0.11" in office.cluster.wait_leader().status()["note"]
+    client = read_hub(office.laptop_file)
+    files = [*tmp_path.glob("node-1/**/*"), *tmp_path.glob("*.log")]
+    kept = b"".join(path.read_bytes() for path in files if path.is_file())
+    assert laptop["public_key"].encode() in kept
+    for secret in (client.private_key, client.peers[0].preshared_key):
+        assert secret.encode() not in kept
+        assert b64decode(secret) not in kept

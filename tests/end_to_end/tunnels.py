@@ -101,6 +101,10 @@ class Network(Opened):
         self.remote_keys = [new_pair() for _ in self.remotes]
         self.hub_file = self._write_hub()
 
+    def laptop(self, stack: ExitStack) -> Host:
+        """One more host, of which the hub's file knows nothing."""
+        return self._host(stack, "10.231.8.40/24")
+
     def _host(self, stack: ExitStack, address: str) -> Host:
         host = stack.enter_context(Host())
         self._switch.plug_in(host, address)

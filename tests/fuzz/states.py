@@ -30,7 +30,7 @@ from nefia.state.commands import (
     validate,
 )
 from nefia.state.machine import Machine
-from nefia.state.records import Record, Refusal, TaskState
+from nefia.state.records import Record, Refusal, TaskState, TunnelPeer
 from nefia.state.replacing import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
 from tests.state.words import Words
@@ -50,6 +50,7 @@ TEXTS = (
 )  # fmt: skip
 BYTES = (b"1", b"null", b'{"a": ["b"]}', b"", b"\xff", b"\x90", b"{", b'"\\ud800"', b"1e999")
 LABELS: tuple[dict[str, str], ...] = ({}, {"b": "2", "a": "1"}, {"": "x"}, {"a": "\0"})
+NETWORKS = ((), (), ("10.0.0.1/32",), ("10.0.0.0/30", "fd00::/64"), ("10.0.0.0/8",), ("::/0", "\n"))
 WAITS_MS = (0, 0, 0, 1, 999, 30_000, 60_000, limits.HOUR_MS, limits.DAY_MS, 30 * limits.DAY_MS)
 SENSIBLE: dict[str, Sequence[object]] = {
     "id": ("1", "2", "3", "0123456789abcdef", "fedcba9876543210", "01234567"),
@@ -63,6 +64,13 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "cursor": ("", "1"),
     "key": ("", "k"),
     "state": tuple(TaskState),
+    "service": ("wg0", "wg0", "wg1"),
+    "name": ("a", "b", "c"),
+    "public_key": tuple(f"{letter * 43}=" for letter in "AEIMB"),
+    "sealed_key": (b"", bytes(48)),
+    "endpoint": ("", "[::1]:7"),
+    "keepalive_seconds": (0,),
+    "lifetime_ms": (0, 1_000, limits.DAY_MS),
 }
 """By the name of a field: what gets further than most."""
 
@@ -86,6 +94,10 @@ class Choices:
             return Words.name  # `Membership.check_machine` sees to that
         if name in SENSIBLE and self.of((True, True, True, False)):
             return self.of(SENSIBLE[name])
+        if name in ("allowed_ips", "networks", "reserved"):
+            return self.of(NETWORKS)
+        if name == "peers":
+            return (self.part(TunnelPeer),)
         text = str(kind)
         if "NewTask" in text:
             return tuple([self.part(NewTask) for _ in range(self.of((1, 1, 2, 0)))])
@@ -112,7 +124,11 @@ SEEDS = tuple([Random(number).randbytes(300) for number in range(8)])
 
 def asked(choices: Choices, machine: Machine) -> Iterator[Command]:
     """One command, or a restore of a state into which a fault has come."""
-    match choices.of(("any", "usual", "usual", "crafted", "restore")):
+    match choices.of(("any", "usual", "usual", "crafted", "restore", "tunnel")):
+        case "tunnel":
+            yield choices.part(commands.AddTunnelPeer)
+            if choices.happens():
+                yield choices.part(commands.RemoveTunnelPeer)
         case "any":
             kind: type[Command] = choices.of(KINDS)
             yield choices.part(kind)
@@ -200,4 +216,5 @@ def examine(machine: Machine) -> None:
         validate(step)
         [outcome] = other.apply(other.applied_index + 1, [Change(0, "", step)])
         assert not isinstance(outcome, Refusal), outcome
+    assert other.tunnels.table.records == machine.tunnels.table.records
     assert other.list_tasks(limit=1_000)[0] == tasks

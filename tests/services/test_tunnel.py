@@ -17,11 +17,16 @@ from nefia.config import ServiceConfig
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import parse_hub
 from nefia.services.interface import Tenure
+from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.device import PeerFigures, execute, parse_dump, routes_of
 from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, remember, usable
 from nefia.services.tunnel.hub import MAX_SHOWN_PEERS, PATIENCE_SECONDS, POLL_SECONDS, Tunnel
+from nefia.state.commands import AdvanceTime
+from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
 from tests.node.simulated import run_simulated
+from tests.state.state_driver import Driver
+from tests.state.test_state_tunnels import add, key, remove
 
 simulated = pytest.mark.trio(run=run_simulated)
 
@@ -51,6 +56,18 @@ class Kept:
         self.known = known
         self.changes: list[tuple[str, str]] = []
         self.refuses = False
+        self.driver = Driver()
+        self.members: dict[str, str] = {}
+
+    def register(self) -> Register:
+        tunnels, now = self.driver.machine.tunnels, self.driver.machine.time_ms
+        return Register(tunnels.table.records, now, tunnels.next_expiry_ms(now), self.members)
+
+    async def applied(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+    def leads_in(self, term: int) -> bool:
+        return term == 1
 
     def remembered(self) -> Mapping[str, str]:
         return dict(self.known)
@@ -191,7 +208,7 @@ class Inner:
     """A service that a guard would run."""
 
     def __init__(self, path: Path) -> None:
-        self.config: ServiceConfig = WireguardConfig(name="hub", config=path, keepalive=7.5)
+        self.config: ServiceConfig = WireguardConfig(name="wg0", config=path, keepalive=7.5)
         self.calls: list[str] = []
         self.ends = trio.Event()
         self.has_lease = True
@@ -278,8 +295,9 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
 
 
 @simulated
-async def test_status_has_those_heard_last(inner: Inner) -> None:
+async def test_status_has_those_heard_last(inner: Inner, tmp_path: Path) -> None:
     count = MAX_SHOWN_PEERS + 50
+    write_tunnel(tmp_path, {}, *({"PublicKey": f"{n}="} for n in range(count)))
     wire = Wire("".join(f"\n{n}=\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count)))
     tunnel = await started(inner, wire)
     await watch(tunnel, 1)
@@ -332,3 +350,72 @@ async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: Inner) -> None:
         await tunnel.reload()
     assert "half" not in caught.value.message
     assert len(wire.told) == 1
+
+
+def dump_line(name: str) -> str:
+    return f"{key(name)}\t-\t(none)\t-\t0\t0\t0\toff\n"
+
+
+@simulated
+@pytest.mark.parametrize("is_removed", [True, False])
+async def test_a_removed_key_never_comes_to_wg(
+    inner: Inner, tmp_path: Path, is_removed: bool
+) -> None:
+    """However the file writes it."""
+    write_tunnel(tmp_path, {}, {"PublicKey": "A=", "publickey": " ".join(key("stolen"))})
+    kept, wire = Kept(**{key("stolen"): "192.0.2.1:7"}), Wire("\n")
+    if is_removed:
+        remove(kept.driver, "stolen")
+    tunnel = await started(inner, wire, kept)
+    await tunnel.reload()
+    assert (key("stolen") in "".join(wire.told)) != is_removed
+    assert ("still names stolen" in tunnel.status().get("note", "")) == is_removed
+
+
+@simulated
+async def test_peers_come_and_expire_at_once_and_nobody_else_is_touched(inner: Inner) -> None:
+    kept, wire = Kept(), Wire()
+    tunnel = await started(inner, wire, kept)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch, tunnel, POLL_SECONDS / 2)
+        await trio.sleep(0.1)
+        add(kept.driver, "guest", allowed_ips=("10.8.0.0/16",), lifetime_ms=5)
+        await trio.sleep(0.5)
+        wire.dump += dump_line("guest")
+        kept.driver.wait(5)
+        kept.driver.do(AdvanceTime())
+    _, routed, added, removed, unrouted = wire.told
+    assert routed.endswith("route add 10.8.0.0/16 dev wg0 table main")
+    assert (added.count("[Peer]"), key("guest") in added) == (1, True)
+    assert removed == f"wg set wg0 peer {key('guest')} remove"
+    assert "route del 10.8.0.0/16" in unrouted
+
+
+@simulated
+async def test_whom_somebody_else_lets_in_is_put_out_and_a_failure_is_said(inner: Inner) -> None:
+    wire = Wire(DUMP + dump_line("stolen"))
+    tunnel = await started(inner, wire)
+    wire.fails = True
+    assert not await tunnel.align()
+    assert "its peers cannot be set" in tunnel.status()["warning"]
+    wire.fails = False
+    await watch(tunnel, 1)
+    assert wire.told[-1] == f"wg set wg0 peer {key('stolen')} remove"
+    assert "warning" not in tunnel.status()
+
+
+@simulated
+async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_path: Path) -> None:
+    twin = {"PublicKey": "A=", "AllowedIPs": "10.0.0.2"}
+    write_tunnel(tmp_path, {"PrivateKey": key("hub")}, twin)
+    kept, wire = Kept(), Wire()
+    kept.members = {"10.8.0.4/32": "node-4"}
+    for name, hub, owner in (("a", "hub", "a"), ("old", "other", "old"), ("thief", "hub", "a")):
+        add(kept.driver, name, sealed_key=seal(key("psk"), hub_key=key(hub), peer_key=key(owner)))
+    add(kept.driver, "site", allowed_ips=("10.8.0.0/16",))
+    status = (await started(inner, wire, kept)).status()
+    assert status["peer_count"] == 2
+    assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in wire.told[-1]
+    assert wire.told[-1].count("10.0.0.2/32") == 1
+    assert "10.8.0.0" not in "".join(wire.told)
+    assert "site is left out, as it has the address of node-4" in status["warning"]

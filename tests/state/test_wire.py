@@ -106,6 +106,11 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.Remember("wg0", "key=", "192.0.2.7:51820"),
     c.ApplicationCommand("counter", b"\x00\xff"),
     c.PledgeTenure(7, "0f" * 32),
+    c.AddTunnelPeer(
+        "wg0", "a", "k=", ("::7/128",), b"s", "[::1]:7", 25, 9, ("::/64",), ("::/127",)
+    ),
+    c.RemoveTunnelPeer("wg0", "a", "k=", ("::7/128",)),
+    c.RestoreTunnelPeers("r-1", 1, (wire_records.PEER,)),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -22,6 +22,8 @@ from nefia.state.records import (
     TasksOutcome,
     TaskState,
     TimeOutcome,
+    TunnelOutcome,
+    TunnelPeer,
 )
 
 SESSION = Session(
@@ -61,6 +63,8 @@ def task(number: int, state: TaskState, **other: Any) -> Task:
     return Task(number=number, state=state, **fields | other)
 
 
+PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",), bytes(48), "[::1]:7", 25, 9)
+
 OUTCOMES: tuple[Outcome, ...] = (
     SessionOutcome(SESSION),
     TasksOutcome((task(7, TaskState.LEASED),), (True,)),
@@ -69,6 +73,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     SweepOutcome(3, 2, "17"),
     Refusal("conflict", "Task 7 is done already."),
     ApplicationOutcome(b"\x00\xff"),
+    TunnelOutcome(PEER, True),
 )
 
 RECORDS: tuple[Record, ...] = (
@@ -78,6 +83,7 @@ RECORDS: tuple[Record, ...] = (
     *(Request(f"r-{n}", b"\x01" * 16, 3_680_000, each) for n, each in enumerate(OUTCOMES)),
     Event(3, 9, 2, "elected", "node-1", "it timed out", "", 500, 1_790_000_000_000),
     Memory("wg0", "key=", "192.0.2.7:51820", 700),
+    PEER,
     ApplicationState("counter", 12, b"\x02" * 32),
     ApplicationPart(b"\x00\xff", True),
     ApplicationPart(b""),

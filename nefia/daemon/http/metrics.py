@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
-from prometheus_client.core import GaugeMetricFamily, InfoMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
@@ -150,6 +150,7 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     yield from _timing(status)
     yield from _peers(status["evidence"]["peers"])
     yield from _services(status["services"])
+    yield from _tunnels(status["services"])
 
 
 def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
@@ -198,6 +199,33 @@ def _services(services: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
         failures.add_metric([service["name"]], service["failures"])
     yield running
     yield failures
+
+
+def _tunnels(services: Iterable[Mapping[str, Any]]) -> list[Metric]:
+    """Of those that run here."""
+    hub, peer = ["service"], ["service", "peer"]
+    count = GaugeMetricFamily("nefia_tunnel_peers", "That the hub lets in.", labels=hub)
+    connected = GaugeMetricFamily(
+        "nefia_tunnel_peers_connected", "With a handshake in the last 3 minutes.", labels=hub
+    )
+    handshake = GaugeMetricFamily(
+        "nefia_tunnel_handshake_timestamp_seconds", "Of the last one; 0: none.", labels=peer
+    )
+    received = CounterMetricFamily("nefia_tunnel_received_bytes", "By this hub.", labels=peer)
+    sent = CounterMetricFamily("nefia_tunnel_sent_bytes", "By this hub.", labels=peer)
+    for service in services:
+        name, detail = service["name"], service.get("detail", {})
+        if "peer_count" not in detail:
+            continue
+        count.add_metric([name], detail["peer_count"])
+        connected.add_metric([name], detail["connected_count"])
+        # A file may give two the same name, and Prometheus takes no series twice.
+        for each in {each["name"]: each for each in detail["peers"]}.values():
+            labels, at = [name, each["name"]], each["latest_handshake"]
+            handshake.add_metric(labels, datetime.fromisoformat(at).timestamp() if at else 0)
+            received.add_metric(labels, each["received_bytes"])
+            sent.add_metric(labels, each["sent_bytes"])
+    return [count, connected, handshake, received, sent]
 
 
 def _members(members: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:

@@ -122,13 +122,16 @@ class Device:
         given = self._given
         if wanted is not given:
             await self._set_routes(routes_of(self._hub, wanted.values()))
-        sections = [
-            _section(peer if key in there else self._called(peer, endpoints.get(key, "")))
+        due = {
+            key: peer if key in there else self._called(peer, endpoints.get(key, ""))
             for key, peer in wanted.items()
-            if key not in there or given.get(key) != peer
-        ]
-        if sections:
-            await self._run(("wg", "addconf", self._name, "/dev/stdin"), "".join(sections))
+            if key not in there or not _is_alike(given.get(key), peer)
+        }
+        if due:
+            # Should wg end half-way, nobody knows what it has of these.
+            self._given = {key: peer for key, peer in given.items() if key not in due}
+            sections = "".join(map(_section, due.values()))
+            await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
         self._given = wanted
 
     def _called(self, peer: HubPeer, endpoint: str) -> HubPeer:
@@ -167,6 +170,11 @@ def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
         if each.prefixlen
         and not any(each.network_address in it and each.prefixlen >= it.prefixlen for it in own)
     }
+
+
+def _is_alike(given: HubPeer | None, peer: HubPeer) -> bool:
+    """To wg, which knows no names."""
+    return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
 
 
 def _section(peer: HubPeer) -> str:

@@ -6,23 +6,19 @@ section 6.2), and a new hub that knows where it is calls first.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from ipaddress import ip_address
 from operator import attrgetter
 from typing import Protocol
 
 from nefia.base.errors import NefiaError
 from nefia.services.tunnel.device import PeerFigures
+from nefia.state.tunnel_terms import is_endpoint
 
 MAX_ENDPOINTS = 1000
 """That are remembered of one tunnel: of more peers, those heard last."""
 MAX_CHANGES = 100
 """Proposed at one look; a hub that has just come up hears from all its peers at once."""
-MAX_PORT = 65535
-
-_ENDPOINT = re.compile(r"(?:([0-9.]+)|\[([0-9a-f:.]+)\]):([0-9]{1,5})")
 
 
 class EndpointMemory(Protocol):
@@ -58,15 +54,4 @@ def _changes(known: Mapping[str, str], peers: Collection[PeerFigures]) -> list[t
 
 def usable(known: Mapping[str, str]) -> dict[str, str]:
     """Those that are an IP address and a port: another node wrote them, and wg gets them."""
-    return {key: endpoint for key, endpoint in known.items() if _is_endpoint(endpoint)}
-
-
-def _is_endpoint(text: str) -> bool:
-    found = _ENDPOINT.fullmatch(text)
-    if found is None:
-        return False
-    try:
-        ip_address(found[1] or found[2])
-    except ValueError:
-        return False
-    return int(found[3]) <= MAX_PORT
+    return {key: endpoint for key, endpoint in known.items() if is_endpoint(endpoint)}

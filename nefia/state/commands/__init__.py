@@ -22,6 +22,7 @@ from nefia.state.commands.command import validate as validate
 from nefia.state.commands.for_cluster import *  # noqa: F403
 from nefia.state.commands.for_sessions import *  # noqa: F403
 from nefia.state.commands.for_tasks import *  # noqa: F403
+from nefia.state.commands.for_tunnels import *  # noqa: F403
 
 if TYPE_CHECKING:
     AnyCommand: TypeAlias = Command

@@ -16,7 +16,7 @@ from nefia.daemon.http.app import not_following, not_leading, not_ready
 from nefia.daemon.http.metrics import Meters
 from nefia.raft.effects import LeaderChanged, Role, RoleChanged
 from tests import ROOT
-from tests.admin.statuses import BOTH, LEADING, NONE, gone, peer, status
+from tests.admin.statuses import BOTH, LEADING, NONE, TUNNEL, gone, peer, status
 
 HEARD = [peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)]
 LEADER = status(HEARD, **LEADING)
@@ -104,6 +104,14 @@ def test_metrics_of_a_leader() -> None:
     assert shown(text, "service_running", service="vpn") == 1
     assert shown(text, "service_running", service="hub") == 0
     assert shown(text, "service_failures", service="hub") == 2
+
+
+def test_metrics_of_a_tunnel() -> None:
+    text = Meters().exposition(status(BOTH, **LEADING) | {"services": [TUNNEL]}, (), {})
+    laptop = {"peer": "laptop", "service": "wg0"}
+    assert b'nefia_tunnel_peers_connected{service="wg0"} 1.0' in text
+    assert shown(text, "tunnel_handshake_timestamp_seconds", **laptop) == 60
+    assert text.count(b"nefia_tunnel_received_bytes_total{") == 1
 
 
 def test_metrics_without_a_leader() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.admin.statuses import BOTH, LEADING, status
+from tests.admin.statuses import BOTH, LEADING, TUNNEL, status
 from tests.daemon.http.browser import BROWSER, browse
 
 LONG = "a-queue-with-a-name-as-long-as-a-name-may-be-" * 3
@@ -38,6 +38,7 @@ told += ears.takeRecords().length;
 const card = byId("queues").parentElement;
 document.title = JSON.stringify({selected: getSelection().toString(), told,
   drawn: byId("members").textContent.includes("731 ms"), regions: regions.length,
+  peer: byId("tunnels").innerText.includes("1.5 KiB"),
   hidden: card.scrollWidth - card.clientWidth});
 """
 
@@ -49,7 +50,7 @@ def overview(last_contact_ms: int) -> dict[str, Any]:
         "degraded": [],
         "queues": {LONG: COUNTS},
         "members": [MEMBER | {"last_contact_ms": last_contact_ms}],
-        "services": [],
+        "services": [TUNNEL],
         "services_of": "node-1",
         "events": [],
         "problems": [],
@@ -73,5 +74,6 @@ def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
         "told": 0,
         "drawn": True,
         "regions": 1,
+        "peer": True,
         "hidden": 0,
     }

@@ -1,0 +1,130 @@
+"""What a peer of a tunnel may consist of: of commands and records alike, as `limits` is for others.
+
+All of it comes to wg and ip as root, on every later leader. So each value has one way to be
+written, and none can be taken for an option or begin a line.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from typing import Protocol, TypeAlias
+
+from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.base.text import PEER_NAME
+from nefia.state.limits import between, not_empty
+
+MAX_ALLOWED_IPS = 32
+MAX_RESERVED = 16_384
+"""Networks within a tunnel's own that its file gives away."""
+MAX_16_BITS = 65_535
+"""A port, or the seconds of a keepalive."""
+SEALED_BYTES = 48
+MAX_NETWORKS = 10_000
+"""Of all peers of all tunnels, removed ones too: an addition looks at each."""
+MAX_NETWORKS_TO_REMOVE = 2 * MAX_NETWORKS
+"""Peers of a file can be removed when none can be added any more."""
+
+Span: TypeAlias = tuple[int, int]
+"""The first and last address of a network, as numbers; all of IPv6 lie behind those of IPv4."""
+
+_FIRST_OF_IPV6 = 1 << 128
+_KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+_NETWORK = re.compile(r"[0-9a-f:.]{2,39}/[0-9]{1,3}")
+_ENDPOINT = re.compile(r"(?:([0-9.]+)|\[([0-9a-f:.]+)\]):([0-9]{1,5})")
+_NOBODYS = (
+    *("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4"),
+    *("::/64", "fe80::/10", "ff00::/8"),
+)
+"""Unspecified, loopback, link-local and multicast addresses (RFC 6890)."""
+
+
+@lru_cache(maxsize=MAX_NETWORKS_TO_REMOVE + MAX_RESERVED)
+def span_of(text: str) -> Span:
+    """Raises InvalidArgument for what is no network."""
+    try:
+        network = ip_network(text if _NETWORK.fullmatch(text) else "")
+    except ValueError:
+        raise InvalidArgument('A network is written as "10.1.0.0/16" or "fd00::7/128".') from None
+    first = int(network.network_address) + (_FIRST_OF_IPV6 if network.version == 6 else 0)
+    return first, first + network.num_addresses - 1
+
+
+def host_at(number: int) -> str:
+    """The network of the one address that has this number in a `Span`."""
+    is_ipv4 = number < _FIRST_OF_IPV6
+    return str(IPv4Network(number) if is_ipv4 else IPv6Network(number - _FIRST_OF_IPV6))
+
+
+def overlap(one: str, other: str) -> bool:
+    (first, last), (others_first, others_last) = span_of(one), span_of(other)
+    return first <= others_last and others_first <= last
+
+
+def is_key(text: str) -> bool:
+    return bool(_KEY.fullmatch(text))
+
+
+def is_endpoint(text: str) -> bool:
+    """An IP address with its port. A name that is not found would keep a hub from starting."""
+    found = _ENDPOINT.fullmatch(text)
+    if found is None:
+        return False
+    try:
+        ip_address(found[1] or found[2])
+    except ValueError:
+        return False
+    return int(found[3]) <= MAX_16_BITS
+
+
+def networks(label: str, texts: tuple[str, ...], most: int = MAX_ALLOWED_IPS) -> None:
+    if len(texts) > most:
+        raise TooLarge(f'"{label}" has {len(texts)} networks; at most {most} are allowed.')
+    for text in texts:
+        span_of(text)
+
+
+def is_routable(network: str) -> bool:
+    return not any(overlap(network, each) for each in _NOBODYS)
+
+
+def routable(texts: tuple[str, ...]) -> None:
+    for text in texts:
+        if not is_routable(text):
+            raise InvalidArgument(
+                f"{text} has loopback, link-local or multicast addresses. A peer's allowed IPs are "
+                "its own addresses and the networks behind it."
+            )
+
+
+class PeerTerms(Protocol):
+    @property
+    def service(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def public_key(self) -> str: ...
+    @property
+    def allowed_ips(self) -> tuple[str, ...]: ...
+
+
+def peer_terms(peer: PeerTerms) -> None:
+    not_empty("service", peer.service)
+    if not re.fullmatch(PEER_NAME, peer.name):
+        raise InvalidArgument(
+            "A peer's name is 1 to 40 letters, digits and the characters ._@- that begin with a "
+            "letter or digit."
+        )
+    if not is_key(peer.public_key):
+        raise InvalidArgument("A public key is 44 characters of base64, as wg pubkey prints it.")
+    networks("allowed_ips", peer.allowed_ips)
+    routable(peer.allowed_ips)
+
+
+def link_terms(sealed_key: bytes, endpoint: str, keepalive_seconds: int) -> None:
+    if len(sealed_key) not in (0, SEALED_BYTES):
+        raise InvalidArgument("This is no sealed preshared key.")
+    if endpoint and not is_endpoint(endpoint):
+        raise InvalidArgument('The endpoint of a peer is an IP address and port: "192.0.2.7:4711".')
+    between("keepalive", keepalive_seconds, 0, MAX_16_BITS if endpoint else 0)

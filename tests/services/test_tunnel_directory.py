@@ -1,0 +1,70 @@
+"""What the leader makes of a request about a tunnel's peers, with the tunnel's file."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nefia.base.errors import Conflict, NotFound
+from nefia.config.wg_quick import parse_hub
+from nefia.services.tunnel.directory import PeerDirectory
+from nefia.tls.tunnel_keys import public_key_of
+from tests.state.test_state_tunnels import addition, key
+
+FILE = f"""
+[Interface]
+PrivateKey = {key("hub")}
+Address = 10.0.0.1/24, fe80::1/64
+### Client anna
+[Peer]
+PublicKey = {key("anna")}
+AllowedIPs = 10.0.0.2, 10.8.0.0/16
+[Peer] # twin
+PublicKey = {key("one")}
+[Peer]
+# Name = twin
+PublicKey = {key("two")}
+[Peer]
+# PrivateKey = {key("secret")}
+PublicKey = {key("exit")}
+AllowedIPs = 10.0.0.9, 0.0.0.0/0
+"""
+DIRECTORY = PeerDirectory("wg0", parse_hub(FILE), {}, 0)
+
+
+def test_peers_of_a_file_have_names() -> None:
+    assert [each.name for each in DIRECTORY.peers()] == ["anna", "twin", "twin", "peer-10.0.0.9"]
+
+
+def test_what_the_file_gives_away_is_reserved() -> None:
+    command = DIRECTORY.addition(addition("new"), "", {})
+    assert command.networks == ("10.0.0.0/24",)
+    assert command.reserved == ("10.0.0.1/32", "10.0.0.2/32", "10.0.0.9/32")
+
+
+@pytest.mark.parametrize(
+    ("fields", "part"),
+    [
+        ({"name": "anna"}, "has a peer anna"),
+        ({"public_key": key("anna")}, "key of anna"),
+        ({"public_key": public_key_of(key("hub"))}, "own key"),
+        ({"allowed_ips": ("10.8.1.0/24",)}, "of anna"),
+        ({"allowed_ips": ("10.0.0.1/32",)}, "of the hub"),
+        ({"allowed_ips": ("192.0.2.0/24",)}, "of node-2"),
+    ],
+)
+def test_nothing_is_taken_from_another(fields: dict[str, Any], part: str) -> None:
+    with pytest.raises(Conflict, match=part):
+        DIRECTORY.addition(addition("new", **fields), "", {"192.0.2.2/32": "node-2"})
+
+
+def test_whom_to_remove_is_not_guessed() -> None:
+    with pytest.raises(Conflict):
+        DIRECTORY.removal("twin", force=True)
+    with pytest.raises(NotFound):
+        DIRECTORY.removal(key("mistyped"), force=False)
+    for name in ("two", "exit", "elsewhere"):
+        command = DIRECTORY.removal(key(name), force=name == "elsewhere")
+        command.check()
+        assert command.public_key == key(name)

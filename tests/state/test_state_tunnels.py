@@ -1,0 +1,154 @@
+"""The peers of tunnels: addresses are given once, and what is removed stays removed."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.base.errors import DataDamaged, InvalidArgument
+from nefia.state import tunnels
+from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RestoreTunnelPeers, validate
+from nefia.state.machine import Machine
+from nefia.state.records import Refusal, TunnelOutcome, TunnelPeer
+from nefia.state.replacing import decode_step, encode_step, steps
+from tests.state.state_driver import Driver
+
+
+def key(name: str) -> str:
+    return b64encode(name.encode().ljust(32)).decode()
+
+
+def addition(of: str, **fields: Any) -> AddTunnelPeer:
+    networks, reserved = ("10.0.0.0/29", "fd00::/64"), ("10.0.0.1/32", "10.0.0.3/32", "fd00::1/128")
+    return replace(
+        AddTunnelPeer("wg0", of, key(of), networks=networks, reserved=reserved), **fields
+    )
+
+
+def add(driver: Driver, of: str, **fields: Any) -> TunnelPeer:
+    outcome = driver.do(addition(of, **fields))
+    assert isinstance(outcome, TunnelOutcome), outcome
+    return outcome.peer
+
+
+def remove(driver: Driver, name: str) -> None:
+    assert isinstance(driver.do(RemoveTunnelPeer("wg0", name, key(name))), TunnelOutcome)
+
+
+def states(machine: Machine) -> dict[str, str]:
+    return {p.name: p.state(machine.time_ms) for p in machine.tunnels.table.records.values()}
+
+
+def test_no_address_is_given_twice() -> None:
+    driver = Driver()
+    assert add(driver, "a").allowed_ips == ("10.0.0.2/32", "fd00::2/128")
+    remove(driver, "a")
+    driver.machine = driver.restored()
+    assert [add(driver, n).allowed_ips[0] for n in "bcd"] == [f"10.0.0.{n}/32" for n in (4, 5, 6)]
+    assert driver.refused(addition("e")) == "conflict"
+    assert add(driver, "e", networks=("10.0.0.0/29", "10.1.0.0/24")).allowed_ips == ("10.1.0.1/32",)
+    add(driver, "by-hand", allowed_ips=("10.0.0.2/32",))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"name": "a"},
+        {"public_key": key("a")},
+        {"name": "gone", "public_key": key("gone")},
+        {"allowed_ips": ("10.8.1.0/24",)},
+        {"allowed_ips": ("10.0.0.0/8",)},
+    ],
+)
+def test_what_is_anothers_is_refused_in_its_tunnel(fields: dict[str, Any]) -> None:
+    driver = Driver()
+    add(driver, "a", allowed_ips=("10.8.0.0/16",))
+    remove(driver, "gone")
+    assert driver.refused(addition("b", **fields)) == "conflict"
+    add(driver, "b", service="wg1", **fields)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"name": name} for name in ("", "-x", "a\n", "a b", "$(x)", "é", "x" * 41)),
+        *({"public_key": text} for text in ("remove", key("a") + "\n", "A" * 42 + "B=")),
+        *(
+            {"allowed_ips": (text,)}
+            for text in ("10.0.0.1/8", "fd00::%a\nb/64", "0.0.0.0/0", "128.0.0.0/1", "::/0")
+        ),
+        {"endpoint": "192.0.2.1:7\n[Peer]"},
+        {"endpoint": "example.org:7"},
+        {"keepalive_seconds": 25},
+        {"sealed_key": b"plain"},
+    ],
+)
+def test_what_is_not_for_wg_comes_in_by_no_way(fields: dict[str, Any]) -> None:
+    driver, command = Driver(), addition("a", **fields)
+    record = replace(TunnelPeer("wg0", "a", key("a"), ()), **fields)
+    for each in (command, RestoreTunnelPeers("r", 0, (record,))):
+        with pytest.raises(InvalidArgument):
+            validate(each)
+    assert driver.refused(command) == "invalid_argument", "of a leader that does not check"
+    with pytest.raises(DataDamaged):
+        Machine.from_records([*driver.machine.snapshot_records(), ("tunnel_peer", record)])
+
+
+def test_a_repetition_at_a_leader_with_another_file_has_the_same_answer() -> None:
+    driver = Driver()
+    assert driver.do(addition("a"), "r") == driver.do(addition("a", reserved=()), "r")
+
+
+def test_who_has_expired_may_come_again_as_it_was() -> None:
+    driver = Driver()
+    first = add(driver, "a", lifetime_ms=5, sealed_key=bytes(48))
+    assert driver.restored().next_expiry_ms() == driver.now_ms + 5
+    driver.wait(5)
+    add(driver, "b")
+    assert states(driver.machine) == {"a": "expired", "b": "active"}
+    assert driver.machine.next_expiry_ms() is None
+    assert add(driver, "a") == replace(first, expires_ms=0)
+
+
+def test_a_restore_brings_peers_but_none_that_was_removed_or_has_expired() -> None:
+    driver, empty = Driver(), Driver()
+    add(driver, "stays")
+    add(driver, "stolen")
+    add(driver, "guest", lifetime_ms=5)
+    saved = list(driver.machine.snapshot_records())
+    driver.wait(5)
+    remove(driver, "stolen")
+    add(driver, "later")
+    for step in steps("r", saved, 1):
+        for each in (driver, empty):
+            each.do(decode_step(encode_step(step)))
+    assert states(driver.machine) == {"stays": "active", "stolen": "removed", "guest": "expired"}
+    assert len(states(empty.machine)) == 3
+    remove(driver, "stays")
+    assert states(driver.restored())["stays"] == "removed"
+    assert driver.restored().digest() == driver.machine.digest()
+
+
+@pytest.mark.parametrize("public_key", [key("a"), key("b")])
+def test_peers_that_cannot_be_together_are_no_state(public_key: str) -> None:
+    driver = Driver()
+    peer = add(driver, "a")
+    twin, saved = replace(peer, public_key=public_key), list(driver.machine.snapshot_records())
+    with pytest.raises(DataDamaged):
+        Machine.from_records([*saved, ("tunnel_peer", twin)])
+    begin, _, end = steps("r", saved, 1)
+    driver.do(begin)
+    driver.do(RestoreTunnelPeers("r", 0, (peer, twin)))
+    assert isinstance(driver.do(end), Refusal)
+
+
+def test_there_is_room_to_remove_when_there_is_none_to_add(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tunnels, "MAX_NETWORKS", 3)
+    driver = Driver()
+    add(driver, "a")
+    assert driver.refused(addition("b")) == "too_large"
+    for name in "axyz":
+        remove(driver, name)
