@@ -53,7 +53,7 @@ from nefia.base.text import parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
 from nefia.daemon import ports
 from nefia.daemon.companions import Companions, known_peers
-from nefia.daemon.reloading import Reloading
+from nefia.daemon.reloading import Reloading, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
     collect_at_leisure,
@@ -415,6 +415,7 @@ class Daemon:
                 nursery.start_soon(Companions(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
                 if cluster.enabled:
+                    nursery.start_soon(watch_files, lambda: self._config, node.likeness)
                     nursery.start_soon(node.proofs.hear, cluster.bind_addr)
                 if not cluster.enabled and not store.identity.cluster_id:
                     await node.joining.found(force=True)

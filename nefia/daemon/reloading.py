@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import structlog
 import trio
@@ -12,10 +12,12 @@ from attrs import evolve, frozen
 from nefia.base.errors import NefiaError
 from nefia.config import Config, load
 from nefia.config.keys import differing, listed, values_of
-from nefia.node.settings import alike
+from nefia.node.likeness import Likeness
+from nefia.node.settings import alike, files_alike
 
 TAKEN_UP = ("services", "priority")
 """The keys that need no restart. Files that others name, as certificates, are read anew too."""
+FILES_SECONDS = 5.0
 
 _log = structlog.get_logger("nefia.daemon")
 
@@ -58,6 +60,15 @@ class Reloading:
             )
             _log.warning("restart_needed", keys=waiting)
         return reloaded
+
+
+async def watch_files(config: Callable[[], Config], likeness: Likeness) -> None:
+    """For ever. The next start of a service takes its files as they are, reloaded or not."""
+    while True:
+        await trio.sleep(FILES_SECONDS)
+        if config().services:
+            found = await trio.to_thread.run_sync(files_alike, config(), abandon_on_cancel=True)
+            likeness.take_files(found)
 
 
 def _read(running: Config) -> tuple[Reloaded, list[str]]:

@@ -36,8 +36,8 @@ over."""
 RENEWAL_SECONDS = 0.2
 """Between the renewal of one lane and that of the next: long enough to be up again."""
 
-LOOK_SECONDS = 30.0
-"""How often a peer that is up is asked who it is by now."""
+LOOK_SECONDS = 15.0
+"""How often a peer that is up is asked who it is by now: settings that differ show within 30 s."""
 SILENT_PINGS = 2.5
 """Pings without any answer after which a lane is cut."""
 TICKS_PER_PING = 2

@@ -51,6 +51,10 @@ class Likeness:
         own = f"/{self._machine}" if self._machine else ""
         self.digest = digest_of(sorted(self.alike.items())) + own
 
+    def take_files(self, files: Mapping[str, str]) -> None:
+        """Digests by absolute paths, in place of those so far."""
+        self.take({key: it for key, it in self.alike.items() if key[0] != "/"} | dict(files))
+
     async def run(self) -> None:
         while True:
             await sleep(self._clock, LOOK_SECONDS)
@@ -80,5 +84,6 @@ class Likeness:
             return ""
         return (
             f"{listed(self._keys)} on this node: not as on {leader.node_id}, which leads; make "
-            "nefia.yaml alike on all nodes, then restart this one, or send it SIGHUP for services"
+            "that alike on all nodes; after a change of nefia.yaml restart this one, or send it "
+            "SIGHUP for services"
         )

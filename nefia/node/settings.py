@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
+from pathlib import Path
 
 from attrs import field, frozen
 
 from nefia.config import Config, PeerConfig, RaftConfig
 from nefia.config.keys import values_of
+from nefia.config.programs import run_by
 from nefia.config.services import WireguardConfig
+from nefia.config.wg_quick import MAX_FILE_BYTES
 from nefia.raft.preference import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.commands import DEFAULT_RETENTION, SetRetention
@@ -19,6 +25,9 @@ from nefia.state.wire import FEATURES
 DIGEST_BYTES = 8
 MAX_LOG_BYTES = 64 * 1024 * 1024
 """Of entries since the last snapshot (SPEC 6), and of those that are kept behind it."""
+
+_COMPILED = b"\x7fELF"
+_OPERATORS = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib)/)")
 
 
 @frozen
@@ -92,16 +101,34 @@ class Settings:
 def alike(config: Config) -> dict[str, str]:
     """What all nodes should have alike, `raft:` and the services: a digest for each key.
 
-    What is in the file of a tunnel counts like the configuration itself.
+    What is in their files counts like the configuration itself.
     """
     values = dict(values_of(config.cluster.raft, "cluster.raft."))
     for number, service in enumerate(config.services):
-        key = f"services[{number}]."
-        values |= values_of(service, key)
-        if isinstance(service, WireguardConfig):
-            with suppress(OSError):  # whoever needs the file says so
-                values[f"{key}config"] = (service.config, service.config.read_bytes())
-    return {key: digest_of(value) for key, value in values.items()}
+        values |= values_of(service, f"services[{number}].")
+    return {key: digest_of(value) for key, value in values.items()} | files_alike(config)
+
+
+def files_alike(config: Config) -> dict[str, str]:
+    """A digest of each tunnel's file and each script that services run, by its absolute path.
+
+    Not of what the distribution brings, or is compiled: that differs while nodes are upgraded. Nor
+    of tokens, which could be guessed by a digest. May take as long as a disk hangs.
+    """
+    paths = [os.path.abspath(s.config) for s in config.services if isinstance(s, WireguardConfig)]
+    for service in config.services:
+        found = (word if "/" in word else shutil.which(word) for _, word in run_by(service))
+        paths += [each for each in found if each and _OPERATORS.match(each)]
+    return {path: digest_of(_content(Path(path))) for path in paths}
+
+
+def _content(path: Path) -> bytes | None:
+    with suppress(OSError):  # whoever needs the file says why
+        if path.is_file():
+            with path.open("rb") as file:
+                first = file.read(len(_COMPILED))
+                return first if first == _COMPILED else first + file.read(MAX_FILE_BYTES)
+    return None
 
 
 def digest_of(value: object) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import structlog
 import trio
@@ -9,11 +11,14 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from nefia.base.errors import PeerUnreachable
-from nefia.config import PeerConfig
+from nefia.config import PeerConfig, load
+from nefia.config.services import HookConfig, WireguardConfig
+from nefia.daemon.reloading import FILES_SECONDS
 from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.link import LOOK_SECONDS
 from nefia.node import likeness
 from nefia.node.discovery import Neighbourhood
+from nefia.node.settings import files_alike
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
 from tests.node.cluster import Cluster
@@ -117,3 +122,21 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
     assert told == [["services[0].run"]]
     nodes["n3"].likeness.take(service)
     assert "warning" not in nodes["n3"].status()
+
+
+@pytest.mark.parametrize("name", ["wg0.conf", "up.sh", "promoted.sh"])
+async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, name: str) -> None:
+    """Within 30 s, also when it is the leader's that was edited."""
+    tunnel, empty = tmp_path / "wg0.conf", tmp_path / "nefia.yaml"
+    tunnel.write_text(f"[Interface]\nPostUp = {tmp_path}/up.sh %i\n")
+    empty.touch()
+    hook = HookConfig(name="hook", on_promote=("/bin/sh", f"{tmp_path}/promoted.sh"))
+    config = load(empty, state_dir=str(tmp_path), environ={}, is_root=False)
+    config = evolve(config, services=(WireguardConfig(name="hub", config=tunnel), hook))
+    assert len(files_alike(config)) == 3
+    cluster.up["n2"].node.likeness.take_files(files_alike(config))
+    with (tmp_path / name).open("a") as file:
+        file.write("# edited")
+    cluster.up["n1"].node.likeness.take_files(files_alike(config))
+    await trio.sleep(30 - FILES_SECONDS)
+    assert cluster.up["n2"].node.status()["warning"].startswith(f"{tmp_path / name} on this node")
