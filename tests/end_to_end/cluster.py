@@ -165,9 +165,10 @@ class Cluster(Opened):
             daemon.wait_ready()
         until(self.leader, "a leader")
         for daemon in others:
-            added = first.cli(
-                "cluster", "add-peer", "--id", daemon.node_id, "--addr", daemon.address
-            )
+            words = ("cluster", "add-peer", "--id", daemon.node_id, "--addr", daemon.address)
+            added = first.cli(*words)
+            if "not_leader" in added.stderr:  # its guard was slow to start, so it has made way
+                added = self.wait_leader().cli(*words)
             assert added.returncode == 0, added.stderr
         self.wait_healthy()
         return self

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import structlog
 import trio
+from attrs import evolve
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
@@ -53,6 +54,7 @@ class Tunnel:
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
         self._inner = inner
+        self._first_endpoint = self.config.endpoint
         self.shared = shared
         self._clock = clock
         self._run = run
@@ -160,7 +162,8 @@ class Tunnel:
     def take(self, config: ServiceConfig) -> None:
         assert isinstance(config, WireguardConfig)
         self.config = config
-        self._inner.take(config)
+        # What clients are told needs no restart.
+        self._inner.take(evolve(config, endpoint=self._first_endpoint))
 
     async def reload(self) -> None:
         """Take up the file's peers and key. Where that fails, those of before count."""
