@@ -42,7 +42,6 @@ from nefia.services.guard.ipc import (
     Over,
     Pledged,
     Recipients,
-    Reload,
     Renew,
     Section,
     Start,
@@ -415,12 +414,6 @@ class ExternalService:
                 "nefia.yaml are others",
                 hint=f"run `nefia service restart {self.config.name}`",
             )
-        try:
-            error = await self._guard.ask(lambda seq: Reload(seq, self.config.name))
-        except GuardLost as lost:
-            error = lost.message
-        if error:
-            raise ServiceFailed(f"{self.config.name} was not reloaded: {error}")
 
     def status(self) -> dict[str, Any]:
         return self.shown

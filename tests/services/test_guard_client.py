@@ -171,8 +171,6 @@ async def test_what_fails_says_why(tmp_path: Path) -> None:
         assert error.message == "app has ended by itself: exit code 7: nothing works"
         with pytest.raises(ServiceFailed, match="h did not start: false: exit code 1"):
             await one_shot.start(TENURE)
-        with pytest.raises(ServiceFailed, match="h was not reloaded: h does not run"):
-            await one_shot.reload()
 
 
 async def test_a_tunnel_is_started_from_a_file_that_can_be_read(tmp_path: Path) -> None:

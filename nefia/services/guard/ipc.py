@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from nefia.base.errors import NefiaError
 
-VERSION = 4
+VERSION = 5
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
 PATIENCE_SECONDS = 60.0
@@ -125,18 +125,11 @@ class Fence(_Message, frozen=True, tag="fence"):
     name: str
 
 
-class Reload(_Message, frozen=True, tag="reload"):
-    seq: int
-    name: str
-
-
 class Ask(_Message, frozen=True, tag="ask"):
     """For the status of the services that run."""
 
 
-ToGuard: TypeAlias = (
-    Configure | Recipients | Begin | Renew | End | Start | Stop | Fence | Reload | Ask
-)
+ToGuard: TypeAlias = Configure | Recipients | Begin | Renew | End | Start | Stop | Fence | Ask
 
 
 # From the guard.

@@ -84,7 +84,6 @@ class Life:
     deadline: float = math.inf
     is_terminated: bool = False
     start_seq: int | None = None
-    reload_seq: int | None = None
     stop_seqs: list[int] = field(factory=list)
 
     @property
@@ -117,7 +116,7 @@ class Life:
         return number in (self.step, self.main)
 
     def forget_requests(self) -> None:
-        self.start_seq = self.reload_seq = None
+        self.start_seq = None
         self.stop_seqs.clear()
 
 
@@ -193,18 +192,6 @@ class Lives:
         life = self._lives.get(name)
         if life and life.wants_lease:
             self._give_up(life, "it was ended by force")
-
-    def reload(self, seq: int, name: str) -> None:
-        life = self._lives.get(name)
-        if life is None or life.phase is not Phase.RUNNING:
-            self._out.answer(seq, f"{name} does not run")
-        elif life.reload_seq is not None or life.step is not None:
-            self._out.answer(seq, f"{name} is being reloaded already")
-        else:
-            life.reload_seq = seq
-            life.deadline = self._out.now + life.order.start_timeout
-            life.steps = deque(life.plan.reload)
-            self._advance(life)
 
     def executed(self, number: int) -> None:
         life = self._life_of(number)
@@ -296,8 +283,7 @@ class Lives:
             case Phase.STARTING:
                 self._ready(life)
             case Phase.RUNNING:
-                life.deadline = math.inf
-                self._answer_reload(life)
+                raise AssertionError("one that runs has no steps")
             case Phase.STOPPING:
                 life.is_terminated = True
                 self._out.add(Terminate(life.run))
@@ -344,10 +330,6 @@ class Lives:
             self._out.note(
                 "step_failed", service=life.name, phase=life.phase.value, detail=sentence
             )
-            if life.phase is Phase.RUNNING:
-                life.steps.clear()
-                self._answer_reload(life, sentence)
-                return
         if life.phase is Phase.STARTING:
             self._renew(life)
         self._advance(life)
@@ -371,7 +353,6 @@ class Lives:
                 life.start_seq = None
                 life.steps.clear()
             case Phase.RUNNING:
-                self._answer_reload(life, f"it stops: {reason}")
                 life.steps = deque(life.plan.stop)
             case Phase.STOPPING:
                 life.deadline = min(life.deadline, deadline)
@@ -391,7 +372,6 @@ class Lives:
         if life.phase is Phase.RUNNING:
             self._out.tell(Failed(life.name, detail))
         self._out.answer(life.start_seq, detail)
-        self._answer_reload(life, detail)
         life.start_seq = None
         self._fence(life)
 
@@ -402,9 +382,6 @@ class Lives:
             case Phase.STARTING:
                 seconds = life.order.start_timeout
                 self._give_up(life, f"it was not ready within {seconds:g} s")
-            case Phase.RUNNING:
-                life.steps.clear()
-                self._answer_reload(life, "it took too long")
             case Phase.STOPPING:
                 self._out.note("stop_took_too_long", service=life.name)
                 self._fence(life)
@@ -413,7 +390,7 @@ class Lives:
                 life.steps.clear()
                 life.step = None
                 self._force(life)
-            case Phase.FENCED:
+            case Phase.RUNNING | Phase.FENCED:
                 pass
 
     def _fence(self, life: Life) -> None:
@@ -453,10 +430,6 @@ class Lives:
         self._out.look_soon()
         for seq in life.stop_seqs:
             self._out.answer(seq)
-
-    def _answer_reload(self, life: Life, error: str = "") -> None:
-        self._out.answer(life.reload_seq, error)
-        life.reload_seq = None
 
 
 def _shown(step: Step) -> str:

@@ -33,7 +33,6 @@ from nefia.services.guard.ipc import (
     GuardHello,
     GuardMessageMalformed,
     Recipients,
-    Reload,
     Renew,
     Start,
     Statuses,
@@ -241,8 +240,6 @@ class GuardLoop:
                 machine.stop(now, seq, name, reason)
             case Fence(name):
                 machine.fence(now, name)
-            case Reload(seq, name):
-                machine.reload(now, seq, name)
             case Ask():
                 plans = machine.running.items()
                 self._say(Statuses({name: self._status(plan) for name, plan in plans}))

@@ -91,7 +91,6 @@ class Plan:
     after: tuple[Step, ...] = ()
     is_present: Callable[[], bool] = _never
     renew: Callable[[float], None] = _no_lease
-    reload: tuple[Step, ...] = ()
     status: Callable[[], dict[str, Any]] = _no_status
     account: Account | None = None
 

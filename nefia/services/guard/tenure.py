@@ -174,10 +174,6 @@ class TenureMachine:
         self._observe(now)
         self._lives.fence(name)
 
-    def reload(self, now: float, seq: int, name: str) -> None:
-        self._observe(now)
-        self._lives.reload(seq, name)
-
     def clean(self, now: float, seq: int, plans: Mapping[str, Plan]) -> None:
         """Remove what an earlier guard left of these.
 

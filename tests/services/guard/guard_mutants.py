@@ -92,10 +92,8 @@ MUTANTS = (
     Mutant(
         "a start that the tenure's end breaks off goes no further",
         "lives",
-        "                life.steps.clear()\n            case Phase.RUNNING:\n"
-        "                self._answer_reload(life, f",
-        "                pass\n            case Phase.RUNNING:\n"
-        "                self._answer_reload(life, f",
+        "                life.steps.clear()\n            case Phase.RUNNING:\n",
+        "                pass\n            case Phase.RUNNING:\n",
     ),
     Mutant(
         "a service is gone only when nothing is left of it",

@@ -36,7 +36,7 @@ from nefia.services.guard.plan import (
 from nefia.services.guard.tenure import TenureMachine
 
 NAMES = ("app", "link", "hook")
-STARTING = frozenset({"start", "main", "reload", "leftover", "link"})
+STARTING = frozenset({"start", "main", "leftover", "link"})
 """The steps that only a lease allows."""
 CLEANING = frozenset({"after", "leftover"})
 GRACE_SECONDS = 0.02
@@ -227,7 +227,6 @@ class World:
                 after=(Run(("after", name)),),
                 is_present=lambda: name in self.links,
                 renew=self.renew_link,
-                reload=(Run(("reload", name)),),
             )
         if name == "hook":
             return Plan(start=(Run(("start", name)),), after=(Run(("after", name)),))
@@ -262,7 +261,7 @@ class World:
             choices = [
                 *(self.pass_time, self.renew, self.processes_end) * 6,
                 *(self.begin, self.start) * 4,
-                *(self.stop, self.begin_old, self.reload, self.escape, self.crash) * 2,
+                *(self.stop, self.begin_old, self.escape, self.crash) * 2,
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
             ]
         random.choice(choices)()
@@ -362,10 +361,6 @@ class World:
 
     def fence(self) -> None:
         self.machine.fence(self.now, self.random.choice(NAMES))
-
-    def reload(self) -> None:
-        name = self.random.choice(NAMES)
-        self.machine.reload(self.now, self.ask(lambda error: None), name)
 
     def clean(self) -> None:
         self.daemon.seq += 1

@@ -90,7 +90,7 @@ def _plan(values: dict[str, Any]) -> Plan:
 
     peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
     plan = wireguard.plan_of(config, wireguard.facts_of(hub))
-    return evolve(plan, start=(*plan.start, peers_come), reload=(peers_come,))
+    return evolve(plan, start=(*plan.start, peers_come))
 
 
 def _obey(plan: Plan, words: list[str]) -> Any:
@@ -103,6 +103,8 @@ def _obey(plan: Plan, words: list[str]) -> Any:
             return plan.is_present()
         case ["fence"]:
             return _perform([Do("fence", plan.fence)])
+        case ["reload"]:
+            return _perform(plan.start[-1:])  # the daemon's part, again
         case [name]:
             return _perform(getattr(plan, name))
     raise OSError(f"what is {words}?")

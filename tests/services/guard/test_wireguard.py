@@ -373,6 +373,6 @@ def test_the_private_key_is_in_no_command(tmp_path: Path) -> None:
     secret = "s" * 43 + "="
     path = write_tunnel(tmp_path, {"PrivateKey": secret, "ListenPort": "7"}, {"PublicKey": "A="})
     plan = plan_of(path)
-    steps = (*plan.leftovers, *plan.start, *plan.stop, *plan.after, *plan.reload)
+    steps = (*plan.leftovers, *plan.start, *plan.stop, *plan.after)
     assert all(secret not in word for argv in commands(steps) for word in argv)
     assert secret not in repr((wireguard.facts_of(read_hub(path)), read_hub(path)))
