@@ -201,7 +201,7 @@ def test_what_is_no_endpoint_does_not_come_to_wg(said: str) -> None:
 def test_routes_are_those_of_wg_quick(table: str, routes: set[str]) -> None:
     own = f"[Interface]\nAddress = 10.0.0.1/24\nTable = {table}\n"
     hub = parse_hub(own + "[Peer]\nAllowedIPs = 10.0.0.2, 10.0.0.0/8, ::/0")
-    assert routes_of(hub, hub.peers) == routes
+    assert set(map(str, routes_of(hub, hub.peers))) == routes
 
 
 class Inner:

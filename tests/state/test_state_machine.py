@@ -56,6 +56,7 @@ def busy() -> Driver:
     for key in "ba":
         driver.do(commands.Remember("wg0", key, "192.0.2.7:51820"))
     driver.do(commands.ApplicationCommand("words", b"a"))
+    driver.do(commands.AddTunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",)))
     return driver
 
 

@@ -10,6 +10,7 @@ Nothing here needs the lease: where the guard has removed the link, there is not
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from ipaddress import IPv4Network, IPv6Network
 from typing import Any, TypeAlias
 
 import structlog
@@ -25,6 +26,7 @@ _PEER_FIELDS = 8
 _NO_ENDPOINT = "(none)"
 _NO_KEY = "A" * 43 + "="
 
+Route: TypeAlias = IPv4Network | IPv6Network
 Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
 
 _log = structlog.get_logger("nefia.services")
@@ -97,7 +99,7 @@ class Device:
         self._keepalive = str(keepalive)
         self._run = run
         self._given: Mapping[str, HubPeer] = {}
-        self._routes: set[str] = set()
+        self._routes: set[Route] = set()
 
     async def figures(self) -> dict[str, PeerFigures]:
         """By public key. Raises OSError."""
@@ -140,13 +142,13 @@ class Device:
             return peer
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
-    async def _set_routes(self, wanted: set[str]) -> None:
+    async def _set_routes(self, wanted: set[Route]) -> None:
         """A route that the machine has already stays, and costs other peers nothing."""
         table = "main" if self._hub.table == "auto" else self._hub.table
         lines = [
             f"route {verb} {network} dev {self._name} table {table}\n"
             for verb, networks in (("del", self._routes - wanted), ("add", wanted - self._routes))
-            for network in sorted(networks)
+            for network in sorted(map(str, networks))
         ]
         try:
             if lines:
@@ -156,16 +158,16 @@ class Device:
         self._routes = wanted
 
 
-def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
+def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[Route]:
     """What wg-quick would route into the interface, but for a default route of its own making."""
     if hub.table == "off":
         return set()
     networks = [ip.network for peer in peers for ip in peer.allowed_ips]
     if hub.table != "auto":
-        return set(map(str, networks))
+        return set(networks)
     own = [address.network for address in hub.addresses]
     return {
-        str(each)
+        each
         for each in networks
         if each.prefixlen
         and not any(each.network_address in it and each.prefixlen >= it.prefixlen for it in own)

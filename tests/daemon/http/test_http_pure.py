@@ -163,7 +163,7 @@ def test_what_is_shown_elsewhere_exists(file: str) -> None:
     """Alerts and dashboards on a metric of another name would be silent for ever."""
     known = LEADER | {
         "certificate_expires_at": "2026-01-02T00:00:00Z",
-        "services": [VPN],
+        "services": [VPN, TUNNEL],
         "last_contact_ms": 1,
     }
     exposed = samples(Meters().exposition(known, MEMBERS, {"mail": QUEUE}))
