@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.state.commands import AckTask, ApplicationCommand, RecordEvent, Remember
+from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
 from nefia.state.records import KINDS, Record
 from nefia.storage.snapshot_format import (
     SNAPSHOT_FORMAT,
@@ -35,6 +35,7 @@ def state() -> tuple[Record, ...]:
     driver.do(AckTask("1", driver.claim().token, b"null"))
     driver.do(RecordEvent("elected", "node-1", 1, "it timed out", "", 1_790_000_000_000))
     driver.do(Remember("wg0", "key=", "192.0.2.7:51820"))
+    driver.do(AddTunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",)))
     driver.do(ApplicationCommand(Words.name, b"one"))
     return tuple(record for _, record in driver.machine.snapshot_records())
 
