@@ -270,9 +270,9 @@ async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> N
     [told] = wire.told
     assert told.replace(f" PresharedKey={'A' * 43}=", "").split(" [Peer] PublicKey=") == [
         "wg addconf wg0 /dev/stdin",
-        "A= PersistentKeepalive=off",
         "B= Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
         "C= Endpoint=192.0.2.3:8 PersistentKeepalive=3",
+        "A= PersistentKeepalive=off",
     ]
 
 

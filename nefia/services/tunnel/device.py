@@ -132,7 +132,8 @@ class Device:
         if due:
             # Should wg end half-way, nobody knows what it has of these.
             self._given = {key: peer for key, peer in given.items() if key not in due}
-            sections = "".join(map(_section, due.values()))
+            # wireguard-go takes a second for a thousand: those who wait for their call come first.
+            sections = "".join(map(_section, sorted(due.values(), key=lambda p: not p.endpoint)))
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
         self._given = wanted
 
