@@ -107,7 +107,7 @@ def test_in_the_end_everything_that_can_expire_has_expired() -> None:
         driver.do(AdvanceTime())
     pending = [stats.pending for stats in driver.machine.queue_stats().values()]
     assert sum(pending) == 20 - 5
-    assert len(list(driver.machine.snapshot_records())) == 1 + 15 + 1 + 2 + 2
+    assert len(list(driver.machine.snapshot_records())) == 1 + 15 + 1 + 2 + 2 + 1
 
 
 # Snapshots and digest.
