@@ -14,8 +14,9 @@ from trio.abc import Listener, Stream
 from nefia.base.clock import News, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Doorway, remote_name, tls_failure
-from nefia.base.turns import turn
+from nefia.base.turns import Allowance, turn
 from nefia.net.channel import (
+    MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     Channel,
@@ -58,14 +59,19 @@ MAX_WAITS_PER_PEER = 1024
 """Requests that wait for something to happen. They have room of their own, which costs little: who
 waits must not keep anybody from having something changed."""
 MOST_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
+MOST_FRAME_BYTES = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
 ANSWERS = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
-"""Connections of nodes that are not among the peers. Those of peers are bounded per peer."""
+"""Connections of nodes that are no members. Those of members are bounded per member."""
 MAX_UNFINISHED_BYTES = 16 << 20
 """Of all frames together that strangers have begun. Beyond it the one with most of it is cut."""
 MAX_HASTY_BYTES = 4 * 1024
-"""Of messages that are decoded as they come. Who brings more at once waits for a turn, so that all
-else goes on between two of them."""
+"""Of a member's messages that are decoded as they come. Who brings more at once waits for a turn,
+so that all else goes on between two of them."""
+ROUND_BYTES = 16 * 1024
+"""Of what all strangers say, and of all requests, in one round of the event loop."""
+FRAME_COST_BYTES = 512
+"""What a frame counts there besides its body."""
 
 
 @define(eq=False)
@@ -104,6 +110,8 @@ class Acceptor:
         self._links = links
         self._doorway = Doorway()
         self._turns = trio.Semaphore(1)
+        self._strangers_say = Allowance(ROUND_BYTES)
+        self._members_ask = Allowance(ROUND_BYTES)
         self._inbound: list[Inbound] = []
         self._purposes = {
             RAFT: self._hear,
@@ -169,7 +177,7 @@ class Acceptor:
         """The handshake. None for an answered probe."""
         with self._doorway.entering(scope):
             hello = await self._introduce(channel)
-        channel.set_limit(MAX_FRAME_BYTES)
+        channel.set_limit(MOST_FRAME_BYTES.get(hello.purpose, MAX_FRAME_BYTES))
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
     async def _introduce(self, channel: Channel) -> Hello:
@@ -216,10 +224,18 @@ class Acceptor:
             return Rejection(
                 "busy", f"{me} is answering {alike} requests of {hello.node_id} already"
             )
-        strangers = sum(i.peer not in self._links for i in self._inbound)
-        if link is None and strangers >= MAX_STRANGERS:
+        strangers = len(self._strangers()) if self._is_stranger(hello.node_id) else 0
+        if strangers >= MAX_STRANGERS:
             return Rejection("busy", f"{me} hears {strangers} nodes that are not its peers already")
         return None
+
+    def _is_stranger(self, peer: str) -> bool:
+        """A guest too: anybody becomes one by naming an address."""
+        link = self._links.get(peer)
+        return link is None or link.target.is_guest
+
+    def _strangers(self) -> list[Inbound]:
+        return [i for i in self._inbound if self._is_stranger(i.peer)]
 
     async def _welcome(self, hello: Hello) -> Welcome:
         """Raises NefiaError if this node has no cluster and does not want that of the peer."""
@@ -247,7 +263,7 @@ class Acceptor:
         if late := self._setting.trust().refuse(inbound.peer, inbound.channel.certificate):
             self._inbound.remove(inbound)
             raise Cut(late.message)
-        if inbound.peer not in self._links:
+        if self._is_stranger(inbound.peer):
             inbound.channel.on_data = self._bound_strangers
         try:
             with inbound.scope:
@@ -300,6 +316,8 @@ class Acceptor:
             raise Cut("no request came")
         if frame.kind is not FrameKind.REQUEST:
             raise Malformed(f"a {frame.kind.name} frame in place of a request")
+        if not self._is_stranger(inbound.peer):  # whose request nobody looks at
+            await self._members_ask.spend(FRAME_COST_BYTES + len(frame.body))
         return frame.body
 
     async def _hear(self, inbound: Inbound) -> None:
@@ -330,7 +348,10 @@ class Acceptor:
         while True:
             frames = await inbound.channel.receive()
             inbound.busy = True
-            if sum([len(frame.body) for frame in frames]) > MAX_HASTY_BYTES:
+            size_bytes = sum([len(frame.body) for frame in frames])
+            if self._is_stranger(inbound.peer):
+                await self._strangers_say.spend(size_bytes + FRAME_COST_BYTES * len(frames))
+            elif size_bytes > MAX_HASTY_BYTES:
                 await turn(self._turns)
             messages = [
                 _message(f, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
@@ -351,10 +372,11 @@ class Acceptor:
                             link.presence.goodbye(inbound)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
+            del frames, frame, messages  # or a lane that falls silent would hold them
 
     def _bound_strangers(self) -> None:
         """A frame is kept until it is whole: who sends only beginnings could take all memory."""
-        strangers = [i for i in self._inbound if i.peer not in self._links]
+        strangers = self._strangers()
         if sum(i.channel.unfinished_bytes for i in strangers) > MAX_UNFINISHED_BYTES:
             largest = max(strangers, key=lambda i: i.channel.unfinished_bytes)
             reason = f"strangers have sent {MAX_UNFINISHED_BYTES} bytes of unfinished frames"

@@ -24,10 +24,13 @@ MAX_FRAME_BYTES = 8 * 1024 * 1024
 """Kind and body of one frame, at most."""
 
 MAX_HELLO_BYTES = 4 * 1024
-"""The same for a peer that has not introduced itself yet."""
+"""The same for a peer that has not introduced itself yet, and wherever little is to be said."""
+
+MAX_ASK_BYTES = 2 * 1024 * 1024
+"""The same for a request: a line of the admin protocol, and who asks."""
 
 MAX_WELCOME_BYTES = 256 * 1024
-"""The same for the answer to our hello, which may list all members."""
+"""The same for the answer to a probe, which may list all members."""
 
 TLS_PREFIX = 0x1603
 """What a TLS connection begins with (RFC 8446, 5.1): a length that is beyond every limit here."""
@@ -37,6 +40,8 @@ _LENGTH_BYTES = 4
 FRAME_OVERHEAD_BYTES = _HEADER.size
 
 RECEIVE_BYTES = 64 * 1024
+MAX_BATCH_FRAMES = 64
+"""That are received at once: `RECEIVE_BYTES` can hold 13,000 empty ones."""
 MAX_QUEUE_BYTES = 16 * 1024 * 1024
 MAX_QUEUE_FRAMES = 4096
 
@@ -173,10 +178,13 @@ class Channel:
         self._reader.max_frame_bytes = max_frame_bytes
 
     async def receive(self) -> list[Frame]:
-        """All frames that have arrived; waits for the first. Raises `Cut` and `Malformed`."""
+        """Frames that have arrived; waits for the first. Raises `Cut` and `Malformed`."""
         frames = [await self.receive_one()]
         while (frame := self._reader.next()) is not None:
             frames.append(frame)
+            if len(frames) == MAX_BATCH_FRAMES:
+                await trio.lowlevel.checkpoint()  # the rest is there without any waiting
+                break
         return frames
 
     async def receive_one(self) -> Frame:

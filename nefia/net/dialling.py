@@ -8,11 +8,21 @@ import trio
 
 from nefia.base.errors import NewerFormat, OutcomeUnknown, PeerUnreachable, TLSFailed, TooLarge
 from nefia.base.streams import certificate_of, tls_failure, without_tls
-from nefia.net.channel import MAX_FRAME_BYTES, MAX_WELCOME_BYTES, Channel, Cut, FrameKind
+from nefia.net.channel import (
+    MAX_ASK_BYTES,
+    MAX_FRAME_BYTES,
+    MAX_HELLO_BYTES,
+    MAX_WELCOME_BYTES,
+    Channel,
+    Cut,
+    FrameKind,
+)
 from nefia.net.handshake import (
     ASK,
     LOOK,
+    ONLY_WELCOME,
     PROBE,
+    RAFT,
     WAIT,
     Claim,
     Hello,
@@ -31,7 +41,7 @@ from nefia.net.handshake import (
 from nefia.net.surroundings import DialSetting, MeshSetting, PeerTarget
 from nefia.state.wire import Malformed
 
-MAX_REQUEST_BYTES = MAX_FRAME_BYTES - 1
+MAX_REQUEST_BYTES = MAX_ASK_BYTES - 1
 
 
 class PeerRefused(PeerUnreachable):
@@ -71,7 +81,8 @@ async def reach(
             raise PeerRefused(f"{address}: nothing listens there") from error
         except OSError as error:
             raise PeerUnreachable(f"{address}: {error.strerror or error}") from error
-        channel = Channel(stream, setting.clock, MAX_WELCOME_BYTES)
+        most_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES
+        channel = Channel(stream, setting.clock, most_bytes)
         try:
             trust = setting.trust()
             # Before anything that it says is believed, be it that this node was removed.
@@ -116,7 +127,8 @@ async def _introduce(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Welcome():
             if refusal := check(answer, hello):
                 raise error_of(refusal, address)
-    channel.set_limit(MAX_FRAME_BYTES)
+    if hello.purpose != RAFT:  # on a lane nothing but signs of life comes back
+        channel.set_limit(MAX_FRAME_BYTES)
     return answer
 
 

@@ -136,7 +136,7 @@ class View:
     leader_id: str | None
     leader_addr: str | None
     members: tuple[Member, ...]
-    last_index: int = 0
+    last_index: int = field(default=0, validator=and_(ge(0), le(MAX_INDEX)))
     gives_way: bool = False
     asks_nobody: bool = False
 

@@ -97,10 +97,14 @@ class MeshEvents(Protocol):
 
 @frozen
 class PeerTarget:
-    """Where a peer is dialled, and the data directory it must have (empty: not known yet)."""
+    """Where a peer is dialled, and the data directory it must have (empty: not known yet).
+
+    `is_guest`: it is no member. It is answered, and what it may cost is what a stranger may.
+    """
 
     address: str
     instance: str = ""
+    is_guest: bool = False
 
 
 @frozen(kw_only=True)

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nefia.base.errors import NewerFormat
+from nefia.base.errors import InvalidArgument, NewerFormat, TooLarge
+from nefia.raft.bounds import MAX_CLUSTER_MS
 from nefia.raft.entries import Payload
-from nefia.state.commands import Change
+from nefia.state.commands import Change, validate
 from nefia.state.wire import Malformed, decode_batch, require_known
 
 MAX_DECODED_BYTES = 4 * 1024 * 1024
@@ -34,11 +35,13 @@ class PayloadDecoder:
         """A clause; empty if this node can go on with such an entry. For `Raft.why_unknown`."""
         try:
             if isinstance(payload, bytes):
-                self._keep(index, payload, _decode(index, payload))
+                self._keep(index, payload, _checked(_decode(index, payload)))
             elif payload is not None:
                 self.require_known(payload.features)
         except NewerFormat as error:
             return f"what this node cannot go on with: {error.message}; {error.hint}"
+        except (InvalidArgument, TooLarge) as error:
+            return f"a command that no leader proposes: {error.message}"
         return ""
 
     def require_known(self, level: int) -> None:
@@ -66,6 +69,15 @@ class PayloadDecoder:
         if decoded is not None:
             self._decoded_bytes -= len(decoded[0])
         return decoded
+
+
+def _checked(changes: Sequence[Change]) -> Sequence[Change]:
+    """As the leader should have: what is applied is shown later, and read from snapshots."""
+    for change in changes:
+        if not 0 <= change.time_ms <= MAX_CLUSTER_MS:
+            raise InvalidArgument(f"No cluster has the time {change.time_ms} ms.")
+        validate(change.command, change.request_id)
+    return changes
 
 
 def _decode(index: int, payload: bytes) -> Sequence[Change]:

@@ -15,6 +15,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config.keys import differing, listed
 from nefia.net.handshake import Welcome
+from nefia.node.peers import part_of
 from nefia.node.settings import digest_of
 
 LOOK_SECONDS = 5.0
@@ -67,7 +68,7 @@ class Likeness:
         if now == self._compared:
             return
         try:
-            theirs = (await self._ask({"action": "settings"}))["settings"]
+            theirs = part_of(await self._ask({"action": "settings"}), "settings", dict[str, str])
         except NefiaError as error:
             _log.debug("settings_not_compared", leader=leader.node_id, reason=error.message)
             return

@@ -37,6 +37,7 @@ from nefia.node.peers import (
     AddressBook,
     WallClocks,
     forward,
+    part_of,
     received_from,
     refusal_to,
 )
@@ -344,12 +345,13 @@ class Node:
         if not self.leads:
             try:
                 relayed = await self.forward({"action": "members"}, RELAY_SECONDS)
+                members = part_of(relayed, "members", list[dict[str, Any]])
             except NefiaError as error:
                 note = f"this is {self._raft.node_id}'s own view: {error.message}"
             else:
-                for member in relayed["members"]:
-                    member["local"] = member["id"] == self._raft.node_id
-                return relayed
+                for member in members:
+                    member["local"] = member.get("id") == self._raft.node_id
+                return relayed | {"members": members}
         now = self._clock.now()
         shown = report.members(
             self._raft,

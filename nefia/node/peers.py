@@ -6,18 +6,23 @@ import json
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
+import msgspec
 import structlog
 import trio
+from attrs import evolve
 
 from nefia.base.asking import now_asks, user_who_asks
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoLeader, NotMember, OutcomeUnknown, PeerUnreachable
+from nefia.base.text import nesting
+from nefia.net.channel import MAX_ASK_BYTES
 from nefia.net.handshake import Welcome
 from nefia.net.surroundings import PeerTarget
 from nefia.node.replica import Replica
 from nefia.raft.configuration import Configuration
+from nefia.state.limits import MAX_LEVELS
 
 MAX_GUESTS = 16
 """Whom this node is linked to besides the members."""
@@ -25,6 +30,8 @@ MAX_CLOCK_DIFFERENCE_MS = 100
 """Between wall clocks: WireGuard refuses a handshake that is older than the last (SPEC 9)."""
 CLOCK_LOOKS = 2
 """A clock has to differ so often running: one welcome may have been slow on its way."""
+
+T = TypeVar("T")
 
 _log = structlog.get_logger("nefia.node")
 
@@ -50,7 +57,7 @@ class AddressBook:
             for member in configuration.members
             if member.id != self._node_id
         }
-        former = {peer: t for peer, t in self._members.items() if peer not in members}
+        former = {p: evolve(t, is_guest=True) for p, t in self._members.items() if p not in members}
         self._members = members
         self._guests = {p: t for p, t in (self._guests | former).items() if p not in members}
         self._tell()
@@ -59,7 +66,7 @@ class AddressBook:
         if peer in self._members or peer == self._node_id or not address:
             return
         self._guests.pop(peer, None)
-        self._guests[peer] = PeerTarget(address)
+        self._guests[peer] = PeerTarget(address, is_guest=True)
         while len(self._guests) > MAX_GUESTS:
             self._guests.pop(next(iter(self._guests)))
         self._tell()
@@ -94,6 +101,7 @@ class WallClocks:
 
 LAST_WORD_SECONDS = 0.5
 """What a leader may take to answer once another leads: one that hands over has still to say so."""
+_NONSENSE = "the leader's answer cannot be understood"
 
 
 async def forward(
@@ -125,16 +133,39 @@ async def forward(
         raise OutcomeUnknown(
             f"{leader_id} leads no more and has not answered", request_id=request_id
         )
-    answer: dict[str, Any] = json.loads(line)
-    if not answer["ok"]:
+    return result_of(line, request_id)
+
+
+def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
+    """Of a leader's answer; it can be put into JSON again. Raises its error, or OutcomeUnknown."""
+    try:
+        if len(line) > MAX_ASK_BYTES or nesting(line) > 2 * MAX_LEVELS:
+            raise ValueError("it is too long, or has too many levels")
+        answer = json.loads(line.decode(), parse_float=_finite, parse_constant=_finite)
+        if answer["ok"]:
+            return {**answer["result"]}
         raise NefiaError.from_json(answer["error"])
-    result: dict[str, Any] = answer["result"]
-    return result
+    except (ValueError, TypeError, KeyError, RecursionError) as error:
+        raise OutcomeUnknown(f"{_NONSENSE}: {error}", request_id=request_id) from None
+
+
+def part_of(result: dict[str, Any], name: str, kind: type[T]) -> T:
+    """What a node itself goes by, of a leader's result. Raises OutcomeUnknown."""
+    try:
+        return msgspec.convert(result.get(name), kind)
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise OutcomeUnknown(f"{_NONSENSE}: {error}", changed=False) from None
+
+
+def _finite(digits: str) -> float:
+    if not math.isfinite(number := float(digits)):
+        raise ValueError("JSON has no such number")
+    return number
 
 
 def passed_on(request: dict[str, Any]) -> bytes:
-    """A line that says who asks, and that of the request. JSON has no newline of its own."""
-    return f"{user_who_asks()}\n{json.dumps(request)}".encode()
+    """A line that says who asks, and that of the request, whose values may be JSON as `Raw`."""
+    return f"{user_who_asks()}\n".encode() + msgspec.json.encode(request)
 
 
 def received_from(peer: str, request: bytes) -> bytes:

@@ -29,6 +29,7 @@ TELL_SECONDS = 2.0
 RETRY_SECONDS = 0.5
 MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 64, 32
+MAX_READINESS_BYTES = 16 * 1024
 
 _log = structlog.get_logger("nefia.node")
 
@@ -55,7 +56,7 @@ class Readiness:
             raise ValueError("nothing that could be shown to people")
 
 
-_CODEC: Codec[Readiness] = Codec({3: Readiness})
+_CODEC: Codec[Readiness] = Codec({3: Readiness}, MAX_READINESS_BYTES)
 
 
 class Roster:

@@ -6,13 +6,13 @@ Only leaders write it, by `Remember`; every node reads it. Times are millisecond
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 from attrs import field, frozen
 
 from nefia.state.commands import Remember
-from nefia.state.limits import HOUR_MS, SECOND_MS
+from nefia.state.limits import HOUR_MS, MAX_TIME_MS, SECOND_MS
 from nefia.state.succession import OWN_PREFIX, Succession
 
 DRAINED = f"{OWN_PREFIX}drained"
@@ -36,15 +36,17 @@ MAX_COUNTED = 16
 FORGOTTEN_MS = HOUR_MS
 """After so long without another, faults do not count any more."""
 
+_Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
+
 
 @frozen
 class Faults:
     """How often a node has failed lately, the last time at `at_ms`. Until `suspect_until_ms` others
     are better leaders."""
 
-    count: int = 0
-    at_ms: int = 0
-    suspect_until_ms: int = 0
+    count: Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNTED)] = 0
+    at_ms: _Time = 0
+    suspect_until_ms: _Time = 0
 
     def with_another(self, now_ms: int, *, is_suspect: bool) -> Faults:
         """`is_suspect`: it may fail again at once, other than after a mere crash of its process."""
@@ -107,5 +109,5 @@ def _read(text: str, kind: type[T], default: T) -> T:
     good as nothing."""
     try:
         return msgspec.json.decode(text, type=kind)
-    except msgspec.MsgspecError:
+    except (msgspec.MsgspecError, RecursionError):
         return default

@@ -21,11 +21,20 @@ from nefia.net.acceptor import (
     MAX_STRANGERS,
     MAX_UNFINISHED_BYTES,
 )
-from nefia.net.channel import MAX_FRAME_BYTES, Channel, Cut, Frame, FrameKind, header
+from nefia.net.channel import (
+    MAX_BATCH_FRAMES,
+    MAX_FRAME_BYTES,
+    Channel,
+    Cut,
+    Frame,
+    FrameKind,
+    header,
+)
 from nefia.net.handshake import (
     ASK,
     PROBE,
     RAFT,
+    WAIT,
     Handshake,
     Hello,
     Rejection,
@@ -34,10 +43,12 @@ from nefia.net.handshake import (
     encode,
 )
 from nefia.net.surroundings import PeerTarget
+from nefia.node.peers import AddressBook
 from nefia.raft.messages import Message
 from nefia.state.wire import MAX_PLAIN_BYTES, MESSAGES
 from tests.net.net_driver import TIMEOUT_SECONDS, Meshes, Node, large, small
 from tests.net.net_memory import MemoryNetwork
+from tests.rounds import counted_rounds
 from tests.waiting import eventually
 
 
@@ -413,6 +424,7 @@ async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) 
         heard.append(rounds)
 
     here.node.events.before_receive = note
+    here.node.mesh.set_peers({f"peer{n}": PeerTarget("nowhere:1") for n in range(8)})
     channels = [await here.enter(hello_of(f"peer{n}")) for n in range(8)]
     async with trio.open_nursery() as nursery:
         for n, channel in enumerate(channels):
@@ -424,10 +436,14 @@ async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) 
     assert len(set(heard)) == len(channels)
 
 
+@pytest.mark.parametrize("guests", [0, 3])
 async def test_unfinished_frames_of_strangers_are_bounded(
-    autojump_clock: MockClock, here: Here
+    autojump_clock: MockClock, here: Here, guests: int
 ) -> None:
     """All together: who has sent most of them makes room for the others."""
+    book = AddressBook("here", here.node.mesh.set_peers)
+    for n in range(guests):
+        book.add_guest(f"stranger{n}", "nowhere:1")
     largest = bytes(MAX_FRAME_BYTES - 1)
     begun = header(FrameKind.MESSAGE, largest) + largest[: MAX_UNFINISHED_BYTES // 3 + 1]
     for n in range(3):
@@ -435,3 +451,32 @@ async def test_unfinished_frames_of_strangers_are_bounded(
         await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + begun)
     await eventually(lambda: len(here.reasons("stranger_cut")) == 1)
     assert here.connection_count == 2
+
+
+async def test_small_messages_of_strangers_take_turns(
+    autojump_clock: MockClock, here: Here
+) -> None:
+    with counted_rounds() as rounds:
+
+        async def note(messages: Sequence[Message]) -> None:
+            for _ in messages:
+                rounds.note()
+
+        here.node.events.before_receive = note
+        for n in range(8):
+            hello, body = encode(hello_of(f"s{n}")), MESSAGES.encode(small(f"s{n}", "here"))
+            many = (header(FrameKind.MESSAGE, body) + body) * 10 * MAX_BATCH_FRAMES
+            await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + many)
+        await eventually(lambda: rounds.done.total() == 80 * MAX_BATCH_FRAMES)
+    assert rounds.most == MAX_BATCH_FRAMES
+
+
+@pytest.mark.parametrize(("purpose", "size_bytes"), [(WAIT, 8 << 10), (ASK, 4 << 20)])
+async def test_a_request_longer_than_any_is_not_waited_for(
+    autojump_clock: MockClock, here: Here, purpose: str, size_bytes: int
+) -> None:
+    """A member may have a thousand connections that wait."""
+    hello = encode(hello_of("peer", purpose))
+    begun = header(FrameKind.REQUEST, bytes(size_bytes))
+    await ends(await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + begun))
+    assert "are allowed" in str(here.reasons("garbage"))

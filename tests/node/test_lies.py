@@ -1,0 +1,71 @@
+"""What a leader, a member or somebody in a peer's place can say, and must end nobody."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from nefia.base.errors import OutcomeUnknown
+from nefia.net.handshake import View, Welcome, decode, encode
+from nefia.node.decoding import PayloadDecoder
+from nefia.node.peers import part_of, result_of
+from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Remember
+from nefia.state.duty import FAULTS, Duty, Faults
+from nefia.state.wire import Malformed, batch_of, encode_change
+from tests.node.cluster import Cluster
+from tests.state.state_driver import Driver
+
+
+def test_a_view_of_which_no_claim_can_be_made_is_refused() -> None:
+    """It is heard without TLS too, by a node that waits or is alone."""
+    view = View(state="", term=1, leader_id=None, leader_addr=None, members=(), last_index=0x7E)
+    said = encode(Welcome(node_id="n", instance_id="", cluster_id="", incarnation="", view=view))
+    with pytest.raises(Malformed, match="last_index"):
+        decode(said.replace(b"\x7e", b"\xff"))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"",
+        b"\xff",
+        b"[]",
+        b'{"ok":true}',
+        b'{"ok":true,"result":1}',
+        b'{"ok":false,"error":1}',
+        b'{"ok":true,"result":{"a":NaN}}',
+        b'{"ok":true,"result":{"a":1e999}}',
+        pytest.param(b'{"ok":true,"result":{"a":%b}}' % (b"[" * 500 + b"]" * 500), id="deep"),
+    ],
+)
+def test_nonsense_from_the_leader_is_an_unknown_outcome(line: bytes) -> None:
+    with pytest.raises(OutcomeUnknown):
+        result_of(line)
+
+
+def test_so_is_a_result_without_what_was_asked_for() -> None:
+    with pytest.raises(OutcomeUnknown):
+        part_of({"settings": [1]}, "settings", dict[str, str])
+
+
+@pytest.mark.parametrize(
+    "change",
+    [Change(2**60, "", AdvanceTime()), Change(1, "", PushTasks((NewTask(b"1", delay_ms=2**60),)))],
+)
+def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
+    why = PayloadDecoder(2).why_unknown(1, batch_of([encode_change(change)]))
+    assert "no leader proposes" in why
+
+
+@pytest.mark.parametrize("name", ["count", "at_ms", "suspect_until_ms"])
+@pytest.mark.parametrize("number", [-5, 10**400], ids=["negative", "huge"])
+def test_absurd_faults_are_none(name: str, number: int) -> None:
+    driver = Driver()
+    driver.do(Remember(FAULTS, "n", f'{{"{name}":{number}}}'))
+    assert Duty.of(driver.restored().succession).faults == {"n": Faults()}
+
+
+async def test_a_long_readiness_is_not_decoded(cluster: Cluster) -> None:
+    said = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 100_000])
+    with pytest.raises(Malformed, match=r"more than \d+ bytes"):
+        await cluster.up["n1"].node.answer("n2", said)
