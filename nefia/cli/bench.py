@@ -62,6 +62,8 @@ MAX_IN_FLIGHT = 4096
 MAX_BATCH = 1000
 MAX_PAYLOAD_BYTES = 256 * 1024 - 2
 """What a task may carry, without the quotes of a string."""
+MAX_REMOVED_BYTES = 4 << 20
+"""Of the payloads of tasks that one request removes: half of what a daemon takes."""
 TASK_OVERHEAD_BYTES = 1024
 """About what a task takes in a daemon's memory besides its payload."""
 MAX_LEFT_BYTES = 256 << 20
@@ -244,7 +246,7 @@ def bench(
     if load.latencies:
         result = _result(load, pushes, plan.in_flight, cpu) | {"interrupted": bool(interrupted)}
         STRUCTURED.get(form, _show)(result)
-    _cancel(path, made, pushes.queue, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
+    _cancel(path, made, pushes, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
     if load.error:
         if load.latencies:
             note("The run ended early, by a request that failed:")
@@ -356,7 +358,7 @@ def _show(result: dict[str, Any]) -> None:
     show_fields(fields)
 
 
-def _cancel(path: str, made: list[bytes], queue: str, timeout: float, *, lost: int) -> None:
+def _cancel(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, lost: int) -> None:
     """Cancel the tasks that were made. `lost`: how many more there may be, never answered for.
 
     Should this node not lead by now, it is tried again after a pause, by whoever leads then.
@@ -369,20 +371,21 @@ def _cancel(path: str, made: list[bytes], queue: str, timeout: float, *, lost: i
             time.sleep(CANCEL_PAUSE_SECONDS)
         if _cancel_once(path, remaining, timeout, forward=attempt > 0):
             break
-    if _remove(path, made, timeout):
+    if _remove(path, made, pushes.payload_bytes, timeout):
         remaining = {}
     if left := len(remaining) + lost:
         note(
-            f"note: up to {left} tasks are left in the queue {queue}. No worker gets them; "
-            f"`nefia queue list --queue {queue} --state pending` shows them."
+            f"note: up to {left} tasks are left in the queue {pushes.queue}. No worker gets them; "
+            f"`nefia queue list --queue {pushes.queue} --state pending` shows them."
         )
 
 
-def _remove(path: str, made: list[bytes], timeout: float) -> bool:
+def _remove(path: str, made: list[bytes], payload_bytes: int, timeout: float) -> bool:
     """So that no listing shows them; else those that are cancelled go after `task_retention`."""
+    count = min(MAX_BATCH, MAX_REMOVED_BYTES // (payload_bytes + 1))
     with suppress(NefiaError), AdminClient(path) as client:
-        for start in range(0, len(made), MAX_BATCH):
-            ids = [task.decode() for task in made[start : start + MAX_BATCH]]
+        for start in range(0, len(made), count):
+            ids = [task.decode() for task in made[start : start + count]]
             client.call("queue_remove", ids=ids, forward=True, timeout=timeout)
         return True
     return False

@@ -30,6 +30,7 @@ from nefia.base.errors import (
     Overloaded,
 )
 from nefia.node.decoding import PayloadDecoder
+from nefia.node.window import Window
 from nefia.raft.entries import Entry
 from nefia.state.commands import Change, Command
 from nefia.state.machine import CommandFailed, Machine
@@ -40,7 +41,6 @@ MAX_UNSETTLED = 16_384
 """Changes that are asked for and not answered yet; beyond it new ones are refused."""
 
 MAX_BATCH_CHANGES = 1024
-MAX_BATCH_WEIGHT = 4096
 MAX_BATCH_BYTES = 1024 * 1024
 """Of the changes of one entry; at least one is taken."""
 
@@ -49,7 +49,9 @@ MAX_MARKS = 32
 
 MAX_TRACE_CHARACTERS = 4_000
 
-_WAITED = NoQuorum("the change waited for a transfer of leadership, or the disk; it was not made")
+_WAITED = NoQuorum(
+    "the change waited for others, a transfer of leadership, or the disk; it was not made"
+)
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
 
 Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
@@ -104,6 +106,7 @@ class Proposals:
     """Those that are not in the log yet, in order; and of all of them, when their time is up."""
 
     def __init__(self) -> None:
+        self.window = Window()
         self._queue: deque[Proposal] = deque()
         self._unsettled: deque[Proposal] = deque()
         """In the order of their deadlines, which is that of their coming: all wait equally long."""
@@ -130,19 +133,19 @@ class Proposals:
 
     def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
         """Take what goes into one entry, stamped with the cluster time; its payload first."""
-        queue = self._queue
+        queue, window = self._queue, self.window
         parts: list[bytes] = []
         batch: list[tuple[Change, Proposal]] = []
-        size_bytes = weight = 0
-        while queue and len(batch) < MAX_BATCH_CHANGES:
+        size_bytes = 0
+        while queue and len(batch) < MAX_BATCH_CHANGES and window.left > 0:
             proposal = queue[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
-            weight += proposal.command.weight
-            if batch and (size_bytes > MAX_BATCH_BYTES or weight > MAX_BATCH_WEIGHT):
+            if batch and size_bytes > MAX_BATCH_BYTES:
                 break
             queue.popleft()
+            window.take(proposal.command, len(part))
             parts.append(part)
             batch.append((change, proposal))
         return batch_of(parts), batch

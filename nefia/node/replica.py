@@ -328,6 +328,8 @@ class Replica:
         self._proposals.expire(now)
         self._perform(self.raft.take(), nursery)
         self._update_leadership(now, nursery)
+        if self._proposals and self._may_propose():
+            self._wake.set()  # what was applied has made room
 
     def _hear(self, now: float, message: Message) -> None:
         match message:
@@ -343,13 +345,19 @@ class Replica:
         A flood is thus taken in doses that leave time for heartbeats. While leadership is handed
         over, all are held until that is decided.
         """
-        leader = self.raft.leader
-        if leader is None:
+        if self.raft.leader is None:
             self._proposals.fail_waiting(self.not_leader())
-        elif not (leader.transferring or self.raft.write_is_out):
+        elif self._may_propose():
             payload, batch = self._proposals.next_batch(self.cluster_ms(now))
             index = self.raft.propose(now, [payload])
             self.applier.expect(index, self.raft.term, batch)
+            self._proposals.window.proposed(index)
+
+    def _may_propose(self) -> bool:
+        raft = self.raft
+        if raft.leader is None or raft.leader.transferring or raft.write_is_out:
+            return False
+        return self._proposals.window.slide(raft.term, raft.applied_index, self.applier.machine)
 
     def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
         for message in effects.send:

@@ -97,15 +97,28 @@ MAX_SESSIONS_BYTES = 1024**3
 """Of all sessions, as `Session.size_bytes` counts them: 100,000 with a kilobyte of text each."""
 MAX_TASKS_BYTES = 4 * 1024**3
 """Of all tasks, finished ones too, as `Task.size_bytes` counts them: two million small ones."""
+MAX_GROWN_TASKS_BYTES = 2 * MAX_TASKS_BYTES
+"""The same with results and errors that come later: a queue that is full has to be worked off."""
+MAX_NAMED_BYTES = 8 * 1024**2
+"""Of the tasks that one command names by their ids or keys. It takes time for each byte, and its
+outcome has to fit into a chunk of a snapshot."""
 MAX_REQUESTS = 1_000_000
 MAX_REQUESTS_BYTES = 2 * 1024**3
 """Of what all remembered requests have come to, as `Request.size_bytes` counts it: a million tasks
 with a kilobyte each."""
 REQUEST_MEMORY_MS = HOUR_MS
 MAX_EXPIRIES_PER_APPLY = 1_000
-"""Of each kind. As much as one command can add, so that what is overdue cannot pile up."""
+"""Of each kind, by their `effort`. As much as one command can add: nothing overdue piles up."""
+MAX_BACKLOGS_PER_ENTRY = 2
+"""After so many changes of one entry have left something overdue, the others let it be."""
+EFFORT_BYTES = 8 * 1024
 
 assert max(MAX_PUSH_TASKS, MAX_CLAIM_TASKS, MAX_SWEPT_TASKS) <= MAX_EXPIRIES_PER_APPLY
+
+
+def effort(size_bytes: int) -> int:
+    """What it takes to change a record of this size, counted in small ones."""
+    return 1 + size_bytes // EFFORT_BYTES
 
 
 _TASK_ID = re.compile(rf"[1-9][0-9]{{0,{MAX_TASK_ID_DIGITS - 1}}}")

@@ -40,7 +40,10 @@ from nefia.state.limits import (
     MAX_CLAIM_TASKS,
     MAX_EXPIRIES_PER_APPLY,
     MAX_SWEPT_TASKS,
+    MAX_GROWN_TASKS_BYTES,
+    MAX_NAMED_BYTES,
     MAX_TASKS_BYTES,
+    effort,
     task_number,
 )
 from nefia.state.records import (
@@ -69,6 +72,13 @@ from nefia.state.task_index import (
 BACKOFF_MS = (10_000, 300_000, 600_000)
 """After the first failure, the second, and every later one. A hiccup costs seconds, and the three
 attempts that a task has by default outlast a restart of what it talks to."""
+
+_NAMES_TOO_MUCH = Refusal(
+    "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
+)
+_NO_ROOM_FOR_TEXT = Refusal(
+    "overloaded", f"All tasks take {MAX_GROWN_TASKS_BYTES} bytes: no more results or errors fit."
+)
 
 
 def backoff_ms(number: int, attempt: int) -> int:
@@ -127,10 +137,24 @@ class Queue:
         if len(command.tasks) == 1:
             task, added = self._push_one(command.tasks[0], now)
             return TasksOutcome((task,), (added,))
+        if self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
+            return _NAMES_TOO_MUCH
         pushed = [self._push_one(new, now) for new in command.tasks]
         return TasksOutcome(
             tuple([task for task, _ in pushed]), tuple([added for _, added in pushed])
         )
+
+    def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
+        """Of the tasks with which those that have a key would be answered."""
+        sizes: dict[tuple[str, str], int] = {}
+        total_bytes = 0
+        for new in tasks:
+            if new.key:
+                name = new.queue or DEFAULT_QUEUE, new.key
+                holder = self._holder(*name, now)
+                size_bytes = holder.size_bytes if holder else len(new.payload)
+                total_bytes += sizes.setdefault(name, size_bytes)
+        return total_bytes
 
     def _push_one(self, new: NewTask, now: int) -> tuple[Task, bool]:
         queue = intern(new.queue or DEFAULT_QUEUE)
@@ -158,7 +182,7 @@ class Queue:
             0,  # finished_ms
         )
         self._pushed.append(task)
-        self.index.size_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
+        self.index.count(RECORD_OVERHEAD_BYTES + len(new.payload))
         if new.key:
             self.index.hold_key(task)
         return task, True
@@ -220,12 +244,16 @@ class Queue:
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
+        if self.index.size_bytes > MAX_GROWN_TASKS_BYTES and command.result != b"null":
+            return _NO_ROOM_FOR_TEXT
         return self._finish(task, TaskState.DONE, now, result=command.result, error="")
 
     def fail(self, command: commands.FailTask, now: int) -> Outcome:
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
+        if self.index.size_bytes > MAX_GROWN_TASKS_BYTES and command.error:
+            return _NO_ROOM_FOR_TEXT
         if task.attempt >= task.max_attempts:
             return self._finish(task, TaskState.DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
@@ -315,6 +343,8 @@ class Queue:
         """Those that are there; none of them if a worker has one."""
         numbers = dict.fromkeys(map(task_number, command.ids))
         tasks = [task for number in numbers if (task := self.table.get(number or 0))]
+        if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
+            return _NAMES_TOO_MUCH
         for task in tasks:
             if task.state is TaskState.LEASED:
                 return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
@@ -330,8 +360,8 @@ class Queue:
         Whether nothing is overdue any more.
         """
         later = self.index.later
-        all_ready = False
-        for _ in range(MAX_EXPIRIES_PER_APPLY):
+        all_ready, left = False, MAX_EXPIRIES_PER_APPLY
+        while left > 0:
             if not later or turn_ms(turn := later[0]) > now:
                 self.index.ready_before = (now + 1, 0)  # never back: see `limits.turns_had`
                 all_ready = True
@@ -339,8 +369,10 @@ class Queue:
             task = self.table[turn_number(turn)]
             if task.state is TaskState.LEASED:
                 self._lose_lease(task, now)
+                left -= effort(task.size_bytes)
             else:
                 self.index.promote(task)
+                left -= 1
         all_removed = [self._remove_finished(has_key, now) for has_key in self.index.finished]
         return all_ready and all(all_removed)
 
@@ -351,11 +383,13 @@ class Queue:
         """Whether none is overdue any more."""
         finished = self.index.finished[has_key]
         kept_ms = self._kept_ms(has_key)
-        for _ in range(MAX_EXPIRIES_PER_APPLY):
+        left = MAX_EXPIRIES_PER_APPLY
+        while left > 0:
             if not finished or turn_ms(turn := finished[0]) + kept_ms > now:
                 return True
             task = self.table.remove(turn_number(turn))
             self.index.remove(task)
+            left -= effort(task.size_bytes)
         return False
 
     @property

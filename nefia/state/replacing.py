@@ -18,6 +18,7 @@ import msgspec
 from nefia.base.errors import InvalidArgument
 from nefia.state.commands import BeginRestore, EndRestore, RestorePart, RestoreTunnelPeers
 from nefia.state.consistency import Consistency, checked, heed_peer
+from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue import Queue
 from nefia.state.records import Counters, Record, Session, Task, TunnelPeer
 from nefia.state.sessions import Sessions
@@ -30,6 +31,7 @@ PART_BYTES = 64 * 1024
 """Of the records of a part, which takes one record more: some milliseconds to apply."""
 MAX_PART_TASKS = 500
 MAX_PART_PEERS = 200
+MAX_RESTORED_BYTES = MAX_GROWN_TASKS_BYTES + MAX_SESSIONS_BYTES
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_step = msgspec.msgpack.Decoder(Step).decode
@@ -111,7 +113,7 @@ class Replacement:
     def __init__(self, begin: BeginRestore, now: int) -> None:
         self.begin = begin
         self.touched_ms = now
-        self.parts = 0
+        self.parts = self._size_bytes = 0
         counters = Counters(
             applied_index=0,
             time_ms=begin.time_ms,
@@ -147,6 +149,9 @@ class Replacement:
 
     def _add_records(self, part: RestorePart) -> None:
         sessions, tasks = part.records()
+        if self._size_bytes > MAX_RESTORED_BYTES:
+            raise InvalidArgument(f"No state has more than {MAX_RESTORED_BYTES} bytes.")
+        self._size_bytes += sum([each.size_bytes for some in (sessions, tasks) for each in some])
         self._consistency.heed(sessions, tasks)
         for session in sessions:
             self.sessions.insert(session)

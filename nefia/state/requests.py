@@ -21,6 +21,7 @@ from nefia.state.limits import (
     MAX_REQUESTS,
     MAX_REQUESTS_BYTES,
     REQUEST_MEMORY_MS,
+    effort,
 )
 from nefia.state.records import Outcome, Refusal, Request, Task, TasksOutcome, TaskState
 from nefia.state.tables import Numbered, canonical_plain
@@ -94,11 +95,12 @@ class Requests:
 
     def expire(self, now: int) -> bool:
         """Whether nothing is overdue any more."""
-        for _ in range(MAX_EXPIRIES_PER_APPLY):
+        left = MAX_EXPIRIES_PER_APPLY
+        while left > 0:
             oldest = self._oldest()
             if oldest is None or oldest.expires_ms > now:
                 return True
-            self._forget(self._first)
+            left -= effort(self._forget(self._first))
         return False
 
     @property
@@ -114,10 +116,13 @@ class Requests:
             self._first += 1
         return None
 
-    def _forget(self, number: int) -> None:
+    def _forget(self, number: int) -> int:
+        """The bytes that it took."""
         request = self.table.remove(number)
-        self._size_bytes -= request.size_bytes
+        size_bytes = request.size_bytes
+        self._size_bytes -= size_bytes
         del self._numbers[request.id]
+        return size_bytes
 
 
 def _is_final(command: Command, outcome: Outcome) -> bool:

@@ -167,6 +167,8 @@ class Table(Counted[K, R]):
         self.records = self.records.delete(key)
         if self.observe is not None:
             self.observe(record, None)
+        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+            self.digest()
         return record
 
 
@@ -268,6 +270,8 @@ class Numbered(Counted[int, R]):
         self._count -= 1
         if self.observe is not None:
             self.observe(record, None)
+        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+            self.digest()
         return record
 
     def snapshot(self) -> Snapshot[R]:

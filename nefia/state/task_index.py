@@ -88,7 +88,7 @@ class TaskIndex:
     `later`: all that become ready by themselves, by when: delayed ones and leased ones. `finished`
     is ordered by when a task was finished; tasks with a key are apart, at True, since their time is
     another. `by_key` has the number of the task that holds a key, or held it last, by (queue, key).
-    `size_bytes` is the sum over all tasks.
+    `size_bytes` is the sum over all tasks, `largest_bytes` the most that one has had.
     """
 
     def __init__(self, tasks: Sequence[Task] = (), ready_before: tuple[int, int] = (0, 0)) -> None:
@@ -97,7 +97,7 @@ class TaskIndex:
         self.later: SortedList[Turn] = SortedList()
         self.finished: dict[bool, SortedList[Turn]] = {False: SortedList(), True: SortedList()}
         self.by_key: dict[tuple[str, str], int] = {}
-        self.size_bytes = 0
+        self.size_bytes = self.largest_bytes = 0
         self._shelves: dict[tuple[str, str], Shelf] = {(ANY, ANY): self.everything}
         """By queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
@@ -113,7 +113,7 @@ class TaskIndex:
     def insert(self, tasks: Sequence[Task]) -> None:
         """Tasks of another state, all of which come one after the other; see `inserted`."""
         for task in tasks:
-            self.size_bytes += task.size_bytes
+            self.count(task.size_bytes)
             if task.key:
                 name, end = (task.queue, task.key), (not task.is_finished, task.finished_ms)
                 if end > self._ends.get(name, (False, -1)):
@@ -135,6 +135,12 @@ class TaskIndex:
 
     # Keeping up with the tasks.
 
+    def count(self, size_bytes: int, former_bytes: int = 0) -> None:
+        """A task has this size from now on."""
+        self.size_bytes += size_bytes - former_bytes
+        if size_bytes > self.largest_bytes:
+            self.largest_bytes = size_bytes
+
     def add(self, tasks: Sequence[Task]) -> None:
         """New tasks, pushed at one time, whose size and keys are known already."""
         for group, bits in self._grouped(tasks).items():
@@ -144,7 +150,7 @@ class TaskIndex:
     def replace(self, old: Task, new: Task) -> None:
         """`old` has become `new`. Its number, queue, host, priority and key are the same."""
         if new.result is not old.result or new.error is not old.error:
-            self.size_bytes += new.size_bytes - old.size_bytes
+            self.count(new.size_bytes, old.size_bytes)
         shelves = self._groups[old.queue, old.host]
         old_place, new_place = self.place_of(old), self.place_of(new)
         what = _FLOWS.get((old_place, new_place))

@@ -1,0 +1,92 @@
+"""How much a leader has in its log and not applied, counted in what it will take to apply.
+
+What is committed together is applied in one go, on every node, and no heartbeat comes between.
+Bytes say nothing of that: a claim of 30 bytes changes 256 tasks. So the leader estimates the effort
+of each command (`limits.effort`), and what does not fit waits until earlier entries are applied.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from nefia.state import commands
+from nefia.state.commands import Command
+from nefia.state.limits import EFFORT_BYTES, MAX_ANSWER_BYTES, effort
+from nefia.state.machine import Machine
+from nefia.state.records import RECORD_OVERHEAD_BYTES
+
+MAX_EFFORT = 2048
+"""With the last command it may be more; some tens of milliseconds."""
+CLAIM_EFFORT = MAX_ANSWER_BYTES // RECORD_OVERHEAD_BYTES
+"""Of all tasks that a claim can bring."""
+SESSION_EFFORT = 8
+"""Of one with all the labels that it may have."""
+RESTORED_RECORD_BYTES = 32
+"""At least."""
+
+
+def _push(command: commands.PushTasks, task: int) -> int:
+    """With a key, it may be answered with a task that is there."""
+    total = 0
+    for new in command.tasks:
+        total += task if new.key else 1
+    return total
+
+
+_EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
+    commands.PushTasks: _push,
+    commands.ClaimTasks: lambda claim, task: min(claim.limit * task, CLAIM_EFFORT),
+    commands.ReleaseClaim: lambda _, task: CLAIM_EFFORT,
+    commands.RemoveTasks: lambda removal, task: 1 + len(removal.ids) * task,
+    commands.RestorePart: lambda part, _: (
+        1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
+    ),
+    commands.TouchSession: lambda _, task: SESSION_EFFORT,
+    commands.UpdateSession: lambda _, task: SESSION_EFFORT,
+    commands.CloseSession: lambda _, task: SESSION_EFFORT,
+}
+"""Of a command, given that of the largest task. Any other counts as one such task."""
+
+
+class Window:
+    """`left`: the effort that may still be proposed; none at or below 0."""
+
+    def __init__(self) -> None:
+        self.left = MAX_EFFORT
+        self._term = 0
+        self._entries: deque[tuple[int, int]] = deque()
+        """Index and effort of those that are not applied."""
+        self._taken = 0
+        """For the entry that is being made."""
+        self._task = 1
+        """The effort of the largest task that there may be by the end of those entries."""
+
+    def slide(self, term: int, applied_index: int, machine: Machine) -> bool:
+        """Whether the leader of `term` may make another entry now."""
+        entries = self._entries
+        while entries and (entries[0][0] <= applied_index or term != self._term):
+            self.left += entries.popleft()[1]
+        self._term = term
+        known = effort(machine.largest_task_bytes)
+        self._task = max(self._task, known) if entries else known
+        # While much is overdue, each entry brings as much of that with it as it can.
+        return self.left > 0 and not (entries and machine.backlogs)
+
+    def take(self, command: Command, size_bytes: int) -> None:
+        """It goes into the next entry, where it has this size."""
+        estimate = _EFFORTS.get(type(command))
+        taken = estimate(command, self._task) if estimate else self._task
+        if size_bytes >= EFFORT_BYTES:
+            taken += effort(size_bytes)
+            if isinstance(command, commands.PushTasks):
+                size_bytes = max([len(new.payload) for new in command.tasks])
+            self._task = max(self._task, effort(size_bytes))
+        self._taken += taken
+        self.left -= taken
+
+    def proposed(self, index: int) -> None:
+        """What was taken since the last time is the entry at `index`."""
+        self._entries.append((index, self._taken))
+        self._taken = 0

@@ -1,0 +1,59 @@
+"""A leader proposes no more at a time than is quickly applied, however short the commands are."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from nefia.node import window
+from nefia.node.window import CLAIM_EFFORT, MAX_EFFORT, Window
+from nefia.state.commands import CancelTask, ClaimTasks, NewTask, PushTasks, ReleaseClaim
+from nefia.state.machine import Machine
+from tests.node.cluster import Cluster
+from tests.rounds import counted_rounds
+from tests.state.state_driver import Driver
+
+LARGE = b"1" * 250_000
+
+
+async def test_many_claims_are_applied_a_few_at_a_time(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(window, "CLAIM_EFFORT", MAX_EFFORT // 4)
+    replica = cluster.up["n1"].node.replica
+    with counted_rounds() as rounds:
+        for _ in range(100):
+            replica.propose(ClaimTasks("w", "", "", 1000, 1000), "", lambda _: rounds.note())
+        replica.proceed()
+        await trio.sleep(1)
+    assert rounds.done.total() == 100, "the next ones wait for no heartbeat"
+    assert rounds.most == 4
+
+
+def cancellations_that_fit(open_window: Window) -> int:
+    count = 0
+    while open_window.left > 0:
+        open_window.take(CancelTask("1"), 10)
+        count += 1
+    return count
+
+
+def test_fewer_fit_where_tasks_are_large_or_are_about_to_be() -> None:
+    small, large, coming, driver = Window(), Window(), Window(), Driver()
+    driver.push(LARGE)
+    large.slide(1, 0, driver.restored())
+    coming.take(PushTasks((NewTask(LARGE),)), len(LARGE))
+    assert cancellations_that_fit(small) == MAX_EFFORT
+    assert cancellations_that_fit(large) < MAX_EFFORT / 30
+    assert cancellations_that_fit(coming) < MAX_EFFORT / 30
+
+
+def test_entries_of_an_earlier_term_take_no_room() -> None:
+    """They may have been replaced, and never be applied."""
+    full, machine = Window(), Machine()
+    assert full.slide(1, 0, machine)
+    for _ in range(MAX_EFFORT // CLAIM_EFFORT):
+        full.take(ReleaseClaim("c"), 10)
+    full.proposed(9)
+    assert not full.slide(1, 8, machine)
+    assert full.slide(3, 8, machine)

@@ -1,0 +1,74 @@
+"""No short command makes the state do, or hold, any amount."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.state import queue, replacing
+from nefia.state.commands import (
+    AckTask,
+    AdvanceTime,
+    Change,
+    FailTask,
+    NewTask,
+    PushTasks,
+    RemoveTasks,
+)
+from nefia.state.limits import MAX_BACKLOGS_PER_ENTRY
+from tests.state.crafted import BEGIN, TASK, part
+from tests.state.state_driver import DAY_MS, Driver
+
+LARGE = b"1" * 250_000
+
+
+def test_one_key_does_not_multiply_a_large_task() -> None:
+    """Remembered under a request id, such an outcome would fit into no snapshot."""
+    driver, again = Driver(), (NewTask(b"1", key="k"),) * 99
+    assert driver.refused(PushTasks((NewTask(LARGE, key="k"), *again))) == "too_large"
+    assert driver.push(LARGE, key="k").number == 1
+    assert driver.refused(PushTasks(again)) == "too_large"
+
+
+def test_large_tasks_go_a_few_at_a_time() -> None:
+    driver = Driver()
+    ids = tuple(driver.push(LARGE, max_attempts=1).id for _ in range(40))
+    assert driver.refused(RemoveTasks(ids)) == "too_large"
+    for _ in ids:
+        driver.claim()
+    for _ in ("their leases end", "they are forgotten"):
+        driver.wait(2 * DAY_MS)
+        driver.do(AdvanceTime())
+        assert 0 < driver.machine.queue_stats("default")["default"].dead < len(ids)
+        driver.do(AdvanceTime())
+    assert not driver.machine.queue_stats()
+
+
+def test_an_entry_of_many_changes_expires_no_more_than_one_of_few(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 1)
+    driver = Driver()
+    driver.do(PushTasks((NewTask(b"1", delay_ms=1),) * 50))
+    driver.machine.apply(2, [Change(driver.now_ms + 1, "", AdvanceTime())] * 50)
+    assert driver.machine.ready("", "") == MAX_BACKLOGS_PER_ENTRY
+
+
+def test_results_and_errors_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue, "MAX_GROWN_TASKS_BYTES", len(LARGE))
+    driver = Driver()
+    driver.do(PushTasks((NewTask(b"1"),) * 2))
+    first, second = driver.claims(limit=2)
+    driver.task(AckTask(first.id, first.token, LARGE))
+    assert driver.refused(AckTask(second.id, second.token, LARGE)) == "overloaded"
+    assert driver.refused(FailTask(second.id, second.token, "why", None)) == "overloaded"
+    driver.task(AckTask(second.id, second.token, b"null"))
+
+
+def test_a_restore_brings_no_more_than_a_state_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replacing, "MAX_RESTORED_BYTES", 1)
+    driver = Driver()
+    driver.do(BEGIN)
+    driver.do(part(TASK))
+    assert driver.refused(replace(part(replace(TASK, number=2)), number=1)) == "invalid_argument"
+    assert not driver.machine.restoring
