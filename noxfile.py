@@ -90,6 +90,7 @@ PROOFS = {
     "peers": "tunnel_peers",
     "work": "work_trials",
     "fast": "handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
+    "siege": "siege",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
     "damping": "fitness_trials kills flapping",
 }

@@ -18,6 +18,8 @@ from nefia.admin.protocol import MAX_SEQ_CHARACTERS
 from nefia.admin.queue_table import MAX_CLAIM_WAIT_MS
 from nefia.admin.rows import COMMON, Access, Action
 from nefia.admin.server import (
+    MAX_ASKED_BYTES,
+    MAX_ASKED_BYTES_OF_ALL,
     MAX_CONNECTIONS,
     MAX_IN_FLIGHT_PER_CONNECTION,
     MAX_UNREAD_BYTES,
@@ -102,19 +104,35 @@ def _duration(milliseconds: int) -> str:
 
 LIMITS: tuple[tuple[str, str, str], ...] = (
     ("a line, request or answer", f"{MAX_LINE_BYTES} bytes", "too_large"),
-    ("requests in flight on a connection", f"{MAX_IN_FLIGHT_PER_CONNECTION}; more wait", ""),
+    (
+        "requests in flight on a connection",
+        f"{MAX_IN_FLIGHT_PER_CONNECTION}, and {MAX_ASKED_BYTES >> 20} MiB, less once all clients "
+        f"have {MAX_ASKED_BYTES_OF_ALL >> 20} MiB; more wait",
+        "",
+    ),
     ("arrays and objects in a request", f"{MAX_CONTAINERS}", "too_large"),
     ("claims that wait on a connection", f"{MAX_WAITING_PER_CONNECTION}", "overloaded"),
     ("reads under way on a connection", f"{READS_AT_A_TIME}; more wait", ""),
     (
         "answers that a client does not read",
         f"{MAX_UNREAD_BYTES >> 20} MiB, then its reads wait; {MAX_UNSENT_BYTES >> 20} MiB, or "
-        f"{MAX_UNSENT_BYTES_OF_ALL >> 20} MiB of all clients, then it is cut off",
+        f"{MAX_UNSENT_BYTES_OF_ALL >> 20} MiB of all clients with their unfinished lines, "
+        "then it is cut off",
         "",
     ),
     ("connections", f"{MAX_CONNECTIONS}", "overloaded"),
     ("clients that watch", f"{MAX_WATCHERS}", "overloaded"),
     ("`payload`, `result`", f"{limits.MAX_PAYLOAD_BYTES} bytes of JSON each", "too_large"),
+    (
+        "tasks that one push names by keys, or one removal by ids",
+        f"{limits.MAX_NAMED_BYTES} bytes",
+        "too_large",
+    ),
+    (
+        "all tasks, for a `result` or an `error` to be added",
+        f"{limits.MAX_GROWN_TASKS_BYTES} bytes",
+        "overloaded",
+    ),
     ("`error` of a task", f"{limits.MAX_ERROR_BYTES} bytes", "too_large"),
     ("`queue`, `worker`, `user`, name of a label", f"{limits.MAX_NAME_BYTES} bytes", "too_large"),
     ("`host`", f"{limits.MAX_HOST_BYTES} bytes", "too_large"),

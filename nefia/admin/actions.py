@@ -18,7 +18,9 @@ import structlog
 import trio
 from attrs import frozen
 from msgspec.structs import asdict, replace
+from msgspec import Raw
 
+from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream
 from nefia.admin.rows import Access
 from nefia.admin.table import ACTIONS
@@ -430,9 +432,10 @@ class Actions:
 
 
 def _to_pass_on(request: AdminRequest, **changed: str) -> dict[str, Any]:
-    """As the leader gets it from here."""
-    raw = request.raw
-    return {name: raw[name] for name in raw if name not in ("seq", "forward")} | changed
+    """As the leader gets it from here; in JSON, which takes a twentieth of what values can."""
+    given = request.raw.items()
+    passed = {name: Raw(json_bytes(v)) for name, v in given if name not in ("seq", "forward")}
+    return passed | changed
 
 
 def _patience_seconds(request: AdminRequest) -> float | None:

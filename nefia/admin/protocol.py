@@ -115,6 +115,10 @@ class LineBuffer:
         self._grow(rest)
         return lines
 
+    @property
+    def begun_bytes(self) -> int:
+        return len(self._begun)
+
     def finish(self) -> list[bytes | None]:
         """The last line, if the stream ended without a newline behind it."""
         return [self._end(b"")] if self._begun or self._too_long else []

@@ -36,6 +36,7 @@ from nefia.admin.protocol import (
     BadLine,
     Handler,
     LineBuffer,
+    Reply,
     Result,
     Seq,
     Stream,
@@ -50,12 +51,18 @@ from nefia.base.asking import now_asks
 from nefia.base.errors import DataInUse, DiskFailed, InvalidConfiguration, NefiaError, Overloaded
 from nefia.base.errors import Permission as PermissionRefused
 from nefia.base.streams import receive, send_now
-from nefia.base.turns import turn
+from nefia.base.turns import Allowance, turn
 
 CLAIM = "queue_claim"
 MAX_CONNECTIONS = 512
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
 """Requests read and not yet answered into the socket; beyond it no more are read."""
+MAX_ASKED_BYTES = 4 << 20
+"""The same in bytes, of requests that are not answered."""
+MAX_ASKED_BYTES_OF_ALL = 32 << 20
+"""Beyond it no more is read of whoever has more than an equal share of that."""
+TASK_BYTES = 8 << 10
+"""What a request counts there besides its line, if a task of the event loop performs it."""
 READS_AT_A_TIME = 64
 """Of one client; others of its reads wait until these are answered, and nearly all is read."""
 MAX_WAITING_PER_CONNECTION = 128
@@ -67,11 +74,12 @@ MAX_UNREAD_BYTES = 1 << 20
 MAX_UNSENT_BYTES = 64 << 20
 """Beyond it the client is cut off: it asks for changes, and does not read what became of them."""
 MAX_UNSENT_BYTES_OF_ALL = 256 << 20
-"""Beyond it whoever reads least is cut off."""
-CHUNKS_AT_A_TIME = 2
-LARGE_CHUNK_BYTES = 4 << 10
-"""What clients send is looked at in turns: so many chunks of this size or more in one round of the
-event loop, whoever they come from, so that heartbeats come between them."""
+"""With the lines that have not been looked at. Beyond it whoever has most of it is cut off."""
+ROUND_BYTES = 128 << 10
+"""Of lines that are looked at in one round of the event loop, whoever they come from, so that
+heartbeats come between them."""
+LINE_COST_BYTES, BAD_LINE_COST_BYTES = 256, 8 << 10
+"""What a line counts there besides its bytes: to say what is wrong with one takes long."""
 READ_CHUNK_BYTES = 64 << 10
 SEND_CHUNK_BYTES = 256 << 10
 SEND_TIMEOUT_SECONDS = 30.0
@@ -135,13 +143,14 @@ class _Clients:
     def __init__(self, unread: Unread = lambda claim: None) -> None:
         self.all: set[_Connection] = set()
         self.unread = unread
-        self.chunks = trio.Semaphore(CHUNKS_AT_A_TIME)
+        self.asked_bytes = 0
+        self.lines = Allowance(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_A_ROUND)
 
     def make_room(self) -> None:
-        """Cut off whoever reads least, if all together leave too much unread."""
-        if sum(each.unsent_bytes for each in self.all) > MAX_UNSENT_BYTES_OF_ALL:
-            max(self.all, key=lambda each: each.unsent_bytes).give_up()
+        """Cut off whoever leaves most unread or unfinished, if all together leave too much."""
+        if sum(each.buffered_bytes for each in self.all) > MAX_UNSENT_BYTES_OF_ALL:
+            max(self.all, key=lambda each: each.buffered_bytes).give_up()
 
 
 class _Connection:
@@ -163,6 +172,9 @@ class _Connection:
         self._reads = trio.Semaphore(READS_AT_A_TIME)
         self._lines = LineBuffer()
         self._in_flight = 0
+        self._asked_bytes = 0
+        self._untaken_bytes = 0
+        """Received, of lines that have not ended or wait for their turn."""
         self._waiting = 0
         self._newest_claim = ""
         """The request id of the claim whose answer has gone out last, if nothing has since."""
@@ -183,37 +195,35 @@ class _Connection:
                 self._nursery.start_soon(self._write)
                 self._nursery.start_soon(self._read)
         finally:
+            self._cut()
             self._clients.all.remove(self)
+            self._clients.asked_bytes -= self._asked_bytes
 
     @property
     def unsent_bytes(self) -> int:
         return len(self._lines_out) + self._sending_bytes
 
+    @property
+    def buffered_bytes(self) -> int:
+        return 0 if self._is_cut else self.unsent_bytes + self._untaken_bytes
+
     async def _read(self) -> None:
         try:
             while data := await receive(self._stream, READ_CHUNK_BYTES):
-                if len(data) >= LARGE_CHUNK_BYTES:
-                    await turn(self._clients.chunks)
-                for line in self._lines.feed(data):
-                    if self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION:
-                        self._proceed()
-                        await self._room_in_flight()
-                    self._take(line)
-                self._proceed()
+                self._untaken_bytes += len(data)
+                if self._untaken_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
+                    self._clients.make_room()
+                await self._take_in_turns(self._lines.feed(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            await turn(
-                self._clients.chunks
-            )  # many may end at once, each with all that it has asked for
+            await self._turn_to_end()
             self._cut(unread=True)  # an end without anything unread is none that breaks
             return
-        for line in self._lines.finish():
-            self._take(line)
-        self._proceed()
+        await self._take_in_turns(self._lines.finish())
         self._read_all = True
         self._work.set()
         if _hung_up(self._stream):
             # Nobody is left to answer, and a claim that waits must not lease a task to nobody.
-            await turn(self._clients.chunks)
+            await self._turn_to_end()
             self._cut()
         else:
             self._nursery.cancel_scope.deadline = trio.current_time() + LAST_ANSWERS_SECONDS
@@ -229,31 +239,67 @@ class _Connection:
                 return
             self._have_sent(answered)
 
-    async def _room_in_flight(self) -> None:
-        while self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION:
-            self._room = trio.Event()
-            await self._room.wait()
+    async def _turn_to_end(self) -> None:
+        """Many may end at once, each with all that it has asked for."""
+        await self._clients.lines.spend(self._in_flight * LINE_COST_BYTES)
+
+    async def _take_in_turns(self, lines: list[bytes | None]) -> None:
+        allowance = self._clients.lines
+        for line in lines:
+            while self._is_full():
+                self._room = trio.Event()
+                self._proceed()
+                await self._room.wait()
+            if not allowance.covers(LINE_COST_BYTES + len(line or b"")):
+                self._proceed()
+                await allowance.renewed()
+            self._take(line)
+        self._untaken_bytes = self._lines.begun_bytes
+        self._proceed()
+
+    def _is_full(self) -> bool:
+        most_bytes = MAX_ASKED_BYTES
+        if self._clients.asked_bytes > MAX_ASKED_BYTES_OF_ALL:
+            most_bytes = MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
+        return self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION or self._asked_bytes >= most_bytes
+
+    def _count(self, asked_bytes: int) -> None:
+        """More that is not answered, or less."""
+        if not self._is_cut:
+            self._asked_bytes += asked_bytes
+            self._clients.asked_bytes += asked_bytes
 
     def _take(self, line: bytes | None) -> None:
         self._in_flight += 1
         request = parse_request(line)
         if isinstance(request, BadLine):
-            self._reply(request.seq, request.error)
+            self._clients.lines.charge(BAD_LINE_COST_BYTES)
+            self._reply(request.seq, 0, request.error)
             return
-        reply = partial(self._reply, request.seq)
+        self._count(len(request.line))
+        reply = partial(self._reply, request.seq, len(request.line))
         if request.action == CLAIM:
             if request.wait_ms and not request.request_id:
                 request = replace(request, request_id=secrets.token_hex(REQUEST_ID_BYTES))
             reply = partial(self._reply_to_claim, request)
         if rest := self._handler(request, reply):
             if isinstance(rest, AsyncGenerator):
-                self._nursery.start_soon(self._follow, request.seq, rest)
+                self._nursery.start_soon(self._follow, request.seq, rest, reply)
             elif ACTIONS[request.action].access is Access.READ:
-                self._nursery.start_soon(self._answer_read, rest)
+                self._start(partial(self._answer_read, rest))
             elif request.wait_ms:
-                self._let_wait(request.seq, rest)
+                self._let_wait(reply, rest)
             else:
-                self._nursery.start_soon(rest)
+                self._start(rest)
+
+    def _start(self, answer: Callable[[], Awaitable[None]]) -> None:
+        async def counted() -> None:
+            await answer()
+            self._count(-TASK_BYTES)
+            self._room.set()
+
+        self._count(TASK_BYTES)
+        self._nursery.start_soon(counted)
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:
         """What is read can be large, so that it is made only for a client that takes it."""
@@ -262,10 +308,10 @@ class _Connection:
             while self.unsent_bytes > MAX_UNREAD_BYTES:
                 await self._sent.wait()
 
-    def _let_wait(self, seq: Seq, claim: Callable[[], Awaitable[None]]) -> None:
+    def _let_wait(self, reply: Reply, claim: Callable[[], Awaitable[None]]) -> None:
         if self._waiting >= MAX_WAITING_PER_CONNECTION:
             most = f"{MAX_WAITING_PER_CONNECTION} claims of this client wait already, its most"
-            self._reply(seq, Overloaded(most, hint="use more connections"))
+            reply(Overloaded(most, hint="use more connections"))
             return
         self._waiting += 1
         self._nursery.start_soon(self._wait, claim)
@@ -275,7 +321,7 @@ class _Connection:
         await claim()
         self._waiting -= 1
 
-    async def _follow(self, seq: Seq, stream: Stream) -> None:
+    async def _follow(self, seq: Seq, stream: Stream, reply: Reply) -> None:
         """Send what a stream brings; more is taken from it when that has been read.
 
         Each line of it holds a place in flight until it is in the socket, as an answer does.
@@ -290,11 +336,12 @@ class _Connection:
                     while self._lines_out or self._sending_bytes:
                         await self._sent.wait()
             except NefiaError as error:
-                self._reply(seq, error)
+                reply(error)
 
-    def _reply(self, seq: Seq, result: Result) -> None:
+    def _reply(self, seq: Seq, asked_bytes: int, result: Result) -> None:
         if self._is_cut:
             return
+        self._count(-asked_bytes)
         if isinstance(result, NefiaError):
             self._lines_out += encode_error(seq, result)
         else:
@@ -302,7 +349,7 @@ class _Connection:
         self._line_goes_out()
 
     def _reply_to_claim(self, claim: AdminRequest, result: Result) -> None:
-        self._reply(claim.seq, result)
+        self._reply(claim.seq, len(claim.line), result)
         if isinstance(result, NefiaError) or not claim.request_id:
             return
         if self._is_cut:
@@ -345,6 +392,7 @@ class _Connection:
                 try:
                     await self._stream.send_all(chunk)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
+                    await self._turn_to_end()
                     self._cut()
                     return False
             if patience.cancelled_caught:
@@ -354,7 +402,7 @@ class _Connection:
         return True
 
     def give_up(self) -> None:
-        _log.warning("admin_client_cut_off", unsent_bytes=self.unsent_bytes)
+        _log.warning("admin_client_cut_off", buffered_bytes=self.buffered_bytes)
         self._cut()
 
     def _cut(self, *, unread: bool = False) -> None:
@@ -363,7 +411,7 @@ class _Connection:
             self._clients.unread(self._newest_claim)
             self._newest_claim = ""
         self._is_cut = True
-        self._lines_out = bytearray()
+        self._lines, self._lines_out = LineBuffer(), bytearray()
         self._nursery.cancel_scope.cancel()
 
 

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager
 from types import SimpleNamespace
 from typing import Any, cast
 
+import msgspec
 import trio
 
 from nefia.admin.actions import Actions, SessionLifetimes
@@ -131,7 +132,7 @@ class Node:
     async def forward(
         self, request: dict[str, Any], timeout_seconds: float | None = None, *, waits: bool = False
     ) -> dict[str, Any]:
-        self.forwarded.append((request, timeout_seconds))
+        self.forwarded.append((json.loads(msgspec.json.encode(request)), timeout_seconds))
         return {"forwarded": True}
 
     async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:

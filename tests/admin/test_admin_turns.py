@@ -11,14 +11,14 @@ import trio.testing
 
 from nefia.admin import server
 from nefia.admin.actions import LOOKS_A_ROUND, READS_A_ROUND, Actions, SessionLifetimes
-from nefia.admin.protocol import AdminRequest, Reply, parse_request
+from nefia.admin.protocol import AdminRequest, Handler, Reply, parse_request
 from nefia.admin.server import MAX_WAITING_PER_CONNECTION, WAITS_A_ROUND, serve_connection
 from nefia.state.limits import MAX_PAGE_QUEUES
-from nefia.state.machine import Machine
 from tests.admin.perfect_node import Node, ask
 from tests.rounds import Rounds, counted_rounds
 
 MANY = 40
+STATUS = b'{"action":"status"}\n'
 
 
 @pytest.fixture
@@ -63,9 +63,7 @@ async def test_looks_have_turns_of_their_own(node: Node, monkeypatch: pytest.Mon
     assert rounds.most <= LOOKS_A_ROUND
 
 
-def _note_calls(
-    monkeypatch: pytest.MonkeyPatch, owner: Machine | Node, name: str, rounds: Rounds
-) -> None:
+def _note_calls(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, rounds: Rounds) -> None:
     genuine = getattr(owner, name)
 
     def noted(*args: Any, **params: Any) -> Any:
@@ -90,11 +88,8 @@ async def test_stats_of_many_queues_come_in_pages(node: Node) -> None:
     assert (list(last["queues"]), last["cursor"]) == ([names[-1]], None)
 
 
-async def test_claims_that_wait_are_bounded_and_begin_in_turns(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_claims_that_wait_are_bounded_and_begin_in_turns() -> None:
     """Each is a task of the loop, and all end together with their client."""
-    monkeypatch.setattr(server, "LARGE_CHUNK_BYTES", 1 << 20)
     ended: list[None] = []
     with counted_rounds() as rounds:
 
@@ -120,3 +115,63 @@ async def test_claims_that_wait_are_bounded_and_begin_in_turns(
             assert rounds.most <= WAITS_A_ROUND
             nursery.cancel_scope.cancel()
     assert len(ended) == MAX_WAITING_PER_CONNECTION
+
+
+async def flooded(handler: Handler, clients: int, data: bytes) -> int:
+    """So many send this at once; how many of them are still served when nothing more happens."""
+    shared = server._Clients()
+    async with trio.open_nursery() as nursery:
+        pairs = [trio.testing.memory_stream_pair() for _ in range(clients)]
+        for here, _ in pairs:
+            await here.send_all(data)
+        for _, there in pairs:
+            nursery.start_soon(serve_connection, there, handler, lambda: None, shared)
+        await trio.testing.wait_all_tasks_blocked()
+        served = len(shared.all)
+        nursery.cancel_scope.cancel()
+    assert shared.asked_bytes == 0
+    return served
+
+
+@pytest.mark.parametrize(
+    ("line", "count", "cost_bytes"),
+    [
+        (b"\n", 50, server.BAD_LINE_COST_BYTES),
+        (STATUS, 100, server.LINE_COST_BYTES),
+        (STATUS.rjust(server.READ_CHUNK_BYTES + 1), 1, server.READ_CHUNK_BYTES),
+    ],
+    ids=["bad", "short", "long"],
+)
+async def test_lines_of_many_clients_are_looked_at_in_turns(
+    line: bytes, count: int, cost_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with counted_rounds() as rounds:
+        _note_calls(monkeypatch, server, "parse_request", rounds)
+        await flooded(lambda _, reply: reply({}), MANY, line * count)
+    assert rounds.done.total() == MANY * count
+    assert rounds.most <= 2 * server.ROUND_BYTES // cost_bytes + 2
+
+
+@pytest.mark.parametrize(
+    ("line", "clients", "most"),
+    [(STATUS.rjust(100_000), 1, 10), (STATUS, 1, 128), (STATUS, 20, 256 + 20)],
+    ids=["long", "short", "of all"],
+)
+async def test_unanswered_requests_are_bounded_in_bytes(
+    line: bytes, clients: int, most: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "MAX_ASKED_BYTES", 1 << 20)
+    monkeypatch.setattr(server, "MAX_ASKED_BYTES_OF_ALL", 2 << 20)
+    taken: list[AdminRequest] = []
+
+    def never(request: AdminRequest, _: Reply) -> Any:
+        taken.append(request)
+        return trio.sleep_forever
+
+    await flooded(never, clients, line * 200)
+    assert clients <= len(taken) <= most
+
+
+async def test_unfinished_lines_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "MAX_UNSENT_BYTES_OF_ALL", 10_000)
+    assert await flooded(lambda _, __: None, MANY, b"x" * 1000) == 10

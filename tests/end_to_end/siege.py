@@ -161,7 +161,9 @@ def request_ids(siege: Siege) -> None:
 def waiting_claims(siege: Siege) -> None:
     for number, client in enumerate(siege.clients(32)):
         queues = [f"{number}-{n}" for n in range(128)]
-        client.sendall(b"".join(line("queue_claim", worker="w", queue=q, wait="1m") for q in queues))
+        client.sendall(
+            b"".join(line("queue_claim", worker="w", queue=q, wait="1m") for q in queues)
+        )
     time.sleep(FLOOD_SECONDS)
 
 
@@ -217,7 +219,9 @@ def releases(siege: Siege) -> None:
 def removals(siege: Siege) -> None:
     siege.fill(100)
     for thousand, client in enumerate(siege.clients(100)):
-        client.sendall(line("queue_remove", ids=[str(1000 * thousand + n + 1) for n in range(1000)]))
+        client.sendall(
+            line("queue_remove", ids=[str(1000 * thousand + n + 1) for n in range(1000)])
+        )
     time.sleep(FLOOD_SECONDS)
 
 
@@ -225,7 +229,7 @@ def removals(siege: Siege) -> None:
 def large_removals(siege: Siege) -> None:
     for _ in range(1000):
         siege.leader.call("queue_push", payload=LARGE)
-    siege.leader.call("queue_remove", ids=[str(number + 1) for number in range(1000)])
+    siege.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
 
 
 @attack
@@ -446,8 +450,8 @@ def withstands(name: str, cluster: Cluster) -> bool:
     before, peak, after = bystander.before, bystander.peak, bystander.memory_mib()
     grown = max(peak, key=lambda node: peak[node] - before[node])
     status = leader.ask("status", timeout=10.0) or {}
-    for ended in set(cluster.daemons) - set(cluster.running):
-        faults.append(f"{ended.node_id} ENDED\n{ended.log_text[-1500:]}")
+    ended = set(cluster.daemons) - set(cluster.running)
+    faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
     if not status.get("is_leader") or status["term"] != term:
         faults.append("DEPOSED")
     if peak[grown] - before[grown] > MAX_GROWTH_MIB:

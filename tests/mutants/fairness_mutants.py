@@ -52,8 +52,8 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "large events of beacons are all taken at once",
         LISTENER,
-        "            await turn(self._turns)\n",
-        "            pass\n",
+        "        await self._turns.spend(FRAME_COST_BYTES + len(message))\n",
+        "",
         ("tests/services/reactor/test_reactor_time.py",),
     ),
     _mutant(

@@ -77,7 +77,13 @@ def _judged(source: Source, judge: Callable[[dict[str, Any]], list[str]]) -> End
 
 
 def _metrics(source: Source, meters: Meters) -> Endpoint:
+    one_at_a_time = trio.Lock()  # with a page of queues, a scrape takes tens of milliseconds
+
     async def metrics(_: Request) -> Response:
+        async with one_at_a_time:
+            return await scrape()
+
+    async def scrape() -> Response:
         status, members = None, ()
         stats: dict[str, Any] = {"queues": {}, "cursor": None}
         with suppress(NefiaError):  # what is not known now is not shown

@@ -13,13 +13,13 @@ import trio
 from trio.abc import Stream
 
 from nefia.base.clock import NodeClock
-from nefia.base.turns import turn
+from nefia.base.turns import Allowance
 
 FRAMES_PER_EVENT = 8
 """How many frames may come in place of one event, without being slowed down."""
 MAX_FRAMES_PER_MESSAGE = 1024
-MANY_FRAMES = 16
-"""Read at once. Whoever sends so many has to wait for its turn among all that do."""
+FRAME_COST_BYTES = 512
+"""What a frame, a read and an event each count in the allowance of all beacons."""
 BURST_SECONDS = 2.0
 """So much of the rate may come at once."""
 
@@ -98,7 +98,7 @@ class PacedStream(Stream):
     `turns` are those of all connections. A message in too many frames breaks the connection.
     """
 
-    def __init__(self, stream: Stream, clock: NodeClock, pace: Pace, turns: trio.Semaphore) -> None:
+    def __init__(self, stream: Stream, clock: NodeClock, pace: Pace, turns: Allowance) -> None:
         self._stream = stream
         self._clock = clock
         self._pace = pace
@@ -114,8 +114,7 @@ class PacedStream(Stream):
         due = self._pace.turn(now, count)
         if due > now:
             await self._clock.sleep_until(due)
-        if count > MANY_FRAMES:
-            await turn(self._turns)
+        await self._turns.spend(FRAME_COST_BYTES * (1 + count))
         return data
 
     async def send_all(self, data: Any) -> None:

@@ -19,19 +19,17 @@ from wsproto.utilities import ProtocolError
 from nefia.base.clock import News, NodeClock, sleep
 from nefia.base.errors import Permission, first_of
 from nefia.base.streams import Doorway
-from nefia.base.turns import turn
+from nefia.base.turns import Allowance
 from nefia.config.reactor import ReactorConfig, read_tokens, server_context
 from nefia.services.reactor.events import MAX_EVENT_BYTES, SERVICE_RESTART, refused
-from nefia.services.reactor.frames import FRAMES_PER_EVENT, Pace, PacedStream
+from nefia.services.reactor.frames import FRAME_COST_BYTES, FRAMES_PER_EVENT, Pace, PacedStream
 
 HANDSHAKE_SECONDS = 10.0
 MAX_MESSAGE_CHARACTERS = 4 * MAX_EVENT_BYTES
 """What is longer than an event may be gets an error; what is longer than this ends with 1009."""
 
-CHUNKS_A_ROUND = 2
-"""Of many frames each, or events of some size, that are looked at in one round of the event loop,
-whoever has sent them."""
-LARGE_EVENT_CHARACTERS = 4 << 10
+ROUND_BYTES = 32 << 10
+"""Of frames and events that are looked at in one round of the event loop, whoever has sent them."""
 MAX_IN_FLIGHT = 16
 """Events of one connection that are being committed. Beyond it we do not read on."""
 PING_SECONDS = 5.0
@@ -80,7 +78,7 @@ class Listener:
         self._sockets = sockets
         self._streams: set[Stream] = set()
         self._doorway = Doorway()
-        self._turns = trio.Semaphore(CHUNKS_A_ROUND)
+        self._turns = Allowance(ROUND_BYTES)
         self._beacons: set[Beacon] = set()
         self._connected: Counter[str] = Counter()
         """By IP address."""
@@ -133,8 +131,7 @@ class Listener:
 
     async def _answer_in_turn(self, message: str | bytes) -> str:
         """Many beacons may end their events at once; a large one takes some milliseconds."""
-        if len(message) >= LARGE_EVENT_CHARACTERS:
-            await turn(self._turns)
+        await self._turns.spend(FRAME_COST_BYTES + len(message))
         return await self._answer(message)
 
     def _why_no_room(self, address: str) -> str | None:

@@ -18,12 +18,11 @@ from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.events import acknowledged
 from nefia.services.reactor.frames import BURST_SECONDS, Pace
 from nefia.services.reactor.listener import (
-    CHUNKS_A_ROUND,
     HANDSHAKE_SECONDS,
-    LARGE_EVENT_CHARACTERS,
     MAX_IN_FLIGHT,
     PING_SECONDS,
     PONG_SECONDS,
+    ROUND_BYTES,
     SEND_SECONDS,
     Gate,
     Listener,
@@ -170,7 +169,7 @@ def test_a_pace_is_kept_over_any_time(per_second: float, gaps: list[float]) -> N
 
 async def test_large_events_that_end_together_are_taken_in_turns(autojump_clock: MockClock) -> None:
     """Each takes some milliseconds, and heartbeats have to come between."""
-    event = EVENT | {"data": {"text": "x" * LARGE_EVENT_CHARACTERS}}
+    event = EVENT | {"data": {"text": "x" * (ROUND_BYTES // 2)}}
     with counted_rounds() as rounds:
 
         async def answer(message: str | bytes) -> str:
@@ -184,4 +183,4 @@ async def test_large_events_that_end_together_are_taken_in_turns(autojump_clock:
                 for beacon in beacons:
                     nursery.start_soon(asked, beacon, event)
     assert rounds.done.total() == len(beacons)
-    assert rounds.most <= CHUNKS_A_ROUND
+    assert rounds.most <= 2
