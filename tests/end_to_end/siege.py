@@ -352,7 +352,7 @@ def dialled_back(siege: Siege) -> list[socket.socket]:
             lanes.append(siege.stack.enter_context(door.accept()[0]))
             hello = decode(lanes[-1].recv(4096)[5:])
             assert isinstance(hello, Hello)
-            me = {"node_id": hello.expected_id, "instance_id": "", "incarnation": "siege"}
+            me: Any = {"node_id": hello.expected_id, "instance_id": "", "incarnation": "siege"}
             welcome = Welcome(cluster_id=siege.cluster_id, **me)
             lanes[-1].sendall(frame(FrameKind.HANDSHAKE, encode(welcome)))
     return lanes
