@@ -174,7 +174,7 @@ class _Connection:
         self._in_flight = 0
         self._asked_bytes = 0
         self._untaken_bytes = 0
-        """Received, of lines that have not ended or wait for their turn."""
+        """Of a line that has not ended, or has just and waits for its turn."""
         self._waiting = 0
         self._newest_claim = ""
         """The request id of the claim whose answer has gone out last, if nothing has since."""
@@ -210,9 +210,6 @@ class _Connection:
     async def _read(self) -> None:
         try:
             while data := await receive(self._stream, READ_CHUNK_BYTES):
-                self._untaken_bytes += len(data)
-                if self._untaken_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
-                    self._clients.make_room()
                 await self._take_in_turns(self._lines.feed(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             await self._turn_to_end()
@@ -255,6 +252,8 @@ class _Connection:
                 await allowance.renewed()
             self._take(line)
         self._untaken_bytes = self._lines.begun_bytes
+        if self._untaken_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
+            self._clients.make_room()
         self._proceed()
 
     def _is_full(self) -> bool:

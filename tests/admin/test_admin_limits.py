@@ -87,6 +87,8 @@ ELSEWHERE = {
     "sessions",
     "all tasks, finished ones too",
     "request ids remembered",
+    "all tasks, for a `result` or an `error` to be added",
+    "tasks that one push names by keys, or one removal by ids",
 }
 """What no single request can pass; other tests have these."""
 
