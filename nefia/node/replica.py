@@ -357,7 +357,8 @@ class Replica:
         raft = self.raft
         if raft.leader is None or raft.leader.transferring or raft.write_is_out:
             return False
-        return self._proposals.window.slide(raft.term, raft.applied_index, self.applier.machine)
+        window, machine = self._proposals.window, self.applier.machine
+        return window.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
 
     def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
         for message in effects.send:

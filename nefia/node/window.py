@@ -13,7 +13,7 @@ from typing import Any
 
 from nefia.state import commands
 from nefia.state.commands import Command
-from nefia.state.limits import EFFORT_BYTES, MAX_ANSWER_BYTES, effort
+from nefia.state.limits import EFFORT_BYTES, MAX_ANSWER_BYTES, MAX_EXPIRIES_PER_APPLY, effort
 from nefia.state.machine import Machine
 from nefia.state.records import RECORD_OVERHEAD_BYTES
 
@@ -60,24 +60,26 @@ class Window:
         """Index and effort of those that are not applied."""
         self._taken = 0
         """For the entry that is being made."""
+        self._expiries = 0
+        """What each command brings with it while much is overdue."""
         self._task = 1
         """The effort of the largest task that there may be by the end of those entries."""
 
-    def slide(self, term: int, applied_index: int, machine: Machine) -> bool:
-        """Whether the leader of `term` may make another entry now."""
+    def slide(self, term: int, applied_index: int, machine: Machine, time_ms: int) -> bool:
+        """Whether the leader of `term` may make another entry, at this cluster time."""
         entries = self._entries
         while entries and (entries[0][0] <= applied_index or term != self._term):
             self.left += entries.popleft()[1]
         self._term = term
         known = effort(machine.largest_task_bytes)
         self._task = max(self._task, known) if entries else known
-        # While much is overdue, each entry brings as much of that with it as it can.
-        return self.left > 0 and not (entries and machine.backlogs)
+        self._expiries = MAX_EXPIRIES_PER_APPLY if machine.has_backlog(time_ms) else 0
+        return self.left > 0
 
     def take(self, command: Command, size_bytes: int) -> None:
         """It goes into the next entry, where it has this size."""
         estimate = _EFFORTS.get(type(command))
-        taken = estimate(command, self._task) if estimate else self._task
+        taken = self._expiries + (estimate(command, self._task) if estimate else self._task)
         if size_bytes >= EFFORT_BYTES:
             taken += effort(size_bytes)
             if isinstance(command, commands.PushTasks):

@@ -109,8 +109,6 @@ with a kilobyte each."""
 REQUEST_MEMORY_MS = HOUR_MS
 MAX_EXPIRIES_PER_APPLY = 1_000
 """Of each kind, by their `effort`. As much as one command can add: nothing overdue piles up."""
-MAX_BACKLOGS_PER_ENTRY = 2
-"""After so many changes of one entry have left something overdue, the others let it be."""
 EFFORT_BYTES = 8 * 1024
 
 assert max(MAX_PUSH_TASKS, MAX_CLAIM_TASKS, MAX_SWEPT_TASKS) <= MAX_EXPIRIES_PER_APPLY

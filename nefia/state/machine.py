@@ -26,7 +26,7 @@ from nefia.state.application import Application, Host, hosted, other_machine
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.history import History
-from nefia.state.limits import MAX_BACKLOGS_PER_ENTRY, task_number
+from nefia.state.limits import task_number
 from nefia.state.queue import Queue, shared
 from nefia.state.records import (
     ApplicationPart,
@@ -108,8 +108,6 @@ class Machine:
         self._handlers = self._bound_handlers()
         self._nothing_overdue = False
         """At `time_ms`. No push changes that, nor a command that `ends_later`."""
-        self.backlogs = 0
-        """How many changes of the newest entry have left something overdue."""
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
         queue = self._queue
@@ -160,7 +158,6 @@ class Machine:
         Raises what `WANT` names when this node lacks something; this state is then of no use.
         """
         self.skip(index)
-        self.backlogs = 0
         outcomes: list[Outcome] = []
         try:
             # What came before an exception stays in the list, and so tells which one failed.
@@ -196,10 +193,9 @@ class Machine:
         if change.time_ms > now:
             self.time_ms = now = change.time_ms
             self._nothing_overdue = False
-        if not self._nothing_overdue and self.backlogs < MAX_BACKLOGS_PER_ENTRY:
+        if not self._nothing_overdue:
             self._queue.settle()
             self._nothing_overdue = self._expire(now)
-            self.backlogs += not self._nothing_overdue
         command, request_id = change.command, change.request_id
         if type(command) is not PushTasks:
             self._queue.settle()
@@ -434,6 +430,10 @@ class Machine:
     def largest_task_bytes(self) -> int:
         """Of all that this process has seen in this state; nodes need not agree on it."""
         return self._queue.index.largest_bytes
+
+    def has_backlog(self, time_ms: int) -> bool:
+        """Whether more tasks may be overdue by then than one change sees to."""
+        return self._queue.has_backlog(time_ms)
 
     def ready(self, queue: str, host: str) -> int:
         """How many tasks a claim of `queue` and `host` ("": any) could take."""

@@ -376,6 +376,14 @@ class Queue:
         all_removed = [self._remove_finished(has_key, now) for has_key in self.index.finished]
         return all_ready and all(all_removed)
 
+    def has_backlog(self, now: int) -> bool:
+        most = MAX_EXPIRIES_PER_APPLY // effort(self.index.largest_bytes)
+        kept = [(turns, self._kept_ms(has_key)) for has_key, turns in self.index.finished.items()]
+        return any(
+            len(turns) > most and turn_ms(turns[most]) + kept_ms <= now
+            for turns, kept_ms in ((self.index.later, 0), *kept)
+        )
+
     def _kept_ms(self, has_key: bool) -> int:
         return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms
 

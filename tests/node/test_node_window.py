@@ -41,7 +41,7 @@ def cancellations_that_fit(open_window: Window) -> int:
 def test_fewer_fit_where_tasks_are_large_or_are_about_to_be() -> None:
     small, large, coming, driver = Window(), Window(), Window(), Driver()
     driver.push(LARGE)
-    large.slide(1, 0, driver.restored())
+    large.slide(1, 0, driver.restored(), 0)
     coming.take(PushTasks((NewTask(LARGE),)), len(LARGE))
     assert cancellations_that_fit(small) == MAX_EFFORT
     assert cancellations_that_fit(large) < MAX_EFFORT / 30
@@ -51,9 +51,18 @@ def test_fewer_fit_where_tasks_are_large_or_are_about_to_be() -> None:
 def test_entries_of_an_earlier_term_take_no_room() -> None:
     """They may have been replaced, and never be applied."""
     full, machine = Window(), Machine()
-    assert full.slide(1, 0, machine)
+    assert full.slide(1, 0, machine, 0)
     for _ in range(MAX_EFFORT // CLAIM_EFFORT):
         full.take(ReleaseClaim("c"), 10)
     full.proposed(9)
-    assert not full.slide(1, 8, machine)
-    assert full.slide(3, 8, machine)
+    assert not full.slide(1, 8, machine, 0)
+    assert full.slide(3, 8, machine, 0)
+
+
+def test_few_fit_while_each_brings_many_expiries() -> None:
+    before, then, driver = Window(), Window(), Driver()
+    for _ in range(2):
+        driver.do(PushTasks((NewTask(b"1", delay_ms=1),) * 1000))
+    before.slide(1, 0, driver.machine, driver.now_ms)
+    then.slide(1, 0, driver.machine, driver.now_ms + 1)
+    assert [cancellations_that_fit(each) for each in (before, then)] == [MAX_EFFORT, 3]

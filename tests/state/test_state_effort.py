@@ -9,13 +9,11 @@ from nefia.state import queue, replacing
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,
-    Change,
     FailTask,
     NewTask,
     PushTasks,
     RemoveTasks,
 )
-from nefia.state.limits import MAX_BACKLOGS_PER_ENTRY
 from tests.state.crafted import BEGIN, TASK, part
 from tests.state.state_driver import DAY_MS, Driver
 
@@ -42,16 +40,6 @@ def test_large_tasks_go_a_few_at_a_time() -> None:
         assert 0 < driver.machine.queue_stats("default")["default"].dead < len(ids)
         driver.do(AdvanceTime())
     assert not driver.machine.queue_stats()
-
-
-def test_an_entry_of_many_changes_expires_no_more_than_one_of_few(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 1)
-    driver = Driver()
-    driver.do(PushTasks((NewTask(b"1", delay_ms=1),) * 50))
-    driver.machine.apply(2, [Change(driver.now_ms + 1, "", AdvanceTime())] * 50)
-    assert driver.machine.ready("", "") == MAX_BACKLOGS_PER_ENTRY
 
 
 def test_results_and_errors_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
