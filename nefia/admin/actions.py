@@ -35,7 +35,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     TLSFailed,
 )
-from nefia.base.turns import turn
+from nefia.base.turns import Allowance, turn
 from nefia.node.node import Node
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import (
@@ -115,6 +115,7 @@ class Actions:
         begun = count()
         self._rotations = lru_cache(MAX_ROTATIONS)(lambda *hosts: count(next(begun)))
         self._reads = trio.Semaphore(READS_A_ROUND)
+        self._statistics = Allowance(0)
         self._looks = trio.Semaphore(LOOKS_A_ROUND)
 
     def handle(
@@ -377,6 +378,7 @@ class Actions:
         return _read(request, {"tasks": self._views().tasks(tasks), "cursor": cursor})
 
     async def queue_stats(self, request: AdminRequest) -> dict[str, Any]:
+        await self._statistics.renewed()  # a page of them is the longest of all answers to make
         machine = await self._machine(request)
         views, params = self._views(), request.params
         found = machine.queue_stats(params.queue, params.limit + 1, params.cursor)

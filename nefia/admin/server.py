@@ -80,6 +80,8 @@ ROUND_BYTES = 128 << 10
 heartbeats come between them."""
 LINE_COST_BYTES, BAD_LINE_COST_BYTES = 256, 8 << 10
 """What a line counts there besides its bytes: to say what is wrong with one takes long."""
+CHUNK_COST_BYTES, TASK_COST_BYTES = 16 << 10, 1 << 10
+"""The same of a full read, and of beginning or ending a task."""
 READ_CHUNK_BYTES = 64 << 10
 SEND_CHUNK_BYTES = 256 << 10
 SEND_TIMEOUT_SECONDS = 30.0
@@ -210,6 +212,8 @@ class _Connection:
     async def _read(self) -> None:
         try:
             while data := await receive(self._stream, READ_CHUNK_BYTES):
+                if len(data) == READ_CHUNK_BYTES:  # only to keep it takes a while
+                    await self._clients.lines.spend(CHUNK_COST_BYTES)
                 await self._take_in_turns(self._lines.feed(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             await self._turn_to_end()
@@ -238,7 +242,7 @@ class _Connection:
 
     async def _turn_to_end(self) -> None:
         """Many may end at once, each with all that it has asked for."""
-        await self._clients.lines.spend(self._in_flight * LINE_COST_BYTES)
+        await self._clients.lines.spend(self._in_flight * TASK_COST_BYTES)
 
     async def _take_in_turns(self, lines: list[bytes | None]) -> None:
         allowance = self._clients.lines
@@ -298,6 +302,7 @@ class _Connection:
             self._room.set()
 
         self._count(TASK_BYTES)
+        self._clients.lines.charge(TASK_COST_BYTES)
         self._nursery.start_soon(counted)
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:

@@ -23,6 +23,7 @@ from starlette.routing import Route
 from nefia.admin.parameters import json_bytes
 from nefia.admin.why import Status, degradations, explain, services_down
 from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.base.turns import Allowance
 from nefia.daemon.http.metrics import Meters
 
 UNAVAILABLE = 503
@@ -77,13 +78,9 @@ def _judged(source: Source, judge: Callable[[dict[str, Any]], list[str]]) -> End
 
 
 def _metrics(source: Source, meters: Meters) -> Endpoint:
-    one_at_a_time = trio.Lock()  # with a page of queues, a scrape takes tens of milliseconds
+    scrapes = Allowance(0)  # with a page of queues, one takes tens of milliseconds
 
     async def metrics(_: Request) -> Response:
-        async with one_at_a_time:
-            return await scrape()
-
-    async def scrape() -> Response:
         status, members = None, ()
         stats: dict[str, Any] = {"queues": {}, "cursor": None}
         with suppress(NefiaError):  # what is not known now is not shown
@@ -91,6 +88,7 @@ def _metrics(source: Source, meters: Meters) -> Endpoint:
             stats = await source.ask("queue_stats", consistency="local")
             if status["is_leader"]:  # else it would ask another node
                 members = (await source.ask("members"))["members"]
+        await scrapes.renewed()
         text = meters.exposition(status, members, stats["queues"], stats["cursor"])
         return Response(text, media_type=CONTENT_TYPE_LATEST, headers=UNCACHED)
 

@@ -1,0 +1,25 @@
+"""An allowance leaves the event loop to others for as long as its turns take."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from nefia.base.turns import Allowance
+
+
+@pytest.mark.parametrize(("turn_seconds", "all_seconds"), [(0.01, 0.03), (0.1, 0.5)])
+async def test_a_long_turn_is_followed_by_a_rest(
+    autojump_clock: MockClock, turn_seconds: float, all_seconds: float
+) -> None:
+    allowance = Allowance(1)
+
+    async def work() -> None:
+        await allowance.spend(2)
+        autojump_clock.jump(turn_seconds)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(work)
+    assert trio.current_time() == pytest.approx(all_seconds)
