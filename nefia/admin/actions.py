@@ -17,8 +17,8 @@ from typing import Any, TypeAlias
 import structlog
 import trio
 from attrs import frozen
-from msgspec.structs import asdict, replace
 from msgspec import Raw
+from msgspec.structs import asdict, replace
 
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream

@@ -1,7 +1,7 @@
 """How much a leader has in its log and not applied, counted in what it will take to apply.
 
 What is committed together is applied in one go, on every node, and no heartbeat comes between.
-Bytes say nothing of that: a claim of 30 bytes changes 256 tasks. So the leader estimates the effort
+Bytes say nothing of that: a claim of 30 bytes changes 1,000 tasks. So the leader estimates the effort
 of each command (`limits.effort`), and what does not fit waits until earlier entries are applied.
 """
 
@@ -15,12 +15,9 @@ from nefia.state import commands
 from nefia.state.commands import Command
 from nefia.state.limits import EFFORT_BYTES, MAX_ANSWER_BYTES, MAX_EXPIRIES_PER_APPLY, effort
 from nefia.state.machine import Machine
-from nefia.state.records import RECORD_OVERHEAD_BYTES
 
 MAX_EFFORT = 2048
 """With the last command it may be more; some tens of milliseconds."""
-CLAIM_EFFORT = MAX_ANSWER_BYTES // RECORD_OVERHEAD_BYTES
-"""Of all tasks that a claim can bring."""
 SESSION_EFFORT = 8
 """Of one with all the labels that it may have."""
 RESTORED_RECORD_BYTES = 32
@@ -35,11 +32,15 @@ def _push(command: commands.PushTasks, task: int) -> int:
     return total
 
 
+def _claim(command: Command, task: int) -> int:
+    """Its tasks fit into one answer."""
+    return min(command.weight * task, command.weight + effort(MAX_ANSWER_BYTES))
+
+
 _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
-    commands.ClaimTasks: lambda claim, task: min(claim.limit * task, CLAIM_EFFORT),
-    commands.ReleaseClaim: lambda _, task: CLAIM_EFFORT,
-    commands.RemoveTasks: lambda removal, task: 1 + len(removal.ids) * task,
+    commands.ClaimTasks: _claim,
+    commands.ReleaseClaim: _claim,
     commands.RestorePart: lambda part, _: (
         1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
     ),
@@ -47,7 +48,7 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.UpdateSession: lambda _, task: SESSION_EFFORT,
     commands.CloseSession: lambda _, task: SESSION_EFFORT,
 }
-"""Of a command, given that of the largest task. Any other counts as one such task."""
+"""Of a command, given that of the largest task. Any other counts its `weight` in such tasks."""
 
 
 class Window:
@@ -79,7 +80,8 @@ class Window:
     def take(self, command: Command, size_bytes: int) -> None:
         """It goes into the next entry, where it has this size."""
         estimate = _EFFORTS.get(type(command))
-        taken = self._expiries + (estimate(command, self._task) if estimate else self._task)
+        taken = estimate(command, self._task) if estimate else command.weight * self._task
+        taken += self._expiries
         if size_bytes >= EFFORT_BYTES:
             taken += effort(size_bytes)
             if isinstance(command, commands.PushTasks):

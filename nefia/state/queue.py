@@ -28,7 +28,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from itertools import islice
 from sys import intern
 
 from msgspec.structs import replace
@@ -39,9 +38,9 @@ from nefia.state.limits import (
     MAX_ANSWER_BYTES,
     MAX_CLAIM_TASKS,
     MAX_EXPIRIES_PER_APPLY,
-    MAX_SWEPT_TASKS,
     MAX_GROWN_TASKS_BYTES,
     MAX_NAMED_BYTES,
+    MAX_SWEPT_TASKS,
     MAX_TASKS_BYTES,
     effort,
     task_number,
@@ -326,7 +325,11 @@ class Queue:
         """Each as if it were asked for alone; one whose key another has by now is passed over."""
         after, state = task_number(command.cursor) or 0, TaskState(command.state)
         numbers = self.index.numbers_after(after, command.queue, state, command.host)
-        tasks = [self.table[number] for number in islice(numbers, MAX_SWEPT_TASKS)]
+        tasks: list[Task] = []
+        left = MAX_SWEPT_TASKS
+        while left > 0 and (number := next(numbers, None)) is not None:
+            tasks.append(self.table[number])
+            left -= effort(tasks[-1].size_bytes)
         cursor = None if next(numbers, None) is None else tasks[-1].id
         if command.dry_run:
             return SweepOutcome(len(tasks), 0, cursor)

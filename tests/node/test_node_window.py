@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
 import trio
 
-from nefia.node import window
-from nefia.node.window import CLAIM_EFFORT, MAX_EFFORT, Window
+from nefia.node.window import MAX_EFFORT, Window
 from nefia.state.commands import CancelTask, ClaimTasks, NewTask, PushTasks, ReleaseClaim
 from nefia.state.machine import Machine
 from tests.node.cluster import Cluster
@@ -16,14 +14,13 @@ from tests.state.state_driver import Driver
 LARGE = b"1" * 250_000
 
 
-async def test_many_claims_are_applied_a_few_at_a_time(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(window, "CLAIM_EFFORT", MAX_EFFORT // 4)
+async def test_many_claims_are_applied_a_few_at_a_time(cluster: Cluster) -> None:
     replica = cluster.up["n1"].node.replica
     with counted_rounds() as rounds:
         for _ in range(100):
-            replica.propose(ClaimTasks("w", "", "", 1000, 1000), "", lambda _: rounds.note())
+            replica.propose(
+                ClaimTasks("w", "", "", 1000, MAX_EFFORT // 4), "", lambda _: rounds.note()
+            )
         replica.proceed()
         await trio.sleep(1)
     assert rounds.done.total() == 100, "the next ones wait for no heartbeat"
@@ -52,7 +49,7 @@ def test_entries_of_an_earlier_term_take_no_room() -> None:
     """They may have been replaced, and never be applied."""
     full, machine = Window(), Machine()
     assert full.slide(1, 0, machine, 0)
-    for _ in range(MAX_EFFORT // CLAIM_EFFORT):
+    while full.left > 0:
         full.take(ReleaseClaim("c"), 10)
     full.proposed(9)
     assert not full.slide(1, 8, machine, 0)

@@ -13,7 +13,9 @@ from nefia.state.commands import (
     NewTask,
     PushTasks,
     RemoveTasks,
+    SweepTasks,
 )
+from nefia.state.records import SweepOutcome
 from tests.state.crafted import BEGIN, TASK, part
 from tests.state.state_driver import DAY_MS, Driver
 
@@ -32,6 +34,7 @@ def test_large_tasks_go_a_few_at_a_time() -> None:
     driver = Driver()
     ids = tuple(driver.push(LARGE, max_attempts=1).id for _ in range(40))
     assert driver.refused(RemoveTasks(ids)) == "too_large"
+    assert driver.do(SweepTasks("pending", dry_run=True)) == SweepOutcome(33, 0, "33")
     for _ in ids:
         driver.claim()
     for _ in ("their leases end", "they are forgotten"):
