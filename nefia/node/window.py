@@ -1,7 +1,7 @@
 """How much a leader has in its log and not applied, counted in what it will take to apply.
 
 What is committed together is applied in one go, on every node, and no heartbeat comes between.
-Bytes say nothing of that: a claim of 30 bytes changes 1,000 tasks. So the leader estimates the effort
+Bytes say nothing of that: a short claim can change 1,000 tasks. So the leader estimates the effort
 of each command (`limits.effort`), and what does not fit waits until earlier entries are applied.
 """
 

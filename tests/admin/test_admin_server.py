@@ -151,6 +151,7 @@ class TestConnection:
             gate.waiting[1].set()
             assert (await client.answer())["seq"] == 1
 
+    @pytest.mark.usefixtures("mock_clock")
     async def test_sends_what_is_ready_together(self) -> None:
         gate = Gate()
         async with connected(gate) as client:
@@ -182,6 +183,7 @@ class TestConnection:
             rest = {(await client.answer())["seq"] for _ in range(4)}
             assert rest == {0, 2, 3, 4}
 
+    @pytest.mark.usefixtures("mock_clock")
     async def test_cuts_off_who_lets_answers_pile_up(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(server, "MAX_UNSENT_BYTES", 1000)
         gate = Gate()
@@ -216,6 +218,7 @@ class TestConnection:
             assert len(gate.waiting) > 3
             nursery.cancel_scope.cancel()
 
+    @pytest.mark.usefixtures("mock_clock")
     async def test_cuts_off_who_reads_least_if_all_read_little(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -17,6 +17,8 @@ from nefia.state.limits import MAX_PAGE_QUEUES
 from tests.admin.perfect_node import Node, ask
 from tests.rounds import Rounds, counted_rounds
 
+pytestmark = pytest.mark.usefixtures("mock_clock")  # no turn takes long, on any machine
+
 MANY = 40
 STATUS = b'{"action":"status"}\n'
 

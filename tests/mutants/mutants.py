@@ -323,7 +323,7 @@ MUTANTS = (
         16,
         "strangers without limit",
         ACCEPTOR,
-        "        if link is None and strangers >= MAX_STRANGERS:\n",
+        "        if strangers >= MAX_STRANGERS:\n",
         "        if False:\n",
         ACCEPTING,
         simulated=False,

@@ -61,7 +61,7 @@ def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
     proposals = Proposals()
     for _ in range(5):
         proposals.add(ClaimTasks("w", "", "", 1000, 1000), "", lambda _: None, deadline=math.inf)
-    assert [len(proposals.next_batch(0)[1]) for _ in range(2)] == [4, 1]
+    assert [len(proposals.next_batch(0)[1]) for _ in range(2)] == [3, 0]
 
 
 def test_too_many_are_refused_until_some_have_ended() -> None:
