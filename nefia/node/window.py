@@ -20,6 +20,8 @@ MAX_EFFORT = 2048
 """With the last command it may be more; some tens of milliseconds."""
 SESSION_EFFORT = 8
 """Of one with all the labels that it may have."""
+SHELF_EFFORT = 8
+"""Of a queue or host that may be new."""
 RESTORED_RECORD_BYTES = 32
 """At least."""
 
@@ -27,6 +29,8 @@ RESTORED_RECORD_BYTES = 32
 def _push(command: commands.PushTasks, task: int) -> int:
     """With a key, it may be answered with a task that is there."""
     total = 0
+    if len(command.tasks) > 1:
+        total = SHELF_EFFORT * len({(new.queue, new.host) for new in command.tasks})
     for new in command.tasks:
         total += task if new.key else 1
     return total

@@ -249,7 +249,8 @@ class TaskIndex:
             names = filters(queue, host)
             if names[0] not in self._shelves:
                 self.queues.add(queue)
-            shelves = tuple([self._shelves.setdefault(name, Shelf()) for name in names])
+            self._shelves |= {name: Shelf() for name in names if name not in self._shelves}
+            shelves = tuple([self._shelves[name] for name in names])
             self._groups[queue, host] = shelves
         return shelves
 

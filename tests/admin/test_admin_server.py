@@ -151,8 +151,7 @@ class TestConnection:
             gate.waiting[1].set()
             assert (await client.answer())["seq"] == 1
 
-    @pytest.mark.usefixtures("mock_clock")
-    async def test_sends_what_is_ready_together(self) -> None:
+    async def test_sends_what_is_ready_together(self, mock_clock: trio.testing.MockClock) -> None:
         gate = Gate()
         async with connected(gate) as client:
             await client.send(*(line(id="1", seq=seq) for seq in range(100)))
@@ -183,8 +182,9 @@ class TestConnection:
             rest = {(await client.answer())["seq"] for _ in range(4)}
             assert rest == {0, 2, 3, 4}
 
-    @pytest.mark.usefixtures("mock_clock")
-    async def test_cuts_off_who_lets_answers_pile_up(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_cuts_off_who_lets_answers_pile_up(
+        self, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(server, "MAX_UNSENT_BYTES", 1000)
         gate = Gate()
         mine, theirs = trio.testing.lockstep_stream_pair()  # Sends wait for the other end to read.
@@ -218,9 +218,8 @@ class TestConnection:
             assert len(gate.waiting) > 3
             nursery.cancel_scope.cancel()
 
-    @pytest.mark.usefixtures("mock_clock")
     async def test_cuts_off_who_reads_least_if_all_read_little(
-        self, monkeypatch: pytest.MonkeyPatch
+        self, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(server, "MAX_UNSENT_BYTES_OF_ALL", 1000)
         monkeypatch.setattr(server, "MAX_CONNECTIONS", 1000)

@@ -17,8 +17,6 @@ from nefia.state.limits import MAX_PAGE_QUEUES
 from tests.admin.perfect_node import Node, ask
 from tests.rounds import Rounds, counted_rounds
 
-pytestmark = pytest.mark.usefixtures("mock_clock")  # no turn takes long, on any machine
-
 MANY = 40
 STATUS = b'{"action":"status"}\n'
 
@@ -90,7 +88,9 @@ async def test_stats_of_many_queues_come_in_pages(node: Node) -> None:
     assert (list(last["queues"]), last["cursor"]) == ([names[-1]], None)
 
 
-async def test_claims_that_wait_are_bounded_and_begin_in_turns() -> None:
+async def test_claims_that_wait_are_bounded_and_begin_in_turns(
+    mock_clock: trio.testing.MockClock,
+) -> None:
     """Each is a task of the loop, and all end together with their client."""
     ended: list[None] = []
     with counted_rounds() as rounds:
@@ -145,7 +145,11 @@ async def flooded(handler: Handler, clients: int, data: bytes) -> int:
     ids=["bad", "short", "long"],
 )
 async def test_lines_of_many_clients_are_looked_at_in_turns(
-    line: bytes, count: int, cost_bytes: int, monkeypatch: pytest.MonkeyPatch
+    mock_clock: trio.testing.MockClock,
+    line: bytes,
+    count: int,
+    cost_bytes: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with counted_rounds() as rounds:
         _note_calls(monkeypatch, server, "parse_request", rounds)
@@ -160,7 +164,11 @@ async def test_lines_of_many_clients_are_looked_at_in_turns(
     ids=["long", "short", "of all"],
 )
 async def test_unanswered_requests_are_bounded_in_bytes(
-    line: bytes, clients: int, most: int, monkeypatch: pytest.MonkeyPatch
+    mock_clock: trio.testing.MockClock,
+    line: bytes,
+    clients: int,
+    most: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server, "MAX_ASKED_BYTES", 1 << 20)
     monkeypatch.setattr(server, "MAX_ASKED_BYTES_OF_ALL", 2 << 20)
@@ -174,6 +182,8 @@ async def test_unanswered_requests_are_bounded_in_bytes(
     assert clients <= len(taken) <= most
 
 
-async def test_unfinished_lines_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unfinished_lines_are_bounded_together(
+    mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(server, "MAX_UNSENT_BYTES_OF_ALL", 10_000)
     assert await flooded(lambda _, __: None, MANY, b"x" * 1000) == 10
