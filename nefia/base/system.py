@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import stat
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -54,3 +55,15 @@ def send_datagrams(data: bytes, addresses: Iterable[tuple[str, int]]) -> str:
         except OSError as error:
             trouble = f"{host}: {error}"
     return trouble
+
+
+def own_program(module: str) -> list[str]:
+    """The command that runs a module of nefia's in a process of its own.
+
+    Without -P, whoever may write into the working directory would decide what it imports. Only
+    where nefia itself comes from there, as in a checkout, it has to be so.
+    """
+    with suppress(OSError):
+        if Path(__file__).parents[2].samefile("."):
+            return [sys.executable, "-m", module]
+    return [sys.executable, "-P", "-m", module]

@@ -9,6 +9,7 @@ import sys
 import click
 
 from nefia import __version__
+from nefia.base.system import own_program
 from nefia.cli.framework import Root, Setup, pass_setup
 from nefia.cli.output import line
 
@@ -69,7 +70,7 @@ def guard(setup: Setup) -> None:
     os.environ[NODE_ID] = config.node_id
     # A program anew: what it took to read the configuration does not stay in its memory.
     options = ["--state-dir", str(config.state_dir), "--services", str(services)]
-    os.execv(sys.executable, [sys.executable, "-m", "nefia.services.guard", *options])
+    os.execv(sys.executable, [*own_program("nefia.services.guard"), *options])
 
 
 @root.command()

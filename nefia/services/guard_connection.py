@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -14,6 +13,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
+from nefia.base.system import own_program
 from nefia.services.guard.ipc import (
     MAX_MESSAGE_BYTES,
     PATIENCE_SECONDS,
@@ -207,13 +207,7 @@ async def start_guard(
     """
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
-        command = [
-            sys.executable,
-            "-m",
-            "nefia.services.guard",
-            "--state-dir",
-            os.fspath(state_dir),
-        ]
+        command = [*own_program("nefia.services.guard"), "--state-dir", os.fspath(state_dir)]
         try:
             process = await trio.lowlevel.open_process(
                 [*command, "--connection", str(theirs.fileno())],

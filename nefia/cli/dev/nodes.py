@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -31,6 +30,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     Permission,
 )
+from nefia.base.system import own_program
 from nefia.cli.processes import Way
 from nefia.config import load
 from nefia.storage.locking import DirectoryLock
@@ -177,7 +177,7 @@ class DevNode:
     def command(self) -> list[str]:
         config = self.directory / "nefia.yaml"
         options = ["--config", str(config), "--state-dir", str(self.directory)]
-        return [sys.executable, "-m", "nefia", *options]
+        return [*own_program("nefia"), *options]
 
     def start(self) -> None:
         with self.log.open("ab") as log:
