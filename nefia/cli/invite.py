@@ -175,7 +175,7 @@ class Line:
             if not data or len(received) > most_bytes:
                 raise ValueError("no whole answer came")
         answer = json.loads(received)
-        if not isinstance(answer, dict):
+        if not isinstance(answer, dict) or not isinstance(answer.get("error", {}), dict):
             raise ValueError("it is no answer")
         if "error" in answer:
             # It may come from anyone: nothing of it may steer a terminal.
@@ -209,7 +209,7 @@ def _reached(address: str) -> Iterator[ssl.SSLSocket]:
             hint="an invitation is good for an hour, and for one machine: run nefia cluster invite "
             "again if it is over",
         ) from None
-    except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
+    except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         why = printable(getattr(error, "strerror", None) or str(error))
         raise PeerUnreachable(
             f"{address} does not answer as a member that invites: {why}",
@@ -283,7 +283,7 @@ def _settle(answer: Answer, config: Path, address: str, state_dir: str | None) -
     }
     state = Path(state_dir).absolute() if state_dir else None
     text = with_cluster(answer["shared"], values, state)
-    write_file(config, (HEADING + text).encode(), 0o644)
+    write_file(config, (HEADING + text).encode(), answer["shared_mode"])
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
 
 

@@ -106,6 +106,9 @@ def deciding(config: Config) -> Iterator[tuple[str, Path]]:
         yield "", config.path.absolute()
     yield "state_dir", config.state_dir.absolute()
     yield "cluster.data_dir", config.data_dir.absolute()
+    if config.cluster.tls_enabled and config.cluster.tls_ca_file:
+        # Who adds an authority can be a member, and a leader has the others run rules and services.
+        yield "cluster.tls_ca_file", config.cluster.tls_ca_file.absolute()
     for number, service in enumerate(config.services):
         if isinstance(service, WireguardConfig):
             yield f"services[{number}].config", service.config

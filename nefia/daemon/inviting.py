@@ -367,6 +367,7 @@ class Inviter:
                     for each in node.replica.raft.log.configuration.members
                 ],
                 "shared": shared,
+                "shared_mode": _mode_there(path.stat().st_mode),
                 "files": files,
             }
         )
@@ -428,15 +429,19 @@ def _read(path: Path) -> list[Invitation]:
 
 
 def _packed(path: Path) -> dict[str, Any]:
-    """A file for the new machine, where only its owner may read it unless everybody may."""
+    """A file for the new machine."""
     with path.open("rb") as file:
         content, mode = file.read(MAX_HANDED_BYTES), os.fstat(file.fileno()).st_mode
-    readable_by_all = bool(mode & stat.S_IROTH)
     return {
         "path": str(path),
         "content": b64encode(content).decode(),
-        "mode": 0o644 if readable_by_all else 0o600,
+        "mode": _mode_there(mode),
     }
+
+
+def _mode_there(mode: int) -> int:
+    """On the new machine only its owner may read a file, unless everybody may here."""
+    return 0o644 if mode & stat.S_IROTH else 0o600
 
 
 async def _send(tls: trio.SSLStream[trio.SocketStream], message: dict[str, Any]) -> None:

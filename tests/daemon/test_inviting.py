@@ -321,6 +321,14 @@ async def test_an_error_from_anyone_steers_no_terminal(place: Place, nursery: tr
     assert refused.value.changed is False
 
 
+async def test_an_error_that_is_none_is_no_answer(place: Place, nursery: trio.Nursery) -> None:
+    address, token = await place.invite()
+    middle = Middle(place.directory, address)
+    nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": "no"})
+    with pytest.raises(PeerUnreachable, match="it is no answer"):
+        await join(middle.address, token)
+
+
 async def test_garbage_costs_nobody_anything(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inviting, "EXCHANGE_SECONDS", 1.0)
     address, token = await place.invite()

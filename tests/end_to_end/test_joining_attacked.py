@@ -203,3 +203,18 @@ def test_a_relay_that_passes_on_only_some_messages_costs_no_invitation(
         assert second.cli(*line).returncode == 0
     second.start()
     until(lambda: votes(second), "it is added")
+
+
+@needs_root
+def test_others_neither_read_a_secret_configuration_nor_add_an_authority(
+    machines: tuple[Machine, Machine],
+) -> None:
+    first, second = machines
+    first.config.chmod(0o600)  # the URL of a webhook is a secret
+    assert second.cli(*invited(first, second)).returncode == 0
+    assert second.config.stat().st_mode & 0o777 == 0o600
+    authority = second.config.with_name(CA)
+    os.chown(authority, NOBODY, -1)
+    refused = second.cli("config", "check")
+    assert refused.returncode == 2
+    assert f"chown root {authority}" in refused.stderr
