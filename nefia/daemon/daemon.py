@@ -495,14 +495,13 @@ class Daemon:
     async def _reload_services(self) -> None:
         if self._config.path is None or self._equipment is None:
             return
-        reloaded = await self._reloading.read(self._config)
+        reloaded = await self._reloading.read(self._config, has_guard=self._guard is not None)
         if reloaded is None:
             return
         self._config = reloaded.config
         if self._node is not None:
             self._node.roster.say(priority=self._config.priority)
-        if not await self._equipment.reload(self._config.services):
-            return
+        await self._equipment.reload(self._config.services)
         if self._node is not None:
             self._node.likeness.take(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))

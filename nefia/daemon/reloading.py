@@ -10,7 +10,7 @@ import trio
 from attrs import evolve, frozen
 
 from nefia.base.errors import NefiaError
-from nefia.config import Config, load
+from nefia.config import EXTERNAL_KINDS, Config, load
 from nefia.config.keys import differing, listed, values_of
 from nefia.node.likeness import Likeness
 from nefia.node.settings import alike, files_alike
@@ -36,12 +36,12 @@ class Reloading:
     def __init__(self) -> None:
         self.warning = ""
 
-    async def read(self, running: Config) -> Reloaded | None:
+    async def read(self, running: Config, *, has_guard: bool) -> Reloaded | None:
         """The file again, checked as a whole; None, and nothing is to change, if it is faulty."""
         try:
             # In a thread: it takes longer than the lease, for a large file or on a hung disk.
             reloaded, waiting = await trio.to_thread.run_sync(
-                _read, running, abandon_on_cancel=True
+                _read, running, has_guard, abandon_on_cancel=True
             )
         except NefiaError as error:
             first, *more = error.message.splitlines()
@@ -71,7 +71,7 @@ async def watch_files(config: Callable[[], Config], likeness: Likeness) -> None:
             likeness.take_files(found)
 
 
-def _read(running: Config) -> tuple[Reloaded, list[str]]:
+def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
     """And which keys wait for a restart. Raises NefiaError."""
     assert running.path is not None
     found = load(
@@ -81,5 +81,7 @@ def _read(running: Config) -> tuple[Reloaded, list[str]]:
         is_root=os.geteuid() == 0,
     )
     config = evolve(running, **{key: getattr(found, key) for key in TAKEN_UP})
+    if not has_guard and any(each.kind in EXTERNAL_KINDS for each in found.services):
+        config = evolve(config, services=running.services)  # a guard comes only with a start
     waiting = differing(dict(values_of(config)), dict(values_of(found)))
     return Reloaded(config, alike(config)), waiting

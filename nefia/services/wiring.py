@@ -79,21 +79,17 @@ class Equipment:
         for each in self._own:
             each.must_be_gone_by(gone_by)
 
-    async def reload(self, services: Sequence[ServiceConfig]) -> bool:
-        """Whether they could be taken up; for daemons, which have nothing of their own."""
+    async def reload(self, services: Sequence[ServiceConfig]) -> None:
+        """For daemons, which have nothing of their own. External ones only if there is a guard."""
         assert not self._own
         if not self._node.may_lead:
-            return True
-        if self._guard is None and any(each.kind in EXTERNAL_KINDS for each in services):
-            _log.error("services_not_reloaded", hint="restart the daemon, so that it has a guard")
-            return False
+            return
         self._configs = services
         if self._guard is not None:
             self._guard.configure(services)
         await self._leadership.reconfigure(services, self._make)
         self._node.roster.say(services=tuple(each.name for each in services))
         self._examination.take(services)
-        return True
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):
