@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from itertools import count
 
@@ -12,11 +11,18 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
+from nefia.base.system import own_program
 from nefia.node.proposals import Promise
-from nefia.services.check_helper import CheckOrder
+from nefia.services.check_helper import READY, CheckOrder
 
 PATIENCE_SECONDS = 1.0
 """How much later than a check's own time limit the helper may answer."""
+START_SECONDS = 10.0
+"""How long a helper may take to start, which is none of a check's time."""
+EXIT_SECONDS = 0.5
+"""How long it may take to end the checks that run, and itself."""
+ATTEMPTS = 2
+"""A helper that is lost says nothing about a service: the next one is asked."""
 RETRY_SECONDS = 0.5
 
 _log = structlog.get_logger("nefia.services")
@@ -27,11 +33,14 @@ class Checks:
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
-        self._seqs = count(1)
-        self._waiting: dict[int, Promise[str]] = {}
+        self._seqs = count(READY + 1)
+        self._waiting: dict[int, Promise[str | None]] = {}
         self._unsent: list[bytes] = []
         self._wanted = trio.Event()
-        self._helper: trio.Process | None = None
+        self._ready = trio.Event()
+        """Set while a helper takes orders."""
+        self._helper = trio.CancelScope()
+        """Of the present one."""
 
     async def ask(
         self,
@@ -43,10 +52,10 @@ class Checks:
         user: str | None = None,
         group: str | None = None,
     ) -> str:
-        """Why the command has failed, "" if it exited with 0. Never much longer than `timeout`."""
-        seq = next(self._seqs)
+        """Why the command has failed, "" if it exited with 0. Never much longer than `timeout`,
+        unless a helper has to be started."""
         order: CheckOrder = {
-            "seq": seq,
+            "seq": next(self._seqs),
             "key": key,
             "argv": argv,
             "timeout": timeout,
@@ -54,22 +63,41 @@ class Checks:
             "user": user,
             "group": group,
         }
-        self._unsent.append(json.dumps(order).encode() + b"\n")
+        for _ in range(ATTEMPTS):
+            if (verdict := await self._attempt(order)) is not None:
+                return verdict
+        return f"{argv[0]} has no verdict: the process that runs checks does not answer"
+
+    async def _attempt(self, order: CheckOrder) -> str | None:
+        """None if the helper is lost."""
         self._wanted.set()
-        promise = self._waiting[seq] = Promise[str]()
-        try:
-            with self._clock.deadline_scope(self._clock.now() + timeout + PATIENCE_SECONDS):
+        with self._clock.deadline_scope(self._clock.now() + START_SECONDS) as patience:
+            while not self._ready.is_set():
+                await self._ready.wait()
+            seconds = order["timeout"] + PATIENCE_SECONDS
+            self._clock.move_deadline(patience, self._clock.now() + seconds)
+            self._unsent.append(json.dumps(order).encode() + b"\n")
+            self._wanted.set()
+            promise = self._waiting[order["seq"]] = Promise[str | None]()
+            try:
                 return await promise.wait()
-        finally:
-            del self._waiting[seq]
-        if self._helper is not None:
-            self._helper.kill()  # the next one has no past
-        return f"{argv[0]} took longer than {timeout:g} s"
+            finally:
+                self._waiting.pop(order["seq"], None)
+        self._give_up_helper()
+        return None
+
+    def _give_up_helper(self) -> None:
+        self._helper.cancel()
+        if self._ready.is_set():
+            self._ready = trio.Event()
+        self._unsent.clear()
+        while self._waiting:
+            self._waiting.popitem()[1].settle(None)
 
     async def run(self) -> None:
         """For ever."""
+        await self._wanted.wait()
         while True:
-            await self._wanted.wait()
             try:
                 await self._run_one()
             except OSError as error:
@@ -78,21 +106,32 @@ class Checks:
 
     async def _run_one(self) -> None:
         """One helper, until it has gone. Raises OSError if there can be none."""
-        argv = (sys.executable, "-m", "nefia.services.check_helper")
-        helper = self._helper = await trio.lowlevel.open_process(
+        argv = own_program("nefia.services.check_helper")
+        helper = await trio.lowlevel.open_process(
             argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
         )
         try:
             async with trio.open_nursery() as nursery:
+                self._helper = nursery.cancel_scope
                 nursery.start_soon(self._write, helper)
                 await self._read(helper)
                 nursery.cancel_scope.cancel()
         finally:
-            self._helper = None
-            helper.kill()
-            for stream in (helper.stdin, helper.stdout):
-                if stream is not None:
-                    await trio.aclose_forcefully(stream)
+            self._give_up_helper()
+            with trio.CancelScope(shield=True):
+                await self._see_out(helper)
+        _log.warning("check_helper_lost", then="another is started")
+
+    async def _see_out(self, helper: trio.Process) -> None:
+        """Killed at once, it would leave its checks behind."""
+        for stream in (helper.stdin, helper.stdout):
+            if stream is not None:
+                await stream.aclose()
+        with self._clock.deadline_scope(self._clock.now() + EXIT_SECONDS):
+            await helper.wait()
+        helper.kill()
+        with self._clock.deadline_scope(self._clock.now() + EXIT_SECONDS):
+            await helper.wait()
 
     async def _write(self, helper: trio.Process) -> None:
         assert helper.stdin is not None
@@ -112,5 +151,7 @@ class Checks:
             *lines, rest = (rest + piece).split(b"\n")
             for line in lines:
                 seq, error = json.loads(line)
-                if promise := self._waiting.get(seq):
+                if seq == READY:
+                    self._ready.set()
+                elif promise := self._waiting.pop(seq, None):
                     promise.settle(error)

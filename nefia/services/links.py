@@ -101,6 +101,10 @@ def _name_in(body: bytes) -> str:
     while start < len(body):
         length, kind = _ATTRIBUTE.unpack_from(body, start)
         if kind == _NAME:
-            return body[start + _ATTRIBUTE.size : start + length].rstrip(b"\0").decode()
+            return (
+                body[start + _ATTRIBUTE.size : start + length]
+                .rstrip(b"\0")
+                .decode(errors="replace")
+            )
         start += length + -length % 4
     return ""

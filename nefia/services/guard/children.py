@@ -17,7 +17,7 @@ from typing import NoReturn
 
 from attrs import define, field, frozen
 
-from nefia.services.guard import NODE_ID
+from nefia.services.guard import INHERITED
 from nefia.services.guard.ipc import Account
 from nefia.services.guard.kernel import boottime, die_with
 from nefia.services.guard.plan import Spawn
@@ -31,8 +31,6 @@ MAX_OUTPUT_BYTES = 4096
 MAX_READ_BYTES = 64 * 1024
 MAX_SESSIONS = 1024
 """Remembered before it is looked which of them still have a process."""
-INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID)
-"""What a program of the operator's gets of the guard's own environment."""
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
