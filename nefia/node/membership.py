@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import Any
 
 from attrs import evolve, frozen
@@ -44,7 +43,7 @@ from nefia.raft.configuration import (
     Member,
     Note,
 )
-from nefia.raft.preference import UNKNOWN, best_first
+from nefia.raft.preference import UNKNOWN, best_first, rank
 from nefia.raft.quorum import majority
 from nefia.state.application import other_machine
 
@@ -365,11 +364,8 @@ class Membership:
         The phases are `record_ms`, `stop_ms` (of the services), `catch_up_ms` and `election_ms`.
         Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe, OutcomeUnknown.
         """
-        self.replica.require_leader()
         raft = self.replica.raft
-        if to is not None and (to not in self._configuration.voters or to == raft.node_id):
-            raise NotMember(f"{to} is no other voter of this cluster")
-        await self.require_successor(to, able=not leaves)
+        _, enough = await self.require_successor(to, able=not leaves)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.chronicle.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
@@ -377,6 +373,7 @@ class Membership:
         recorded = self.clock.now()
         async with self._stood_down(reason or "leadership is handed over"):
             stopped = self.clock.now()
+            to = to or self._successor(enough)
             phases = await self._hand_over(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
         before = {
             "record_ms": _milliseconds(recorded - asked),
@@ -384,39 +381,44 @@ class Membership:
         }
         return {"leader_id": raft.leader_id, "term": raft.term, "phases": before | phases}
 
-    async def require_successor(self, to: str | None, *, able: bool) -> None:
-        """Nothing is stopped for a hand-over that cannot come about.
+    async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
+        """Nothing is stopped for a hand-over that cannot come about. Returns who would take over,
+        and up to which index it has the log.
 
-        Raises PeerUnreachable and, if the successor has to be `able` to run the services as long as
-        anybody is, CannotServe.
+        Raises NotMember, PeerUnreachable and, if the successor has to be `able` to run the services
+        as long as anybody is, CannotServe.
         """
-
+        self.replica.require_leader()
         raft = self.replica.raft
+        if to is not None and (to not in self._configuration.voters or to == raft.node_id):
+            raise NotMember(f"{to} is no other voter of this cluster")
         # Whoever comes to have all that there is now has a disk that goes on.
-        enough, patience_until = (
-            raft.log.last_index,
-            self.clock.now() + raft.options.heartbeat_timeout,
-        )
-        while True:
-            level = self.level(self.clock.now(), enough)
-            is_level = bool(level) if to is None else to in level
-            if is_level or self.clock.now() >= patience_until:
-                break
-            await sleep(self.clock, LEVEL_AGAIN_SECONDS)
-        if not is_level:
+        enough = raft.log.last_index
+        with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
+            while not self._is_there(to, enough):
+                await sleep(self.clock, LEVEL_AGAIN_SECONDS)
+        target = to or self._successor(enough)
+        if target is None or not self._is_there(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
                 f"{self._why_not_level(to)}, so that this node goes on leading",
                 hint="see nefia cluster members -o wide",
             )
-        target = to or self._successor()
-        there = level | {raft.node_id}
+        there = self.level(self.clock.now(), enough) | {raft.node_id}
         fit = [voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve]
-        if able and fit and target is not None and target not in fit:
+        if able and fit and target not in fit:
             raise CannotServe(
                 f"{target} could not run the services: {raft.fitness[target].reason}",
                 hint="see nefia cluster members -o wide",
             )
+        return target, enough
+
+    def _is_there(self, to: str | None, enough: int) -> bool:
+        """Whether `to` has the log up to `enough`; None: one as good as the best that answers."""
+        level, fitness = self.level(self.clock.now(), enough), self.replica.raft.fitness
+        if to is None and (best := self._successor(0)):
+            return any(rank(each, fitness) == rank(best, fitness) for each in level)
+        return to in level
 
     def _why_not_level(self, to: str | None) -> str:
         answering = (self.counting(self.clock.now()) & self._configuration.voters) - {
@@ -445,9 +447,9 @@ class Membership:
             and progress.match_index >= enough
         )
 
-    def _successor(self) -> str | None:
+    def _successor(self, enough: int) -> str | None:
         """The best of them (`raft.preference`)."""
-        level = self.level(self.clock.now())
+        level = self.level(self.clock.now(), enough)
         return next(iter(best_first(level, self.replica.raft.fitness)), None)
 
     @asynccontextmanager
@@ -469,7 +471,7 @@ class Membership:
         raft = self.replica.raft
         self.replica.require_leader()
         began, term = self.clock.now(), raft.term
-        target = await self.replica.ask(partial(self._begin_transfer, to))
+        target = await self.replica.ask(lambda now: raft.transfer(now, to))
 
         def decided() -> bool:
             return raft.leader is None or raft.leader.handed_over or not raft.leader.transferring
@@ -499,9 +501,6 @@ class Membership:
             "catch_up_ms": _milliseconds(caught_up - began),
             "election_ms": _milliseconds(self.clock.now() - caught_up),
         }
-
-    def _begin_transfer(self, to: str | None, now: float) -> str:
-        return self.replica.raft.transfer(now, to or self._successor())
 
     # What they share.
 

@@ -334,6 +334,8 @@ class Node:
         if services := self.services.status():
             shown["services"] = services
             report.pass_on_remarks(services, shown)
+        if left_out := {*self.roster.left_out_by(self.roster.own)} - self.roster.duty.stopped:
+            shown["services_left_out"] = sorted(left_out)
         self.annotate(shown)
         return shown
 

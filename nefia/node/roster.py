@@ -37,12 +37,13 @@ _log = structlog.get_logger("nefia.node")
 @frozen(kw_only=True)
 class Readiness:
     """What a node says of itself. `reason`: why it could not run its services now; "" if it could,
-    or has not found out yet: that is no reason to make way.
+    or has not found out yet (`is_examined`): that is no reason to make way, nor to take over.
 
     `services` are the names of those that it has, in order.
     """
 
     reason: str = ""
+    is_examined: bool = True
     priority: int = DEFAULT_PRIORITY
     may_lead: bool = True
     services: tuple[str, ...] = ()
@@ -60,7 +61,7 @@ _CODEC: Codec[Readiness] = Codec({3: Readiness}, MAX_READINESS_BYTES)
 
 
 class Roster:
-    """`ask` and `met` are the mesh's. `changed` is set, and replaced, with anybody's fitness."""
+    """`ask` and `met` are the mesh's. `changed` is set, and replaced, with any news of a node."""
 
     def __init__(
         self,
@@ -98,6 +99,7 @@ class Roster:
                 _log.info("fitness_changed", reason=own.reason or "this node could serve")
             self.own = own
             self._refresh()
+            self.stir()
             self._wake.set()
 
     def meet(self, peer: str) -> None:
@@ -116,6 +118,15 @@ class Roster:
             self.duty_changed = trio.Event()
             self._refresh()
             self._wake.set()
+
+    def is_examined(self, node_id: str) -> bool:
+        """Whether it has found out since its start if it could serve, and has said so."""
+        readiness = self._readiness_of(node_id)
+        return readiness is not None and readiness.is_examined
+
+    def left_out_by(self, readiness: Readiness) -> list[str]:
+        """Services that the last fit leader ran."""
+        return [name for name in self.duty.services if name not in readiness.services]
 
     def has_failed(self, node_id: str) -> bool:
         """Whether it says itself that something is wrong."""
@@ -178,6 +189,7 @@ class Roster:
         if self._said.get(peer) != readiness:
             self._said[peer] = readiness
             self._refresh()
+            self.stir()
 
     # What follows.
 
@@ -205,7 +217,7 @@ class Roster:
 
     def _judge(self, node_id: str, readiness: Readiness) -> tuple[Ability, str]:
         duty = self.duty
-        left_out = [name for name in duty.services if name not in readiness.services]
+        left_out = self.left_out_by(readiness)
         if not readiness.may_lead:
             return Ability.WITNESS, "it is a witness (may_lead: false)"
         if node_id in duty.drained:

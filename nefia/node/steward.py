@@ -22,6 +22,7 @@ from nefia.node.roster import Roster
 from nefia.raft.preference import UNKNOWN, Ability, Contender, Fitness, rank, successor
 from nefia.state.commands import Remember
 from nefia.state.duty import (
+    CALLED,
     DRAINED,
     FAULTS,
     NODE,
@@ -65,13 +66,13 @@ class Steward:
         """When each other voter was first seen fit and level, of those that have been since."""
         self._could_serve: dict[str, bool] = {}
         """By voter, at the last look."""
-        self._unwritten: set[str] = set()
-        """Who did not take over when it should have, at the end of this node's last leadership."""
+        self._enough = 0
+        """The end of the log when a hand-over failed last: who does not get there is not level."""
 
     # The loop.
 
     async def run(self) -> None:
-        self._steady_since, self._could_serve = {}, {}
+        self._steady_since, self._could_serve, self._enough = {}, {}, 0
         await self._judge_predecessor()
         while True:
             changed = self._roster.changed
@@ -111,7 +112,8 @@ class Steward:
 
     def _contenders(self) -> list[Contender]:
         now, raft = self._clock.now(), self._replica.raft
-        level = self._membership.level(now)
+        level = self._membership.level(now) & self._membership.level(now, self._enough)
+        level = frozenset(filter(self._roster.is_examined, level))
         contenders = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             fitness = raft.fitness.get(voter, UNKNOWN)
@@ -143,11 +145,14 @@ class Steward:
         if own.ability is to.fitness.ability:
             reason = f"{to.node_id} has the higher priority"
         _log.info("leader_makes_way", to=to.node_id, reason=reason)
+        # If it cannot win, this node does not lead any more when that shows.
+        await self._write(Remember(SERVED, CALLED, to.node_id))
         try:
             await self._membership.transfer(to.node_id, reason)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to.node_id, reason=error.message)
-            self._unwritten.add(to.node_id)
+            self._enough = self._replica.raft.log.last_index
+            await self._write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, RETRY_SECONDS)
 
     async def _stand_down(self) -> None:
@@ -174,7 +179,8 @@ class Steward:
         return self._replica.cluster_ms(self._clock.now())
 
     async def _judge_predecessor(self) -> None:
-        """Whoever served last, and never said that it has stopped, has failed."""
+        """Whoever served last, and never said that it has stopped, has failed; so has one for whom
+        the services were stopped in vain."""
         while True:
             with suppress(NefiaError):
                 machine = await self._replica.read()
@@ -182,15 +188,18 @@ class Steward:
             await sleep(self._clock, RETRY_SECONDS)
         self._roster.look()
         served, node_id = self._roster.duty.served, self._replica.raft.node_id
+        called = self._roster.duty.called
         if machine.succession.held and served:
             await self._note_fault(served, is_suspect=False)
+        elif called not in ("", node_id):
+            await self._note_fault(called, is_suspect=True)
+        if called:
+            await self._write(Remember(SERVED, CALLED, ""))
         if served != node_id and self._own.ability.can_serve:
             await self._write(Remember(SERVED, NODE, node_id))
 
     async def _write_down(self) -> None:
         await self._write_services()
-        while self._unwritten:
-            await self._note_fault(self._unwritten.pop(), is_suspect=False)
         members = self._replica.raft.log.configuration.ids
         if forgotten := self._roster.duty.forgetting(members):
             await self._write(*forgotten)
@@ -200,7 +209,7 @@ class Steward:
                 await self._note_fault(node_id, is_suspect=True)
                 if node_id != self._replica.raft.node_id:  # a hand-over says more
                     await self._membership.chronicle.record(UNFIT, node_id, fitness.reason)
-            self._could_serve[node_id] = can
+            self._could_serve[node_id] = can and self._roster.is_examined(node_id)
 
     async def _write_services(self) -> None:
         """Those of this node become what every node has to have: it can serve, or could until its
@@ -218,6 +227,8 @@ class Steward:
         is_same = faults.count and now_ms < faults.at_ms + ONE_FAULT_MS
         if is_same and (faults.suspect_until_ms > now_ms or not is_suspect):
             return
+        if is_same:  # only worse than it looked
+            faults = evolve(faults, count=faults.count - 1)
         more = faults.with_another(now_ms, is_suspect=is_suspect)
         commands = [Remember(FAULTS, node_id, text_of(more))]
         if node_id in (duty.served, self._replica.raft.node_id):  # the next failure of a leader
@@ -233,13 +244,13 @@ class Steward:
 
     async def transfer(self, to: str | None, reason: str) -> dict[str, Any]:
         """As `Membership.transfer`; the priority of who leads now does not bring it back."""
-        self._replica.require_leader()
+        target, _ = await self._membership.require_successor(to, able=True)
         node_id, passed_over = self._replica.raft.node_id, self._roster.duty.passed_over
         await self._write(Remember(PASSED_OVER, node_id, YES))
         try:
-            if to is not None:  # who asks for it by name vouches for it
-                held_against = (FAULTS, self._roster.duty.faults), (PASSED_OVER, passed_over)
-                await self._write(*[Remember(of, to, "") for of, who in held_against if to in who])
+            # Who asks for it vouches for it: else it would hand back at once.
+            against = (FAULTS, self._roster.duty.faults), (PASSED_OVER, passed_over)
+            await self._write(*[Remember(of, target, "") for of, who in against if target in who])
             return await self._membership.transfer(to, reason)
         except NefiaError:
             await self._write(Remember(PASSED_OVER, node_id, ""))
@@ -248,7 +259,7 @@ class Steward:
     async def drain(self, node_id: str, reason: str, *, force: bool) -> dict[str, bool]:
         """Keep services off a member, and leadership unless it alone can have it, until `resume`.
 
-        If it leads now, this returns when it has handed over. Raises NotMember and CannotServe.
+        If it leads now, this returns when its services are over. Raises NotMember and CannotServe.
         """
         self._replica.require_leader()
         self._require_member(node_id)
@@ -261,8 +272,10 @@ class Steward:
                 self._require_another(node_id)
             await self._order(Remember(DRAINED, node_id, YES), f"{node_id} is drained", reason)
         raft = self._replica.raft
-        if node_id == raft.node_id and successor(self._own, self._contenders()):
-            await self._membership.until(lambda: raft.leader is None, MOVE_SECONDS)
+        ends = self._membership.services().is_serving or successor(self._own, self._contenders())
+        if node_id == raft.node_id and ends:
+            term = raft.term
+            await self._membership.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
         return {"changed": True}
 
     async def resume(self, node_id: str, reason: str) -> dict[str, bool]:

@@ -7,6 +7,7 @@ can be read, and each `can_run` succeeds. What else counts is in the replicated 
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -22,10 +23,12 @@ from nefia.services.health import Health
 from nefia.services.interface import Guard
 
 GUARD_GRACE_SECONDS = 1.0
-"""A guard that has died is followed by the next within so long, mostly."""
+"""A guard that has died is followed by the next, and a clean-up is done, within so long, mostly."""
 FILES_SECONDS = 5.0
 """From one look at the files to the next, and how long one may take."""
 MAX_HUNG_LOOKS = 2
+NEEDED_TO_START = ("run", "on_promote", "check")
+"""The keys of the commands without which a service never becomes ready."""
 
 
 class SelfExamination:
@@ -46,8 +49,11 @@ class SelfExamination:
         self._health = health
         self._found: dict[str, str] = {}
         """Why the services could not run, by what was looked at; "" where nothing is wrong."""
+        self._unseen: set[str] = set()
+        """What has not been looked at yet."""
         self._looks = trio.CapacityLimiter(MAX_HUNG_LOOKS)
         self._taken = trio.Event()
+        roster.say(is_examined=not roster.own.may_lead)
 
     def take(self, configs: Sequence[ServiceConfig]) -> None:
         """Others than before."""
@@ -62,6 +68,7 @@ class SelfExamination:
                 examinations = dict(self._examinations())
                 # What was wrong before is so until everything has been looked at once.
                 self._found = dict.fromkeys(examinations, self._roster.own.reason)
+                self._unseen = {*examinations}
                 for examine in examinations.values():
                     nursery.start_soon(examine)
                 await self._taken.wait()
@@ -71,7 +78,7 @@ class SelfExamination:
         if self._guard is not None:
             yield "guard", partial(self._watch_guard, self._guard)
         yield "links", self._watch_links
-        if files_of(self._configs):
+        if files_of(self._configs) or programs_of(self._configs):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         for config in self._configs:
             if config.can_run:
@@ -83,16 +90,19 @@ class SelfExamination:
         self._found[what] = reason
         found = next(filter(None, self._found.values()), "")
         self._roster.say(reason=printable(found)[:MAX_REASON_CHARACTERS])
+        self._unseen.discard(what)
+        if not self._unseen:
+            self._roster.say(is_examined=True)
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
             with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as patience:
-                await guard.there()
+                await guard.available()
             if patience.cancelled_caught:
-                self._note("guard", "its guard is missing")
-                await guard.there()
+                self._note("guard", "its guard is missing, or still cleans up")
+                await guard.available()
             self._note("guard", "")
-            await guard.lost()
+            await guard.unavailable()
 
     async def _watch_links(self) -> None:
         links = self._health.links
@@ -113,7 +123,7 @@ class SelfExamination:
         with self._clock.deadline_scope(self._clock.now() + FILES_SECONDS):
             return await trio.to_thread.run_sync(
                 why_unreadable,
-                files_of(self._configs),
+                self._configs,
                 abandon_on_cancel=True,
                 limiter=self._looks,
             )
@@ -126,7 +136,14 @@ def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
     return [value for value in values if isinstance(value, Path)]
 
 
-def why_unreadable(files: Sequence[Path]) -> str:
-    """A clause about the first that cannot be read; "" if all can."""
-    unreadable = (path for path in files if not os.access(path, os.R_OK))
-    return next((f"{path} cannot be read" for path in unreadable), "")
+def programs_of(configs: Sequence[ServiceConfig]) -> list[str]:
+    """With which their commands begin: whether what else a line names is needed, nobody knows."""
+    lines = (getattr(config, key, ()) for config in configs for key in NEEDED_TO_START)
+    return [line[0] for line in lines if line]
+
+
+def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
+    """A clause about the first file or program that is not to be had; "" if all are."""
+    found = [f"{path} cannot be read" for path in files_of(configs) if not os.access(path, os.R_OK)]
+    found += [f"{name} cannot be run" for name in programs_of(configs) if not shutil.which(name)]
+    return next(iter(found), "")

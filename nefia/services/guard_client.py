@@ -98,8 +98,8 @@ class GuardClient:
         self._loss: GuardLost | None = GuardLost("the guard is starting")
         self._lost = trio.Event()
         self._lost.set()
-        self._found = trio.Event()
-        """Set while there is a guard."""
+        self._is_available = False
+        self._availability_changed = trio.Event()
         self._over = trio.Event()
         """Set while there is a guard and nothing external runs."""
         self._over_seq = 0
@@ -137,6 +137,7 @@ class GuardClient:
             self._connection.renew(Renew(lease_end))
 
     def end(self, reason: str) -> None:
+        self._set_available(False)
         if self.lease_end > -math.inf:
             now = self._clock.now()
             self._expect_word_by(min(self._silent_until, now + FENCE_AT * self._stop_budget))
@@ -147,8 +148,13 @@ class GuardClient:
     async def over(self) -> None:
         await self._over.wait()
 
-    async def there(self) -> None:
-        await self._found.wait()
+    async def available(self) -> None:
+        if not self._is_available:
+            await self._availability_changed.wait()
+
+    async def unavailable(self) -> None:
+        if self._is_available:
+            await self._availability_changed.wait()
 
     async def lost(self) -> GuardLost:
         await self._lost.wait()
@@ -215,7 +221,6 @@ class GuardClient:
             self._connection = connection
             self._loss, self._lost = None, trio.Event()
             connection.send(Recipients(list(self._recipients)))
-            self._found.set()
             self._configure(connection)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._poll_status, connection)
@@ -285,10 +290,15 @@ class GuardClient:
         self._silent_until = math.inf
         self._loss = error
         self._lost.set()
-        if self._found.is_set():
-            self._found = trio.Event()
+        self._set_available(False)
         if self._over.is_set():
             self._over = trio.Event()
+
+    def _set_available(self, is_available: bool) -> None:
+        if is_available != self._is_available:
+            self._is_available = is_available
+            self._availability_changed.set()
+            self._availability_changed = trio.Event()
 
     # What it says.
 
@@ -302,6 +312,7 @@ class GuardClient:
             case Over(seq):
                 if seq == self._over_seq and self._loss is None:
                     self._over.set()
+                    self._set_available(True)
             case Failed(name, detail):
                 if service := self._services.get(name):
                     service.has_failed(detail)

@@ -12,8 +12,11 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.config.services import AddressConfig, ProgramBase, ServiceBase, WireguardConfig
 from nefia.services.check_client import Checks
 from nefia.services.guard import NODE_ID
-from nefia.services.interface import Supervisable, Vitals
+from nefia.services.interface import Supervisable, Tenure, Vitals
 from nefia.services.links import Links
+
+NEW_LINK_SECONDS = 1.0
+"""The kernel may tell of a new interface a moment after it has been made."""
 
 
 class Health(Vitals):
@@ -30,15 +33,17 @@ class Health(Vitals):
             nursery.start_soon(self.links.run)
             nursery.start_soon(self._checks.run)
 
-    async def check(self, config: Supervisable) -> str:
-        return await self._ask(config, "check") if isinstance(config, ServiceBase) else ""
+    async def check(self, config: Supervisable, tenure: Tenure) -> str:
+        if not isinstance(config, ServiceBase):
+            return ""
+        return await self._ask(config, "check", tenure.environment("leader"))
 
     async def can_run(self, config: ServiceBase) -> str:
         """Why the service could not run here, as its own command has it; "" if it could."""
-        error = await self._ask(config, "can_run")
+        error = await self._ask(config, "can_run", {NODE_ID: self._node_id})
         return f"{config.name} could not run: {error}" if error else ""
 
-    async def _ask(self, config: ServiceBase, name: str) -> str:
+    async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
         argv: tuple[str, ...] = getattr(config, name)
         if not argv:
             return ""
@@ -47,7 +52,7 @@ class Health(Vitals):
             f"{name} of {config.name}",
             argv,
             config.check_timeout,
-            {NODE_ID: self._node_id},
+            environment,
             user=program.user if program else None,
             group=program.group if program else None,
         )
@@ -55,12 +60,12 @@ class Health(Vitals):
     def obstacle(self, config: Supervisable) -> str:
         return self.links.why_down(config.interface) if isinstance(config, AddressConfig) else ""
 
-    async def failure(self, config: Supervisable) -> str:
+    async def failure(self, config: Supervisable, tenure: Tenure) -> str:
         failures: list[str] = []
         async with trio.open_nursery() as nursery:
 
             async def watch_check(config: ServiceBase) -> None:
-                failures.append(await self._check_failure(config))
+                failures.append(await self._check_failure(config, tenure))
                 nursery.cancel_scope.cancel()
 
             async def watch_link(interface: str) -> None:
@@ -74,22 +79,20 @@ class Health(Vitals):
             await trio.sleep_forever()
         return failures[0]
 
-    async def _check_failure(self, config: ServiceBase) -> str:
+    async def _check_failure(self, config: ServiceBase, tenure: Tenure) -> str:
         """So many in a row."""
         failed = 0
         while True:
             await sleep(self._clock, config.check_interval)
-            error = await self._ask(config, "check")
+            error = await self._ask(config, "check", tenure.environment("leader"))
             failed = failed + 1 if error else 0
             if failed >= config.check_failures:
                 return f"its check has failed {failed} times: {error}"
 
     async def _link_failure(self, interface: str) -> str:
-        """The kernel may tell of a new one a moment after it has been made."""
-        was_up = False
-        while True:
-            changed, why = self.links.changed, self.links.why_down(interface)
-            if why and was_up:
-                return why
-            was_up = was_up or not why
-            await changed.wait()
+        with self._clock.deadline_scope(self._clock.now() + NEW_LINK_SECONDS):
+            while self.links.why_down(interface):
+                await self.links.changed.wait()
+        while not (why := self.links.why_down(interface)):
+            await self.links.changed.wait()
+        return why

@@ -101,11 +101,11 @@ class Service(Protocol):
 class Vitals:
     """How services are, seen from outside of them. Here, nothing is ever wrong."""
 
-    async def check(self, config: Supervisable) -> str:
+    async def check(self, config: Supervisable, tenure: Tenure) -> str:
         """Why it does not work, by its own check; "" if it does, or has none."""
         return ""
 
-    async def failure(self, config: Supervisable) -> str:
+    async def failure(self, config: Supervisable, tenure: Tenure) -> str:
         """Return when it works no longer, with the reason."""
         await trio.sleep_forever()
         raise AssertionError
@@ -148,8 +148,11 @@ class Guard(Protocol):
     async def over(self) -> None:
         """Return once there is a guard and nothing external runs any more: a tenure may begin."""
 
-    async def there(self) -> None:
-        """Return once there is a guard."""
+    async def available(self) -> None:
+        """Return once there is a guard that has a tenure, or could begin one."""
+
+    async def unavailable(self) -> None:
+        """Return when there is none, or it cleans up."""
 
     async def lost(self) -> GuardLost:
         """Return when the guard has gone."""

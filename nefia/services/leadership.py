@@ -224,16 +224,21 @@ class Leadership(LeaderServices):
             nursery.start_soon(self._heed_operators)
             nursery.start_soon(self._yield)
             await self._predecessors_are_over()
-            await self._until_to_serve()
+            await self._await_relief()
             await self._tenures(term)
             nursery.cancel_scope.cancel()
 
     async def _tenures(self, term: int) -> None:
         """One, but for guards that are lost: each new one gets another."""
         end = _End.NO_GUARD
-        while self._planned is None and end is _End.NO_GUARD:
-            self._adopt()
+        while end is _End.NO_GUARD:
             await self._await_guard()
+            while self._is_drained:  # asked last: a guard may take any time to come
+                await self._await_resume()
+                await self._await_guard()
+            if self._planned is not None:
+                return
+            self._adopt()
             end = await self._tenure(term)
             _log.info("tenure_ended", term=term, reason=end.value)
         if self._planned is None:
@@ -257,18 +262,26 @@ class Leadership(LeaderServices):
                 await self._node.proofs.proof_of(machine.succession.pledge_for(raft.term))
                 _log.info("tenure_proven_over", term=before)
 
-    async def _until_to_serve(self) -> None:
-        """A drained leader starts nothing; nor does one at once that an abler voter can relieve."""
-        roster = self._node.roster
-        node_id, relief = self._replica.raft.node_id, self._clock.now() + RELIEF_SECONDS
+    @property
+    def _is_drained(self) -> bool:
+        return self._replica.raft.node_id in self._node.roster.duty.drained
+
+    async def _await_resume(self) -> None:
+        """A drained leader starts nothing."""
+        self._waits_for = DRAINED
         try:
-            while node_id in roster.duty.drained:
-                self._waits_for = DRAINED
-                await roster.duty_changed.wait()
-            with self._clock.deadline_scope(relief):
+            while self._is_drained:
+                await self._node.roster.duty_changed.wait()
+        finally:
+            self._waits_for = ""
+
+    async def _await_relief(self) -> None:
+        """A leader that an abler voter can relieve starts nothing at once."""
+        try:
+            with self._clock.deadline_scope(self._clock.now() + RELIEF_SECONDS):
                 while self._node.steward.may_be_relieved:
                     self._waits_for = "a node that can serve is about to lead"
-                    await roster.changed.wait()
+                    await self._node.roster.changed.wait()
         finally:
             self._waits_for = ""
 

@@ -50,6 +50,8 @@ class Supervised:
     """Whether no operator has stopped it (`state.duty`)."""
     restart: trio.Event = field(factory=trio.Event)
     """Set by an operator who wants it restarted, stopped, or started without further waiting."""
+    lets_pass: trio.Event = field(factory=trio.Event)
+    """Set once those behind it need not wait for it any more in this tenure."""
 
     @property
     def name(self) -> str:
@@ -149,9 +151,9 @@ class Supervisor:
                 self._enter(each, ServiceState.WAITING, tenure.term)
         async with trio.open_nursery() as nursery:
             for each in self.all:
-                if each.is_wanted and not self._vitals.obstacle(each.service.config):
-                    await self._start(each, tenure)
+                each.lets_pass = trio.Event()
                 nursery.start_soon(self._keep_running, each, tenure)
+                await each.lets_pass.wait()
 
     async def _start(self, each: Supervised, tenure: Tenure) -> None:
         """Until it runs, if it is to."""
@@ -161,8 +163,9 @@ class Supervisor:
             error = await self._attempt(each, evolve(tenure, memory=self._memories(each.name)))
             if error is None:
                 return self._enter(each, ServiceState.RUNNING, tenure.term)
-            self._failed(each, error)
-            await self._back_off(each, tenure)
+            if each.is_wanted:
+                self._failed(each, error)
+                await self._back_off(each, tenure)
 
     async def _until_possible(self, each: Supervised, tenure: Tenure) -> None:
         """Until it is to run, and nothing is in the way."""
@@ -171,6 +174,7 @@ class Supervisor:
             obstacle = self._vitals.obstacle(each.service.config)
             if each.is_wanted and not obstacle:
                 return
+            each.lets_pass.set()
             each.error = obstacle if each.is_wanted else ""
             state = ServiceState.WAITING if each.is_wanted else ServiceState.STOPPED
             self._enter(each, state, tenure.term)
@@ -193,7 +197,7 @@ class Supervisor:
         with self._clock.deadline_scope(self._clock.now() + seconds):
             try:
                 await each.service.start(tenure)
-                await self._await_check(each)
+                await self._await_check(each, tenure)
                 return None
             except ServiceFailed as failure:
                 error = failure.message
@@ -203,7 +207,7 @@ class Supervisor:
         await self._stop(each, "it did not start")
         return error
 
-    async def _await_check(self, each: Supervised) -> None:
+    async def _await_check(self, each: Supervised, tenure: Tenure) -> None:
         """Until it says that the service works. Raises ServiceFailed if that ends before."""
         failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
@@ -212,21 +216,23 @@ class Supervisor:
                 failures.append(await each.service.failed())
                 nursery.cancel_scope.cancel()
 
-            each.check_said = await self._vitals.check(each.service.config)
+            each.check_said = await self._vitals.check(each.service.config, tenure)
             if each.check_said:
                 nursery.start_soon(await_failure)
-            while each.check_said:
+            while each.check_said and each.is_wanted:
                 await sleep(self._clock, CHECK_AGAIN_SECONDS)
-                each.check_said = await self._vitals.check(each.service.config)
+                each.check_said = await self._vitals.check(each.service.config, tenure)
             nursery.cancel_scope.cancel()
         if failures:
             raise failures[0]
+        if each.check_said:
+            raise ServiceFailed("an operator has stopped it")
 
     async def _keep_running(self, each: Supervised, tenure: Tenure) -> None:
-        if each.state is not ServiceState.RUNNING:
-            await self._start(each, tenure)
+        await self._start(each, tenure)
+        each.lets_pass.set()
         while True:
-            failure = await self._failure_or_restart(each)
+            failure = await self._failure_or_restart(each, tenure)
             if failure is None:
                 verb = "restarts" if each.is_wanted else "stops"
                 await self._stop(each, f"an operator {verb} it")
@@ -238,7 +244,7 @@ class Supervisor:
                 await self._back_off(each, tenure)
             await self._start(each, tenure)
 
-    async def _failure_or_restart(self, each: Supervised) -> ServiceFailed | None:
+    async def _failure_or_restart(self, each: Supervised, tenure: Tenure) -> ServiceFailed | None:
         failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
 
@@ -247,7 +253,7 @@ class Supervisor:
                 nursery.cancel_scope.cancel()
 
             async def await_illness() -> None:
-                reason = await self._vitals.failure(each.service.config)
+                reason = await self._vitals.failure(each.service.config, tenure)
                 failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
                 each.service.fence()  # who does not work has no manners to wait for
                 nursery.cancel_scope.cancel()

@@ -25,8 +25,9 @@ PASSED_OVER = f"{OWN_PREFIX}passed over"
 """By node: an operator has taken the lead from it, so that until the next failure its priority does
 not count."""
 SERVED = f"{OWN_PREFIX}served"
-"""Under `NODE`, who ran the services last; under `SERVICES`, which the last fit leader ran."""
-NODE, SERVICES = "node", "services"
+"""Under `NODE`, who ran the services last; under `SERVICES`, which the last fit leader ran; under
+`CALLED`, for whom a leader makes way, until the next one has seen whether that came about."""
+NODE, SERVICES, CALLED = "node", "services", "called"
 YES = "yes"
 
 FIRST_SUSPICION_MS = 15 * SECOND_MS
@@ -48,6 +49,11 @@ class Faults:
     at_ms: _Time = 0
     suspect_until_ms: _Time = 0
 
+    def __attrs_post_init__(self) -> None:
+        are_times = all(0 <= ms < 2**63 for ms in (self.at_ms, self.suspect_until_ms))
+        if not (are_times and 0 <= self.count <= MAX_COUNTED):
+            raise ValueError("no leader has counted these")
+
     def with_another(self, now_ms: int, *, is_suspect: bool) -> Faults:
         """`is_suspect`: it may fail again at once, other than after a mere crash of its process."""
         count = min(self.counted(now_ms) + 1, MAX_COUNTED)
@@ -68,13 +74,14 @@ class Faults:
 @frozen
 class Duty:
     """All of it, as of one state. `served` is the node that ran the services last, "" if unknown;
-    `services` those that the last fit leader ran."""
+    `services` those that the last fit leader ran; `called`: see `SERVED`."""
 
     drained: frozenset[str] = frozenset()
     stopped: frozenset[str] = frozenset()
     passed_over: frozenset[str] = frozenset()
     faults: Mapping[str, Faults] = field(factory=dict)
     served: str = ""
+    called: str = ""
     services: tuple[str, ...] = ()
 
     @classmethod
@@ -87,6 +94,7 @@ class Duty:
             passed_over=frozenset(succession.remembered(PASSED_OVER)),
             faults={node_id: _read(text, Faults, Faults()) for node_id, text in faults.items()},
             served=served.get(NODE, ""),
+            called=served.get(CALLED, ""),
             services=_read(served.get(SERVICES, "[]"), tuple[str, ...], ()),
         )
 

@@ -315,7 +315,10 @@ class StubGuard:
     async def over(self) -> None:
         await self._back.wait()
 
-    async def there(self) -> None:
+    async def unavailable(self) -> None:
+        await self._lost.wait()
+
+    async def available(self) -> None:
         await self._back.wait()
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:

@@ -8,6 +8,9 @@ import pytest
 import trio
 
 from nefia.base.errors import CannotServe, NotMember, PeerUnreachable
+from nefia.daemon.http.app import not_serving
+from nefia.state.commands import Remember
+from nefia.state.duty import FAULTS
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_services import moved
@@ -209,3 +212,136 @@ async def test_a_service_is_stopped_on_whichever_node_leads(services: ServiceClu
     answer = await cluster.ask(str(cluster.leader), "service_start", name="a")
     assert answer["service"]["state"] == "running"
     assert len(services.lives.running()) == 2
+
+
+async def test_a_service_that_is_stopped_since_it_fails_holds_up_nobody(
+    services: ServiceCluster,
+) -> None:
+    services.guards["n2"].services[0].broken = "it never starts"
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(3)
+    await services.cluster.ask("n2", "service_stop", name="a")
+    await trio.sleep(1)
+    assert [life.service for life in services.lives.running()] == ["b"]
+
+
+async def test_a_successor_whose_disk_hangs_is_passed_over(services: ServiceCluster) -> None:
+    services.cluster.disks["n2"].stall()
+    services.links_down["n1"].set(True)
+    await trio.sleep(3)
+    assert {life.node for life in services.lives.running()} == {"n3"}
+
+
+async def test_so_it_is_by_an_operators_transfer(services: ServiceCluster) -> None:
+    services.cluster.disks["n2"].stall()
+    assert (await services.cluster.ask("n1", "transfer_leader"))["leader_id"] == "n3"
+
+
+async def test_a_preferred_node_that_cannot_win_is_tried_ever_more_seldom(
+    nodes: Cluster, nursery: trio.Nursery
+) -> None:
+    services = ServiceCluster(nodes, nursery, ("a",))
+    await nodes.form("n1", "n2", "n3", "n4")
+    await trio.sleep(1)
+    services.prefer("n2", 90)
+    for other in ("n3", "n4"):
+        nodes.cut("n2", other)
+    services.prefer("n1", 60)
+    await trio.sleep(100)
+    faults = nodes.up["n1"].node.roster.duty.faults
+    assert {name: each.count for name, each in faults.items()} == {"n2": 2}
+    assert len(services.lives.lives) <= 5
+
+
+async def test_drained_while_it_waits_for_a_guard(nodes: Cluster, nursery: trio.Nursery) -> None:
+    services = ServiceCluster(nodes, nursery)
+    await nodes.form("n1")
+    await run_on(services, "n1")
+    services.guards["n1"].vanish()
+    await trio.sleep(2)
+    before = len(services.lives.lives)
+    await nodes.ask("n1", "drain", id="n1")
+    await trio.sleep(2)
+    services.guards["n1"].return_()
+    await trio.sleep(5)
+    assert len(services.lives.lives) == before
+
+
+async def test_drain_answers_when_nothing_runs(nodes: Cluster, nursery: trio.Nursery) -> None:
+    services = ServiceCluster(nodes, nursery)
+    await nodes.form("n1")
+    await run_on(services, "n1")
+    await nodes.ask("n1", "drain", id="n1", force=True)
+    assert not services.lives.running()
+
+
+async def test_who_has_just_started_neither_takes_over_nor_has_failed(
+    services: ServiceCluster,
+) -> None:
+    cluster = services.cluster
+    await cluster.ask("n1", "drain", id="n3")
+    cluster.crash("n2")
+    services.guards["n2"].vanish()
+    services.links_down["n1"].set(True)
+    await trio.sleep(5)
+    before = services.lives.running()
+    await cluster.restart("n2")
+    await trio.sleep(5)
+    assert services.lives.running() == before
+    assert "n2" not in cluster.up["n1"].node.roster.duty.faults
+
+
+async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> None:
+    services.links_down["n2"].set(True)
+    await trio.sleep(1)
+    with pytest.raises(CannotServe):
+        await services.cluster.ask("n1", "transfer_leader", to="n2")
+    assert "n2" in services.cluster.up["n1"].node.roster.duty.faults
+
+
+async def test_a_transfer_to_who_has_failed_lately_stays(services: ServiceCluster) -> None:
+    await services.cluster.ask("n1", "drain", id="n3")
+    for is_down in (True, False):
+        services.links_down["n2"].set(is_down)
+        await trio.sleep(1)
+    await services.cluster.ask("n1", "transfer_leader")
+    await trio.sleep(5)
+    assert services.cluster.leader == "n2"
+
+
+async def test_a_service_that_the_leader_adds_is_missed_on_others(services: ServiceCluster) -> None:
+    cluster = services.cluster
+    await trio.sleep(2)
+    cluster.up["n1"].node.roster.say(services=("a", "b", "c"))
+    await known(services, "n2", "UNFIT")
+    cluster.crash("n1")
+    await trio.sleep(5)
+    status = await cluster.ask(str(cluster.leader), "status")
+    assert not_serving(status) == ["its services: leave out c"]
+
+
+@pytest.mark.parametrize(
+    "lie",
+    ['{"count": -9}', '{"count": 9999}', f'{{"suspect_until_ms": {10**400}}}'],
+    ids=["negative", "many", "for ever"],
+)
+async def test_faults_that_no_leader_has_counted_end_nobody(
+    services: ServiceCluster, lie: str
+) -> None:
+    await services.cluster.up["n1"].node.replica.change(Remember(FAULTS, "n2", lie))
+    await trio.sleep(6)
+    for name in ("n2", "n1"):
+        services.links_down[name].set(True)
+    await run_on(services, "n3")
+
+
+async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceCluster) -> None:
+    cluster = services.cluster
+    cluster.pause("n1")
+    leader = await cluster.new_leader("n1")
+    await trio.sleep(0.5)
+    cluster.resume("n1")
+    services.guards["n1"].vanish()
+    await trio.sleep(3)
+    faults = cluster.up[leader].node.roster.duty.faults["n1"]
+    assert (faults.count, bool(faults.suspect_until_ms)) == (1, True)

@@ -416,3 +416,21 @@ async def test_a_user_that_is_gone_by_now_is_no_root(tmp_path: Path) -> None:
         await begin(guard)
         with pytest.raises(ServiceFailed, match="there is no such account"):
             await guard.service(config).start(TENURE)
+
+
+async def test_a_guard_that_cleans_up_is_not_available(tmp_path: Path) -> None:
+    """Else a node whose clean-up never ends would be given the lead, and keep it."""
+    waits = ("sh", "-c", f"until test -e {tmp_path}/go; do sleep 0.02; done")
+    config = HookConfig(name="hook", on_promote=("true",), on_demote=waits)
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        await guard.service(config).start(TENURE)
+        with trio.fail_after(LIMIT_SECONDS):
+            await guard.available()
+            guard.end("the lease is over")
+            await guard.unavailable()
+            with trio.move_on_after(0.1):
+                await guard.available()
+                pytest.fail("it still cleans up")
+            (tmp_path / "go").touch()
+            await guard.available()

@@ -156,6 +156,8 @@ def not_serving(status: Status) -> list[str]:
     fitness = status["evidence"]["fitness"]
     if fitness["fitness"] in ("witness", "drained"):
         return [f"it runs no services: {fitness['unfit_because']}"]
+    if left_out := status.get("services_left_out"):
+        return [f"its services: leave out {', '.join(left_out)}"]
     return services_down(status)
 
 
