@@ -165,7 +165,10 @@ ACTIONS: dict[str, Action] = {
             '`{"leader_id", "term", "phases"}`',
             (
                 Parameter(
-                    "to", NAME, "The next leader; else the one most up to date.", default=None
+                    "to",
+                    NAME,
+                    "The next leader; else the fittest that is up to date.",
+                    default=None,
                 ),
                 _REASON,
             ),

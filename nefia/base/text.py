@@ -235,12 +235,10 @@ def _is_ip(host: str, version: int) -> bool:
     return ip is not None and ip.version == version
 
 
-def printable(text: str) -> str:
+def printable(text: str, most: int = MAX_SHOWN_CHARACTERS) -> str:
     """`text` without what could upset a terminal; cut off where it is long."""
     visible = "".join(c if c.isprintable() else "\N{REPLACEMENT CHARACTER}" for c in text)
-    return (
-        visible if len(visible) <= MAX_SHOWN_CHARACTERS else visible[:MAX_SHOWN_CHARACTERS] + "..."
-    )
+    return visible if len(visible) <= most else visible[:most] + "..."
 
 
 _CONTROLS = re.compile(r"[^\n\t\x20-\x7e\xa0-\u2027\u2030-\u2065\u2070-\U0010ffff]")

@@ -326,7 +326,7 @@ def _show_locks(node_id: str, result: dict[str, Any]) -> None:
 @click.option(
     "--to",
     metavar="ID",
-    help="The next leader. Else it is the one most up to date.",
+    help="The next leader. Else it is the fittest that is up to date.",
     shell_complete=node_ids,
 )
 @reason_option

@@ -53,6 +53,8 @@ def stop(setup: Setup, /, name: str, **common: Any) -> None:
     """Stop a service, on whichever node leads, until it is started again."""
     result = setup.change("service_stop", name=name, **common)
     done = "has stopped" if result["changed"] else "was stopped already"
+    if (state := result["service"]["state"]) != "stopped":
+        done = f"is to stop, and is still {state}"
     line(f"{name} {done}: it runs on no node until nefia service start {name}.")
 
 

@@ -119,7 +119,7 @@ class ServiceBase:
             _ARGUMENTS,
             "",
             "A command that exits with 0 where the service could run. Every node repeats it, as "
-            "often as `check` and with the same limits; a node where it fails leads only while no "
+            "often as `check` and within its time; a node where it fails once leads only while no "
             "other can.",
         ),
     )

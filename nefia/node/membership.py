@@ -461,9 +461,11 @@ class Membership:
         stood_down = await self.services().stand_down(reason)
         try:
             yield
-        except NefiaError:
+        except NefiaError as error:
             if stood_down:
                 self.replica.resign("services have stopped, and the hand-over has failed")
+                error.changed = error.changed or True
+                error.hint = f"services have stopped, and begin after an election; {error.hint}"
             raise
 
     async def _hand_over(self, to: str | None, seconds: float) -> dict[str, int]:
@@ -483,7 +485,7 @@ class Membership:
         caught_up = self.clock.now()
         if raft.leader and not raft.leader.transferring:
             raise PeerUnreachable(
-                f"{target} did not catch up in time, so this node still leads",
+                f"{target} did not catch up in time, and has not taken over",
                 hint="see the lag in nefia cluster members -o wide",
             )
         if not await self.until(elected, began + seconds - caught_up):

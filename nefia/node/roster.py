@@ -112,6 +112,8 @@ class Roster:
         succession = self._replica.applier.machine.succession
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
+            if self._seen and self._seen[-1] is not seen[-1]:
+                self.stir()  # a learner that has become a voter is as fit as before
             self._seen = seen
             self.duty = Duty.of(succession)
             self.duty_changed.set()

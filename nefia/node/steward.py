@@ -66,13 +66,13 @@ class Steward:
         """When each other voter was first seen fit and level, of those that have been since."""
         self._could_serve: dict[str, bool] = {}
         """By voter, at the last look."""
-        self._enough = 0
-        """The end of the log when a hand-over failed last: who does not get there is not level."""
+        self._is_behind = False
+        """Whether something could not be written down since the last look."""
 
     # The loop.
 
     async def run(self) -> None:
-        self._steady_since, self._could_serve, self._enough = {}, {}, 0
+        self._steady_since, self._could_serve = {}, {}
         await self._judge_predecessor()
         while True:
             changed = self._roster.changed
@@ -92,7 +92,7 @@ class Steward:
         own = rank(raft.node_id, raft.fitness)
         others = raft.log.configuration.voters - {raft.node_id}
         if all(rank(other, raft.fitness) <= own for other in others):
-            return math.inf
+            return LOOK_SECONDS if self._is_behind else math.inf
         return LOOK_SECONDS if self._own.ability.can_serve else HASTY_LOOK_SECONDS
 
     @property
@@ -112,8 +112,7 @@ class Steward:
 
     def _contenders(self) -> list[Contender]:
         now, raft = self._clock.now(), self._replica.raft
-        level = self._membership.level(now) & self._membership.level(now, self._enough)
-        level = frozenset(filter(self._roster.is_examined, level))
+        level = frozenset(filter(self._roster.is_examined, self._membership.level(now)))
         contenders = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             fitness = raft.fitness.get(voter, UNKNOWN)
@@ -151,7 +150,6 @@ class Steward:
             await self._membership.transfer(to.node_id, reason)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to.node_id, reason=error.message)
-            self._enough = self._replica.raft.log.last_index
             await self._write(Remember(SERVED, CALLED, ""))
             await sleep(self._clock, RETRY_SECONDS)
 
@@ -170,9 +168,12 @@ class Steward:
 
     async def _write(self, *commands: Remember) -> None:
         """Soon, or not at all: the next look finds it undone."""
+        is_done = False
         with self._clock.deadline_scope(self._clock.now() + WRITE_SECONDS), suppress(NefiaError):
             for command in commands:
                 await self._replica.change(command)
+            is_done = True
+        self._is_behind |= not is_done
         self._roster.look()
 
     def _now_ms(self) -> int:
@@ -195,10 +196,14 @@ class Steward:
             await self._note_fault(called, is_suspect=True)
         if called:
             await self._write(Remember(SERVED, CALLED, ""))
-        if served != node_id and self._own.ability.can_serve:
-            await self._write(Remember(SERVED, NODE, node_id))
+        serves = node_id if self._own.ability.can_serve else ""
+        if served != serves:
+            await self._write(Remember(SERVED, NODE, serves))
 
     async def _write_down(self) -> None:
+        self._is_behind, own_id = False, self._replica.raft.node_id
+        if self._roster.duty.served != own_id and self._membership.services().is_serving:
+            await self._write(Remember(SERVED, NODE, own_id))
         await self._write_services()
         members = self._replica.raft.log.configuration.ids
         if forgotten := self._roster.duty.forgetting(members):

@@ -89,7 +89,7 @@ class SelfExamination:
     def _note(self, what: str, reason: str) -> None:
         self._found[what] = reason
         found = next(filter(None, self._found.values()), "")
-        self._roster.say(reason=printable(found)[:MAX_REASON_CHARACTERS])
+        self._roster.say(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
         self._unseen.discard(what)
         if not self._unseen:
             self._roster.say(is_examined=True)

@@ -318,6 +318,7 @@ class Leadership(LeaderServices):
         reason = raft.campaign_reason or "it was elected"
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
+        self._node.roster.stir()  # so that it is written down who serves
         end = _End.LAPSED
         try:
             if not await self._begin(tenure):

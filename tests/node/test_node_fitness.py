@@ -332,6 +332,7 @@ async def test_faults_that_no_leader_has_counted_end_nobody(
     await trio.sleep(6)
     for name in ("n2", "n1"):
         services.links_down[name].set(True)
+        await trio.sleep(1)
     await run_on(services, "n3")
 
 
@@ -345,3 +346,16 @@ async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceC
     await trio.sleep(3)
     faults = cluster.up[leader].node.roster.duty.faults["n1"]
     assert (faults.count, bool(faults.suspect_until_ms)) == (1, True)
+
+
+async def test_a_new_voter_relieves_a_leader_that_cannot_serve(
+    nodes: Cluster, nursery: trio.Nursery
+) -> None:
+    services = ServiceCluster(nodes, nursery)
+    services.links_down["n1"].set(True)
+    await nodes.form("n1")
+    await run_on(services, "n1")
+    assert nodes.up["n1"].node.roster.duty.served == "n1", "a crash now would be its fault"
+    await nodes.start("n2")
+    await nodes.ask("n1", "add_peer", id="n2", addr="n2:9700", wait=False)
+    await run_on(services, "n2")
