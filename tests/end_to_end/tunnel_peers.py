@@ -13,8 +13,10 @@ import statistics
 import tempfile
 import time
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 
+from nefia.base.errors import EXIT_DEGRADED
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
 from tests.end_to_end.cluster import Daemon
 from tests.end_to_end.tunnel_table import Tunnelled
@@ -173,7 +175,24 @@ def thousand(office: Office, options: argparse.Namespace) -> None:
     print(f"the leader killed: silent for {longest_gap(watching.end()):.2f} s")
 
 
-TRIALS = {each.__name__: each for each in (added, eager, removed, thousand)}
+def unasked(office: Office, _: argparse.Namespace) -> None:
+    """How soon a peer goes that has expired, and a file shows that was edited on the leader."""
+    office.tunnel("add", "guest", "--expires", "5s")
+    guest = office.follower().call("tunnel_list", forward=True)["peers"][0]
+    assert guest["public_key"] in office.peers_as_set()
+    until(lambda: guest["public_key"] not in office.peers_as_set(), "it has expired")
+    late = time.time() - datetime.fromisoformat(guest["expires_at"]).timestamp()
+    print(f"gone {late:.2f} s after its expiry", office.tunnel("list"), sep="\n", end="")
+    file, edited, follower = office.network.hub_file, office.laptop_file, office.follower()
+    edited.write_text(file.read_text() + "# edited\n")
+    office.hub().run("mount", "--bind", str(edited), str(file))  # its mounts are its own
+    began = time.time()
+    until(lambda: str(file) in follower.status().get("warning", ""), "the file is named", 30)
+    print(f"the file is named after {time.time() - began:.0f} s")
+    assert follower.cli("cluster", "status", "--check").returncode == EXIT_DEGRADED
+
+
+TRIALS = {each.__name__: each for each in (added, eager, removed, thousand, unasked)}
 
 
 def main() -> None:
