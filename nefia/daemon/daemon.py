@@ -393,6 +393,8 @@ class Daemon:
             if self._http is not None:
                 self._http.meters.attend(node.replica)
             node.annotate = self._annotate
+            if self._rotation is not None:
+                node.lookout.certificate_due = self._rotation.due
             settle_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node

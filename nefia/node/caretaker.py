@@ -114,7 +114,7 @@ class Caretaker:
         """One member that has been silent for too long, if the cluster can do without it."""
         if self.dead_after_seconds is None:
             return
-        for node_id in self._silent(now, self.dead_after_seconds):
+        for node_id in self.silent(now, self.dead_after_seconds):
             new = self._configuration.without(node_id)
             fewer = new.voters != self._configuration.voters
             if fewer and len(new.voters) < MIN_VOTERS_AFTER_CLEANUP:
@@ -127,7 +127,7 @@ class Caretaker:
                 _log.warning("dead_peer_removed", peer=node_id, reason=why)
                 return
 
-    def _silent(self, now: float, seconds: float) -> Iterator[str]:
+    def silent(self, now: float, seconds: float) -> Iterator[str]:
         """Members that this leader has not heard for so long: not before it has led for so long."""
         leader = self._raft.leader
         if leader is None or not leader.may_change:

@@ -23,8 +23,14 @@ from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_REASON_CHARACTERS
 ELECTED = "elected"
 TRANSFER = "transfer"
 SERVICE = "service"
+SERVICES_RUNNING = "services_running"
+SERVICE_FAILED = "service_failed"
+"""Its detail begins with the name of the service."""
 MAINTENANCE = "maintenance"
 UNFIT = "unfit"
+UNREACHABLE = "unreachable"
+DISK_LOW = "disk_low"
+CERTIFICATE_EXPIRING = "certificate_expiring"
 LOG_DAMAGED = "log_damaged"
 LOG_HEALED = "log_healed"
 
@@ -105,7 +111,11 @@ class Chronicle:
     async def run(self) -> None:
         """That this node was elected, and why."""
         raft = self.replica.raft
-        while not await self.record(ELECTED, raft.node_id, raft.campaign_reason):
+        await self.insist(ELECTED, raft.node_id, raft.campaign_reason)
+
+    async def insist(self, kind: str, node_id: str, detail: str) -> None:
+        """Until the event is in the history, once or more, or leadership ends."""
+        while not await self.record(kind, node_id, detail):
             with self.clock.deadline_scope(self.clock.now() + RETRY_SECONDS):
                 await self.replica.changed.wait()
 
@@ -116,7 +126,7 @@ class Chronicle:
             changed = self.replica.changed
             heal = raft.leader.healer.patients
             for node_id in sorted(heal - known):
-                await self.record(LOG_DAMAGED, node_id, "it heals from the other members")
+                await self.insist(LOG_DAMAGED, node_id, "it heals from the other members")
             for node_id in sorted(known - heal):
                 await self.record(LOG_HEALED, node_id, "")
             known = heal

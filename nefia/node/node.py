@@ -31,6 +31,7 @@ from nefia.node.installer import Installer
 from nefia.node.joining import Joining, join_own_cluster
 from nefia.node.leading import Chronicle, Housekeeping, LeaderServices
 from nefia.node.likeness import Likeness
+from nefia.node.lookout import Lookout
 from nefia.node.membership import Membership
 from nefia.node.mending import Mender
 from nefia.node.peers import (
@@ -192,6 +193,7 @@ class Node:
         self.roster = Roster(self.replica, clock, self._mesh.ask, self._mesh.met, own)
         self.steward = Steward(self.membership, self.roster)
         self._caretaker = Caretaker(self.membership, settings.features, settings.dead_peer_cleanup)
+        self.lookout = Lookout(self._caretaker, self.roster, store)
         self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
 
     def _make_membership(self) -> Membership:
@@ -237,6 +239,7 @@ class Node:
             nursery.start_soon(self._comparing.run)
             nursery.start_soon(self.likeness.run)
             nursery.start_soon(self.roster.run)
+            nursery.start_soon(self.lookout.examine)
             nursery.start_soon(Mender(self.replica, self._store, self.snapshotter).run)
             nursery.start_soon(self.joining.look_around)
 
@@ -249,13 +252,17 @@ class Node:
                 nursery.start_soon(self._housekeeping.advance_time)
                 nursery.start_soon(self._housekeeping.set_retention)
                 nursery.start_soon(self._caretaker.run)
-                nursery.start_soon(self.chronicle.run)
+                nursery.start_soon(self._write_history)
                 nursery.start_soon(self.chronicle.tell_of_damage)
                 nursery.start_soon(self.rivals.serve, term)
                 nursery.start_soon(self.rivals.run)
                 nursery.start_soon(self.steward.run)
         finally:
             _log.info("leadership_ends", term=term)
+
+    async def _write_history(self) -> None:
+        await self.chronicle.run()
+        await self.lookout.report()
 
     async def leave(self) -> None:
         """A planned stop: services, then leadership, then goodbye. Then cancel `run`."""

@@ -14,7 +14,7 @@ from typing import Any
 
 import structlog
 import trio
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
@@ -30,6 +30,7 @@ RETRY_SECONDS = 0.5
 MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 64, 32
 MAX_READINESS_BYTES = 16 * 1024
+MAX_TROUBLES = 8
 
 _log = structlog.get_logger("nefia.node")
 
@@ -39,7 +40,7 @@ class Readiness:
     """What a node says of itself. `reason`: why it could not run its services now; "" if it could,
     or has not found out yet (`is_examined`): that is no reason to make way, nor to take over.
 
-    `services` are the names of those that it has, in order.
+    `services` are the names of those that it has, in order. `troubles`: see `lookout`.
     """
 
     reason: str = ""
@@ -47,13 +48,16 @@ class Readiness:
     priority: int = DEFAULT_PRIORITY
     may_lead: bool = True
     services: tuple[str, ...] = ()
+    troubles: dict[str, str] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        if len(self.reason) > MAX_REASON_CHARACTERS or len(self.services) > MAX_SERVICES:
+        texts = (self.reason, *self.troubles, *self.troubles.values())
+        too_many = len(self.services) > MAX_SERVICES or len(self.troubles) > MAX_TROUBLES
+        if too_many or max(map(len, texts)) > MAX_REASON_CHARACTERS:
             raise ValueError("more than a node has to say")
         if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
             raise ValueError("no service has such a name")
-        if not "".join((self.reason, *self.services)).isprintable():
+        if not "".join((*texts, *self.services)).isprintable():
             raise ValueError("nothing that could be shown to people")
 
 
@@ -123,7 +127,7 @@ class Roster:
 
     def is_examined(self, node_id: str) -> bool:
         """Whether it has found out since its start if it could serve, and has said so."""
-        readiness = self._readiness_of(node_id)
+        readiness = self.readiness_of(node_id)
         return readiness is not None and readiness.is_examined
 
     def left_out_by(self, readiness: Readiness) -> list[str]:
@@ -132,16 +136,16 @@ class Roster:
 
     def has_failed(self, node_id: str) -> bool:
         """Whether it says itself that something is wrong."""
-        readiness = self._readiness_of(node_id)
+        readiness = self.readiness_of(node_id)
         return readiness is not None and bool(readiness.reason)
 
     def all_have(self, services: tuple[str, ...]) -> bool:
         """Whether all voters that may lead have the same services, as far as all have said so."""
         voters = self._replica.raft.log.configuration.voters
-        said = [self._readiness_of(voter) for voter in voters]
+        said = [self.readiness_of(voter) for voter in voters]
         return all(c is not None and (c.services == services or not c.may_lead) for c in said)
 
-    def _readiness_of(self, node_id: str) -> Readiness | None:
+    def readiness_of(self, node_id: str) -> Readiness | None:
         is_own = node_id == self._replica.raft.node_id
         return self.own if is_own else self._said.get(node_id)
 
@@ -211,7 +215,7 @@ class Roster:
         self.changed = trio.Event()
 
     def _fitness_of(self, node_id: str) -> Fitness:
-        readiness = self._readiness_of(node_id)
+        readiness = self.readiness_of(node_id)
         if readiness is None:
             return Fitness(Ability.UNFIT, reason="it has not said yet whether it could serve")
         ability, reason = self._judge(node_id, readiness)

@@ -16,7 +16,7 @@ from attrs import evolve
 
 from nefia.base.clock import sleep
 from nefia.base.errors import CannotServe, NefiaError, NotMember
-from nefia.node.leading import MAINTENANCE, SERVICE, UNFIT
+from nefia.node.leading import MAINTENANCE, SERVICE
 from nefia.node.membership import Membership
 from nefia.node.roster import Roster
 from nefia.raft.preference import UNKNOWN, Ability, Contender, Fitness, rank, successor
@@ -212,8 +212,6 @@ class Steward:
             could, can = self._could_serve.get(node_id, False), fitness.ability.can_serve
             if could and not can and self._roster.has_failed(node_id):
                 await self._note_fault(node_id, is_suspect=True)
-                if node_id != self._replica.raft.node_id:  # a hand-over says more
-                    await self._membership.chronicle.record(UNFIT, node_id, fitness.reason)
             self._could_serve[node_id] = can and self._roster.is_examined(node_id)
 
     async def _write_services(self) -> None:

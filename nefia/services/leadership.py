@@ -28,7 +28,8 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.node.leading import LeaderServices
+from nefia.config.services import YIELD
+from nefia.node.leading import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
 from nefia.node.node import Node
 from nefia.services.interface import Bound, Guard, Service, ServiceState, Tenure, Vitals
 from nefia.services.supervisor import Supervised, Supervisor
@@ -48,8 +49,6 @@ GONE_AT = 0.75
 can say why, and what is left is for the kernel to end the process."""
 MAX_UNTOLD_EVENTS = 64
 """Of services, that wait to be written into the history; more, and the oldest are left out."""
-SERVICE = "service"
-"""The kind of the events in the history."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -104,7 +103,8 @@ class Leadership(LeaderServices):
         """Set when a service has failed that another node should run."""
         self._stopped = trio.Event()
         self._stopped.set()
-        self._untold: deque[str] = deque(maxlen=MAX_UNTOLD_EVENTS)
+        self._untold: deque[tuple[str, str]] = deque(maxlen=MAX_UNTOLD_EVENTS)
+        """Kind and detail."""
         self._something_to_tell = trio.Event()
         if guard is not None:
             guard.on_lease = self._acknowledged
@@ -207,7 +207,7 @@ class Leadership(LeaderServices):
             self._clock,
             self._memory,
             self._tell,
-            lambda: self._gave_up.set(),
+            self._tell_failure,
             self._vitals,
         )
         supervisor.want(self._node.roster.duty.stopped)
@@ -420,20 +420,38 @@ class Leadership(LeaderServices):
         event |= {"term": each.term, "error": each.error or None}
         self._node.watching.tell("service", event)
         if each.state is ServiceState.RUNNING:
-            self._record(f"{each.name} runs")
-        elif each.state is ServiceState.WAITING and each.error:
-            self._record(f"{each.name} failed: {each.error}")
+            self._record(SERVICE, f"{each.name} runs")
+            if self.all_run:
+                names = [other.name for other in self.supervisor.all if other.is_wanted]
+                self._record(SERVICES_RUNNING, ", ".join(names))
         elif each.state is ServiceState.STOPPED:
-            self._record(f"{each.name} has stopped")
+            self._record(SERVICE, f"{each.name} has stopped")
 
-    def _record(self, detail: str) -> None:
-        self._untold.append(detail)
+    def _tell_failure(self, each: Supervised) -> None:
+        """Further starts that fail are the same failure."""
+        is_new = each.state is ServiceState.RUNNING or each.failures == 1
+        self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
+        if each.service.config.on_failure == YIELD:
+            self._gave_up.set()
+
+    def _record(self, kind: str, detail: str) -> None:
+        self._untold.append((kind, detail))
         self._something_to_tell.set()
 
     async def _write_history(self) -> None:
-        while True:
-            while self._untold:
-                detail = self._untold.popleft()
-                await self._node.chronicle.record(SERVICE, self._replica.raft.node_id, detail)
-            self._something_to_tell = trio.Event()
-            await self._something_to_tell.wait()
+        """In order, but none waits for the commit of another: a failure has to be in the log before
+        the hand-over that it causes."""
+        room = trio.Semaphore(MAX_UNTOLD_EVENTS)
+
+        async def write(task_status: trio.TaskStatus[None]) -> None:
+            async with room:
+                kind, detail = self._untold.popleft()
+                task_status.started()
+                await self._node.chronicle.insist(kind, self._replica.raft.node_id, detail)
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                while self._untold:
+                    await nursery.start(write)
+                self._something_to_tell = trio.Event()
+                await self._something_to_tell.wait()

@@ -15,7 +15,6 @@ from attrs import define, evolve, field
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import EXTERNAL_KINDS
-from nefia.config.services import YIELD
 from nefia.services.interface import Service, ServiceState, Tenure, Vitals
 
 FIRST_RETRY_SECONDS = 0.5
@@ -70,7 +69,7 @@ class Supervisor:
     """The services of this node, in order.
 
     `memories(name)`: what a service has learned in earlier tenures. `tell` is called with each
-    change of a state, `gives_up` when a service has failed that should make the leader yield.
+    change of a state, `tell_failure` with each failure, before the state changes for it.
     """
 
     def __init__(
@@ -79,11 +78,11 @@ class Supervisor:
         clock: NodeClock,
         memories: Callable[[str], dict[str, str]],
         tell: Callable[[Supervised], None],
-        gives_up: Callable[[], None],
+        tell_failure: Callable[[Supervised], None],
         vitals: Vitals,
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
-        self._gives_up = gives_up
+        self._tell_failure = tell_failure
         self._vitals = vitals
         self._clock = clock
         self._memories = memories
@@ -268,8 +267,7 @@ class Supervisor:
         each.error = error
         each.failures += 1
         _log.warning("service_failed", service=each.name, error=error, failures=each.failures)
-        if each.service.config.on_failure == YIELD:
-            self._gives_up()
+        self._tell_failure(each)
 
     # Stopping.
 

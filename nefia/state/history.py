@@ -96,6 +96,10 @@ class History:
         page, _ = page_of((self.table.records[n] for n in reversed(self.numbers())), limit)
         return list(reversed(page))
 
+    def after(self, number: int) -> list[Event]:
+        first = max(number + 1, self.numbers().start)
+        return [self.table.records[n] for n in range(first, self._newest + 1)]
+
     def numbers(self) -> range:
         return range(self._newest - len(self.table.records) + 1, self._newest + 1)
 

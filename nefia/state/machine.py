@@ -448,6 +448,10 @@ class Machine:
         """The newest events, up to `limit`, the oldest of them first."""
         return self._history.newest(limit)
 
+    def history_after(self, number: int) -> list[Event]:
+        """All events behind that of `number` that are still kept, the oldest first."""
+        return self._history.after(number)
+
     def watch(self, tell: Callable[[Happening], object] | None) -> None:
         """Call `tell` with what happens to a session or task from now on; None: no more."""
         if tell is None:

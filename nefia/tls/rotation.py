@@ -85,7 +85,7 @@ class Rotation:
                 await self.reload("the files have changed")
             else:
                 changed = stamp
-            if trio.current_time() - reminded >= REMINDER_SECONDS and (due := self._due()):
+            if trio.current_time() - reminded >= REMINDER_SECONDS and (due := self.due()):
                 reminded = trio.current_time()
                 _log.warning("certificate_due", reason=due)
             await trio.sleep(POLL_SECONDS)
@@ -143,13 +143,14 @@ class Rotation:
         """Add to the object of `status` when the certificate expires, and what is wrong."""
         status["certificate_expires_at"] = self._expires_at()
         remarks = [status["warning"]] if "warning" in status else []
-        remarks += [due] if (due := self._due()) else []
+        remarks += [due] if (due := self.due()) else []
         if self._refused:
             remarks.append(f"{self._refused}; the certificates of before are still in use")
         if remarks:
             status["warning"] = "; ".join(remarks)
 
-    def _due(self) -> str | None:
+    def due(self) -> str | None:
+        """A clause, if a certificate in use is not valid now or will not be for much longer."""
         return self._credentials.warning(datetime.now(UTC))
 
     def _expires_at(self) -> str:

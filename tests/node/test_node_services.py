@@ -144,7 +144,7 @@ async def test_a_service_that_fails_is_started_again(services: ServiceCluster) -
     assert shown["error"] == "a has ended by itself"
     assert shown["failures"] == 1
     events = (await services.cluster.ask("n1", "history"))["events"]
-    details = [event["detail"] for event in events if event["kind"] == "service"]
+    details = [event["detail"] for event in events if event["kind"] == "service_failed"]
     assert "a failed: a has ended by itself" in details
 
 
