@@ -91,6 +91,8 @@ PROOFS = {
     "work": "work_trials",
     "fast": "handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
     "siege": "siege",
+    "alerts": "webhooks outage --seconds 600",
+    "heard": "webhooks failovers --rounds 10",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
     "damping": "fitness_trials kills flapping",
 }

@@ -42,7 +42,7 @@ def event() -> None:
 @click.option("--data", callback=json_value, metavar="JSON", help="An object; - for stdin.")
 @click.option("--id", "event_id", metavar="ID", help="Else a random one. The same one, to repeat.")
 @click.option("--url", "urls", multiple=True, metavar="URL", help="A Reactor; one for each node.")
-@click.option("--token-file", type=click.Path(path_type=Path), help="Its first token is sent.")
+@click.option("--token-file", type=click.Path(path_type=Path), help="Has a token for the host.")
 @click.option("--ca-file", type=click.Path(path_type=Path), help="Whose certificates to trust.")
 @timeout_option
 @pass_setup
@@ -75,7 +75,8 @@ def send(
         token_file = token_file or reactor.token_file
     seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
     try:
-        _send(json.dumps(message).encode(), urls, token_file, ca_file, seconds)
+        token = "" if token_file is None else _token_for(message["host"], token_file)
+        _send(json.dumps(message).encode(), urls, token, ca_file, seconds)
     except (NefiaError, KeyboardInterrupt):
         note(f"To send the same event again, add --id {event_id}.")
         raise
@@ -85,7 +86,7 @@ def send(
 def _send(
     message: bytes,
     urls: Sequence[str],
-    token_file: Path | None,
+    token: str,
     ca_file: Path | None,
     timeout: float,
 ) -> None:
@@ -99,7 +100,7 @@ def _send(
     sender = Sender(
         urls,
         TrioNodeClock(),
-        token="" if token_file is None else _first_token(token_file),
+        token=token,
         context=_context(urls, ca_file),
     )
     trio.run(partial(sender.send, message, timeout), clock=BootClock())
@@ -110,6 +111,11 @@ def _reactor_of(setup: Setup) -> ReactorConfig:
     if not reactors:
         raise InvalidConfiguration(
             "nefia.yaml has no service of the kind reactor", hint="name its URLs with --url"
+        )
+    if not reactors[0].listen:
+        raise InvalidConfiguration(
+            f"the Reactor {reactors[0].name} takes no events of hosts",
+            hint="give it a `listen` in nefia.yaml",
         )
     return reactors[0]
 
@@ -125,13 +131,18 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
     return [reactor.url_of(member["id"], member["address"]) for member in members]
 
 
-def _first_token(path: Path) -> str:
-    from nefia.config.reactor import read_tokens
+def _token_for(host: str, path: Path) -> str:
+    """The first that may speak for it."""
+    from nefia.config.reactor_files import is_among, read_tokens
 
     try:
-        return read_tokens(path)[0].decode()
+        tokens = read_tokens(path)
     except InvalidConfiguration as error:
         raise Permission(error.message) from None
+    for token, hosts in tokens.items():
+        if is_among(host, hosts):
+            return token.decode()
+    raise Permission(f"{path} has no token for {host}", hint="name another --host or --token-file")
 
 
 def _context(urls: Sequence[str], ca_file: Path | None) -> SSLContext | None:

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 from attrs import frozen
 
 from nefia.base.errors import TLSFailed
-from nefia.base.text import format_duration, parse_address
-from nefia.config.reactor import ExecConfig, ReactorConfig, RuleConfig, mistakes_of
+from nefia.base.text import format_duration, parse_address, quoted
+from nefia.config.reactor import AlertConfig, ExecConfig, ReactorConfig, RuleConfig, why_no_header
+from nefia.config.reactor_files import mistakes_of
 from nefia.config.reader import Report
 from nefia.config.schema import ClusterConfig, Config
 from nefia.config.services import (
@@ -397,6 +398,17 @@ def _rule(key: str, rule: RuleConfig) -> Iterator[Finding]:
                 yield Finding(
                     (name,), "begins with no fixed program; which one runs is not for an event"
                 )
+        elif isinstance(action, AlertConfig):
+            yield from _alert(f"{key}.do[{number}]", action)
+
+
+def _alert(key: str, alert: AlertConfig) -> Iterator[Finding]:
+    for name in ("headers", "headers_file", "secret_file"):
+        if getattr(alert, name) and not alert.webhook:
+            yield Finding((f"{key}.{name}",), "is for a webhook; write `webhook`, or leave it out")
+    for name, _ in alert.headers:
+        if why := why_no_header(name):
+            yield Finding((f"{key}.headers",), f"{quoted(name)} {why}")
 
 
 def _owners(config: Config) -> Iterator[Finding]:

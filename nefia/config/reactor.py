@@ -1,4 +1,4 @@
-"""The Reactor in nefia.yaml: its rules, itself, and the files that it names (SPEC 10).
+"""The Reactor in nefia.yaml: its rules, and itself (SPEC 10).
 
 A rule has a `match` and a list of things to `do`. Texts that an action makes are templates:
 `${host}` or `${data.disk.mount}` stands for a value of the event, and `$$` for a dollar.
@@ -7,15 +7,12 @@ A rule has a `match` and a list of things to `do`. Texts that an action makes ar
 from __future__ import annotations
 
 import json
-import os
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from attrs import field, frozen
 
-from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
-from nefia.base.system import why_not_secret
 from nefia.base.text import WrongValue, format_address, parse_address
 from nefia.config.keys import (
     BIND_ADDRESS,
@@ -41,9 +38,6 @@ from nefia.config.keys import (
 )
 from nefia.config.services import ServiceBase, kind_of
 
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
 MAX_RULES = 100
 MAX_ACTIONS = 10
 """Of one rule. All of all rules are as many tasks as one change may push."""
@@ -54,14 +48,27 @@ SHORTEST_ACTION = "100ms"
 LONGEST_ACTION = "10m"
 LONGEST_DELAY = "8760h"
 MAX_ATTEMPTS = 1_000
+DEFAULT_ATTEMPTS = 500
+"""Of `exec` and `alert`: about six hours, with the pauses of `services.reactor.outbox`."""
 MAX_PRIORITY = 1_000_000
 MAX_URLS = 100
 MAX_PORT = 65_535
 MAX_CONNECTIONS = 100_000
 MAX_EVENTS_PER_SECOND = 100_000
-MAX_TOKENS = 16
-MIN_TOKEN_CHARACTERS = 16
-MAX_TOKEN_FILE_BYTES = 16 * 1024
+MAX_HEADERS = 20
+
+TIMESTAMP_HEADER, SIGNATURE_HEADER = "X-Nefia-Timestamp", "X-Nefia-Signature-256"
+KEY_HEADER = "Idempotency-Key"
+_OWN_HEADERS = (
+    TIMESTAMP_HEADER,
+    SIGNATURE_HEADER,
+    KEY_HEADER,
+    "Content-Length",
+    "Transfer-Encoding",
+)
+_HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]{1,128}", re.ASCII)
+HEADER_VALUE = re.compile(r"[ -~]{1,8192}")
+"""Both by RFC 9110, 5."""
 
 SEVERITIES = ("debug", "info", "warning", "error", "critical")
 """From the least to the most severe."""
@@ -183,6 +190,21 @@ def _webhook(raw: Scalar) -> str:
     return raw
 
 
+def why_no_header(name: str) -> str | None:
+    """Why a webhook cannot be sent a header of this name; it goes on after where that stands."""
+    if not _HEADER_NAME.fullmatch(name):
+        return "is no header; write a name of letters, digits and hyphens"
+    if name.lower() in map(str.lower, _OWN_HEADERS):
+        return "is a header that nefia sets itself; leave it out"
+    return None
+
+
+def _header_value(raw: Scalar) -> str:
+    if not isinstance(raw, str) or not HEADER_VALUE.fullmatch(raw.strip()):
+        raise WrongValue("is no value of a header; write one line of ASCII, in quotes")
+    return raw.strip()
+
+
 def websocket_url(raw: Scalar) -> str:
     """`raw`, if it can be dialled as `ws://` or `wss://`. Raises ValueError with a sentence."""
     match = _WEBSOCKET_URL.fullmatch(raw) if isinstance(raw, str) else None
@@ -266,7 +288,9 @@ class ExecConfig:
         metadata=described(Texts(_TEMPLATE, MAX_ARGUMENTS), None, "The program and its arguments.")
     )
     timeout: float = setting(_TIMEOUT, "30s", "After so long it is killed and has failed.")
-    max_attempts: int = setting(_ATTEMPTS, 5, "How often it is tried.")
+    max_attempts: int = setting(
+        _ATTEMPTS, DEFAULT_ATTEMPTS, "How often it is tried; 80 take about an hour."
+    )
 
 
 @frozen(kw_only=True)
@@ -285,8 +309,26 @@ class AlertConfig:
             _VALUES, "", "The fields of that JSON. Empty: the rule's name and the event."
         ),
     )
+    headers: tuple[tuple[str, str], ...] = field(
+        default=(),
+        metadata=described(
+            Pairs(Kind("text", _header_value), MAX_HEADERS), "", "More headers for the request."
+        ),
+    )
+    headers_file: Path | None = setting(
+        optional(PATH, absent=None),
+        "",
+        "Headers that are secret, `Name: value` a line, which nobody else may read.",
+    )
+    secret_file: Path | None = setting(
+        optional(PATH, absent=None),
+        "",
+        "The secret that requests are signed with, which nobody else may read. Empty: unsigned.",
+    )
     timeout: float = setting(_TIMEOUT, "10s", "How long the webhook may take to answer.")
-    max_attempts: int = setting(_ATTEMPTS, 5, "How often it is tried.")
+    max_attempts: int = setting(
+        _ATTEMPTS, DEFAULT_ATTEMPTS, "How often it is tried; 80 take about an hour."
+    )
 
 
 ActionConfig: TypeAlias = EnqueueConfig | ExecConfig | AlertConfig
@@ -319,10 +361,15 @@ _CONNECTIONS = whole_number(1, MAX_CONNECTIONS)
 
 @frozen(kw_only=True)
 class ReactorConfig(ServiceBase):
-    """The listener for the events of managed hosts (SPEC 10)."""
+    """What is done about the events of managed hosts, and the cluster's own (SPEC 10)."""
 
     kind: str = kind_of("reactor")
-    listen: str = field(metadata=described(BIND_ADDRESS, None, "Where it listens, `host:port`."))
+    listen: str = setting(
+        optional(BIND_ADDRESS, absent=""),
+        "",
+        "Where it listens for beacons, `host:port`. Empty: nowhere; it has the cluster's own "
+        "events only.",
+    )
     urls: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
@@ -335,7 +382,8 @@ class ReactorConfig(ServiceBase):
     token_file: Path | None = setting(
         optional(PATH, absent=None),
         "",
-        "The token that beacons have to send; of several, one a line. Empty: none is needed.",
+        "The tokens that beacons have to send, one a line, each followed by the hosts that it may "
+        "speak for (none: all). Empty: no token is needed.",
     )
     tls_cert_file: Path | None = setting(
         optional(PATH, absent=None),
@@ -370,82 +418,3 @@ class ReactorConfig(ServiceBase):
         host, port = parse_address(address)[0], parse_address(self.listen)[1]
         scheme = "wss" if self.tls_cert_file else "ws"
         return f"{scheme}://{format_address(host, port)}"
-
-
-def read_tokens(path: Path) -> tuple[bytes, ...]:
-    """The tokens in the file, one a line. Raises InvalidConfiguration with a sentence about it."""
-    try:
-        with path.open("rb") as file:
-            content = file.read(MAX_TOKEN_FILE_BYTES + 1)
-            found = os.fstat(file.fileno())
-    except OSError as error:
-        raise InvalidConfiguration(f"{path} cannot be read: {error.strerror}") from error
-    if why := why_not_secret(path, found):
-        raise InvalidConfiguration(f"{path} {why}")
-    tokens = tuple(content.split())
-    if len(content) > MAX_TOKEN_FILE_BYTES or len(tokens) > MAX_TOKENS:
-        raise InvalidConfiguration(
-            f"{path} has more than {MAX_TOKENS} tokens; is it the right file?"
-        )
-    if not tokens:
-        raise InvalidConfiguration(f"{path} has no token; write one of random characters")
-    for token in tokens:
-        if len(token) < MIN_TOKEN_CHARACTERS or not token.isascii():
-            raise InvalidConfiguration(
-                f"{path} has a token that is no {MIN_TOKEN_CHARACTERS} or more ASCII characters; "
-                "make one with `openssl rand -hex 32`"
-            )
-    return tokens
-
-
-def server_context(config: ReactorConfig) -> SSLContext | None:
-    """What beacons are met with, TLS 1.2 or newer; None without `tls_cert_file`.
-
-    Beacons are no nodes, so the rules of SPEC 7 for certificates are not theirs: here the TLS of
-    the standard library does.
-
-    Raises TLSFailed, whose detail `key` says which file it is about.
-    """
-    if config.tls_cert_file is None or config.tls_key_file is None:
-        return None
-    import ssl
-
-    key_file = config.tls_key_file
-    try:
-        if why := why_not_secret(key_file, key_file.stat()):
-            raise TLSFailed(f"{key_file} {why}", key="tls_key_file")
-    except OSError as error:
-        raise TLSFailed(
-            f"{key_file} cannot be read: {error.strerror}", key="tls_key_file"
-        ) from error
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        # A passphrase would be asked for on a terminal that a daemon does not have.
-        context.load_cert_chain(config.tls_cert_file, key_file, password=b"")
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
-        raise TLSFailed(
-            f"{config.tls_cert_file} and {key_file} are not a certificate and its key in PEM "
-            f"form: {reason}",
-            key="tls_cert_file",
-        ) from error
-    return context
-
-
-def mistakes_of(config: ReactorConfig) -> list[tuple[str, str]]:
-    """Keys and sentences, of all files that cannot be used."""
-    found: list[tuple[str, str]] = []
-    try:
-        if config.token_file is not None:
-            read_tokens(config.token_file)
-    except NefiaError as error:
-        found.append(("token_file", error.message))
-    if (config.tls_cert_file is None) != (config.tls_key_file is None):
-        missing = "tls_key_file" if config.tls_key_file is None else "tls_cert_file"
-        found.append((missing, "is missing; TLS needs a certificate and its key"))
-    try:
-        server_context(config)
-    except NefiaError as error:
-        found.append((str(error.details["key"]), error.message))
-    return found

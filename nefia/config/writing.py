@@ -5,12 +5,12 @@ Text in, text out. ruamel.yaml keeps comments, quotes and the order of keys.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nefia.config.keys import PATH, settings_of
+from nefia.config.keys import PATH, Items, Variants, settings_of
 from nefia.config.schema import KINDS
 
 if TYPE_CHECKING:
@@ -61,13 +61,28 @@ def shared_part(text: str, directory: Path) -> tuple[str, list[Path]]:
             del document[key]
     files: list[Path] = []
     for service in document.get("services") or []:
-        for key, setting in settings_of(KINDS[service["kind"]]).items():
-            if getattr(setting.kind, "description", "") == PATH.description and service.get(key):
-                files.append(directory / service[key])
-                service[key] = str(files[-1])
+        for section, key in _paths_in(service, KINDS[service["kind"]]):
+            files.append(directory / section[key])
+            section[key] = str(files[-1])
     if raft:
         document.insert(0, "cluster", {"raft": raft})
-    return _dump(yaml, document) if document else "", files
+    return _dump(yaml, document) if document else "", [*dict.fromkeys(files)]
+
+
+def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
+    """Mapping and key of each path in a section of the class `of`, or in its lists."""
+    for key, setting in settings_of(of).items():
+        if not section.get(key):
+            continue
+        match setting.kind:
+            case Items(inner):
+                for item in section[key]:
+                    yield from _paths_in(item, inner)
+            case Variants(by, classes):
+                for item in section[key]:
+                    yield from _paths_in(item, classes[item[by]])
+            case kind if kind.description == PATH.description:
+                yield section, key
 
 
 def _load(text: str) -> tuple[YAML, Any]:

@@ -13,11 +13,11 @@ from functools import partial
 from pathlib import Path
 
 import trio
-from attrs import asdict
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
+from nefia.config.keys import values_of
 from nefia.node.roster import MAX_REASON_CHARACTERS, Roster
 from nefia.services.health import Health
 from nefia.services.interface import Guard
@@ -132,7 +132,7 @@ class SelfExamination:
 
 def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
     """Those that they name, other than programs."""
-    values = (value for config in configs for value in asdict(config, recurse=False).values())
+    values = (value for config in configs for _, value in values_of(config))
     return [value for value in values if isinstance(value, Path)]
 
 

@@ -346,3 +346,22 @@ def test_a_mistake_is_told_of_its_own_rule(place: Place) -> None:
     reactor = {"name": "r", "kind": "reactor", "listen": "127.0.0.1:1", "token_file": "/t"}
     mistakes = place.mistakes(reactor | {"rules": [{"name": "a"}, rule]})
     assert all(not each.startswith("services[0].rules[0].do: has no") for each in mistakes)
+
+
+@pytest.mark.parametrize(
+    ("fields", "says"),
+    [
+        ({"secret_file": "/none"}, "secret_file: /none cannot be read"),
+        ({"headers_file": "/none"}, "headers_file: /none cannot be read"),
+        ({"headers": {"content-length": "1"}}, "nefia sets itself"),
+        ({"headers": {"a b": "1"}}, "is no header"),
+        ({"headers": {"A": "1\r\nB: 2"}}, "one line"),
+        ({"headers": {"A": "1"}, "webhook": ""}, "is for a webhook"),
+    ],
+)
+def test_mistakes_of_an_alert(place: Place, fields: dict[str, object], says: str) -> None:
+    alert = {"action": "alert", "webhook": "https://example.org"} | fields
+    reactor = {"name": "r", "kind": "reactor", "rules": [{"name": "a", "do": [alert]}]}
+    [mistake] = place.mistakes(reactor)
+    assert mistake.startswith("services[0].rules[0].do[0].")
+    assert says in mistake

@@ -57,3 +57,11 @@ def test_others_get_what_all_nodes_have_alike() -> None:
     for own in ("state_dir", "node_id", "enabled"):
         assert own not in shared
     assert shared_part("cluster:\n  node_id: a\n", Path("/")) == ("", [])
+
+
+def test_others_get_the_secrets_of_webhooks() -> None:
+    alert = "{action: alert, secret_file: hook}"
+    text = f"{WRITTEN}  rules:\n  - {{name: a, do: [{alert}, {alert}]}}\n"
+    shared, files = shared_part(text, Path("/opt/hub"))
+    assert files[2:] == [Path("/opt/hub/hook")]
+    assert shared.count("/opt/hub/hook") == 2

@@ -42,7 +42,11 @@ def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
     """Give each node, none of which runs yet, a Reactor; returns their URLs."""
     ports = free_ports(len(cluster.daemons))
     urls = {d.node_id: f"ws://127.0.0.1:{p}" for d, p in zip(cluster.daemons, ports, strict=True)}
-    rule = {"name": "all", "do": [{"action": "enqueue", "queue": "events"}]}
+    rule = {
+        "name": "all",
+        "match": {"type": "load"},
+        "do": [{"action": "enqueue", "queue": "events"}],
+    }
     for daemon, url in zip(cluster.daemons, urls.values(), strict=True):
         reactor = {
             "name": "reactor",

@@ -40,6 +40,7 @@ PROGRAMS = {
     "worker.py": "test_worker_docs.py",
     "worker.sh": "test_worker_docs.py",
     "beacon.py": "test_reactor.py",
+    "signature.py": "test_reactor.py",
     "counter.py": "test_embedding.py",
     "floating_ip.py": "test_recipes.py",
     "hub.conf": "test_recipes.py",

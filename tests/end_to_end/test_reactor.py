@@ -21,9 +21,19 @@ from trio_websocket import ConnectionClosed
 
 from nefia.base.clock import TrioNodeClock
 from nefia.services.reactor.sender import open_beacon
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.end_to_end.cluster import (
+    PATIENT,
+    Cluster,
+    Daemon,
+    all_tasks,
+    certified,
+    new_cluster,
+    paused,
+)
 from tests.end_to_end.documents import program
 from tests.end_to_end.reactor_load import Beacons, check, go_through, with_reactors
+from tests.end_to_end.webhooks import Receiver, assert_no_secret_is_kept, kill_leader
+from tests.tls.certificates import Recipe
 from tests.waiting import until
 
 TOKEN = "0123456789abcdef0123456789abcdef"
@@ -73,7 +83,7 @@ def acting(place: Path, nodes: int) -> Iterator[tuple[Cluster, list[str]]]:
     """Nodes whose rules enqueue, write a file and log; and their URLs."""
     token_file = place / "token"
     token_file.touch(mode=0o600)
-    token_file.write_text(TOKEN)
+    token_file.write_text(f"{TOKEN[::-1]} db-*\n{TOKEN}")
     script = 'read -r event; echo "$NEFIA_NODE_ID $event" >> "$1"'.replace("$", "$$")
     rules = [
         {
@@ -197,7 +207,9 @@ def test_sighup_takes_up_rules(place: Path) -> None:
     with acting(place, 1) as (cluster, _):
         leader = cluster.wait_leader()
         config = json.loads(leader.config.read_text())
-        config["services"][0]["rules"] = [{"name": "new", "do": [{"action": "enqueue"}]}]
+        config["services"][0]["rules"] = [
+            {"name": "new", "match": {"type": "disk.*"}, "do": [{"action": "enqueue"}]}
+        ]
         leader.config.write_text(json.dumps(config))
         os.kill(leader.pid, signal.SIGHUP)
 
@@ -235,3 +247,22 @@ def test_the_beacon_of_the_document(place: Path) -> None:
         leader.wait_ready()
         used = [task["payload"]["used"] for task in all_tasks(leader)]
         assert sorted(used) == list(range(90, 90 + count))
+
+
+def test_a_webhook_hears_what_has_happened_to_the_cluster(place: Path) -> None:
+    """Signed, of a Reactor without `listen`; it hangs until the leader is dead."""
+    hook = Receiver()
+    hook.answers.clear()
+
+    def hosts(name: str) -> set[str]:
+        return {event["host"] for event, _ in hook.of_type(name)}
+
+    with hook.listening(), new_cluster(place, raft=PATIENT, tls=True) as cluster:
+        certified(place, "node-3", Recipe(usages=("serverAuth", "clientAuth"), valid=(-48, 1)))
+        with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(place)]}])
+        first = kill_leader(cluster.form())
+        hook.answers.set()
+        leaders = {first.node_id, cluster.wait_leader().node_id}
+        until(lambda: hosts("leader_changed") >= leaders, "both leaders are heard of")
+        until(lambda: hosts("certificate_expiring") == {"node-3"}, "the certificate is heard of")
+        assert_no_secret_is_kept(cluster)

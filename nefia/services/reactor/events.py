@@ -14,9 +14,10 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
-from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
+from nefia.base.errors import InvalidArgument, NefiaError, Permission, TooLarge
 from nefia.base.text import nesting
 from nefia.config.reactor import DEFAULT_SEVERITY, SEVERITIES
+from nefia.config.reactor_files import Hosts, is_among
 
 MAX_EVENT_BYTES = 64 * 1024
 MAX_ID_CHARACTERS = 128
@@ -24,6 +25,8 @@ MAX_TYPE_CHARACTERS = 128
 MAX_HOST_CHARACTERS = 255
 MAX_NESTING = 64
 """Levels of objects and arrays: what any reader of a task's payload can follow."""
+OWN_TYPE_PREFIX = "nefia."
+"""Of the cluster's own events, and of no beacon's."""
 MAX_CLOSE_REASON_BYTES = 123
 """RFC 6455, 5.5: a control frame has 125 bytes, two of them for the code."""
 
@@ -54,6 +57,11 @@ class HostEvent(Struct, frozen=True, forbid_unknown_fields=True):
     host: Annotated[str, Meta(min_length=1, max_length=MAX_HOST_CHARACTERS)]
     severity: str = DEFAULT_SEVERITY
     data: dict[str, Any] = {}
+
+    @property
+    def is_own(self) -> bool:
+        """Whether it is the cluster's. In any case of letters, which a reader may not heed."""
+        return self.type.casefold().startswith(OWN_TYPE_PREFIX)
 
 
 class _Named(Struct):
@@ -87,6 +95,20 @@ def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
         raise InvalidArgument(f'"data" has more than {MAX_NESTING} levels of objects and arrays')
     # As payloads have to be, since answers of the admin API are lines.
     return event, msgspec.json.format(text, indent=-1)
+
+
+def authorize(event: HostEvent, hosts: Hosts) -> None:
+    """Raises Permission unless a beacon that speaks for `hosts` may send it."""
+    if event.is_own:
+        raise Permission(
+            f'types that begin with "{OWN_TYPE_PREFIX}" are the cluster\'s own',
+            hint="give the event another type",
+        )
+    if not is_among(event.host, hosts):
+        raise Permission(
+            f'this token may not speak for the host "{event.host}"',
+            hint="use that host's token, or add the host to this one's line in token_file",
+        )
 
 
 def id_of(message: str | bytes) -> str | None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import hmac
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
+from hashlib import sha256
 from ssl import SSLContext
 
 import structlog
@@ -20,7 +21,8 @@ from nefia.base.clock import News, NodeClock, sleep
 from nefia.base.errors import Permission, first_of
 from nefia.base.streams import Doorway
 from nefia.base.turns import Allowance
-from nefia.config.reactor import ReactorConfig, read_tokens, server_context
+from nefia.config.reactor import ReactorConfig
+from nefia.config.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
 from nefia.services.reactor.events import MAX_EVENT_BYTES, SERVICE_RESTART, refused
 from nefia.services.reactor.frames import FRAME_COST_BYTES, FRAMES_PER_EVENT, Pace, PacedStream
 
@@ -56,6 +58,8 @@ BROKEN = (
 """All that the other end, or a fence, can do to a connection."""
 
 Answer = Callable[[str | bytes], Awaitable[str]]
+AnswerFor = Callable[[Hosts, str | bytes], Awaitable[str]]
+"""The same, given the hosts that the beacon may speak for."""
 
 _log = structlog.get_logger()
 
@@ -68,7 +72,7 @@ class Listener:
         config: ReactorConfig,
         gate: Gate,
         clock: NodeClock,
-        answer: Answer,
+        answer: AnswerFor,
         sockets: Sequence[StreamListener[Stream]] = (),
     ) -> None:
         self.config = config
@@ -90,8 +94,9 @@ class Listener:
         return len(self._beacons)
 
     async def run(self) -> None:
-        """Until cancelled. Raises OSError or trio.ClosedResourceError where accepting ends."""
-        await trio.serve_listeners(self.handle, list(self._sockets))
+        """Accept on its sockets, if any. Raises OSError or ClosedResourceError where that ends."""
+        if self._sockets:
+            await trio.serve_listeners(self.handle, list(self._sockets))
 
     async def leave(self, reason: str) -> None:
         """Close all connections with 1012, and from now on each that is made."""
@@ -129,10 +134,10 @@ class Listener:
                 del self._connected[address]
             await trio.aclose_forcefully(stream)
 
-    async def _answer_in_turn(self, message: str | bytes) -> str:
+    async def _answer_in_turn(self, hosts: Hosts, message: str | bytes) -> str:
         """Many beacons may end their events at once; a large one takes some milliseconds."""
         await self._turns.spend(FRAME_COST_BYTES + len(message))
-        return await self._answer(message)
+        return await self._answer(hosts, message)
 
     def _why_no_room(self, address: str) -> str | None:
         if self._connected.total() >= self.config.max_connections:
@@ -143,10 +148,10 @@ class Listener:
 
     async def _serve(self, stream: Stream, address: str) -> None:
         async with trio.open_nursery() as nursery:
-            socket = await self._admit(nursery, stream, address)
-            if socket is not None:
+            if admitted := await self._admit(nursery, stream, address):
+                socket, hosts = admitted
                 pace = Pace(self.config.events_per_second, self._clock.now())
-                beacon = Beacon(socket, self._clock, pace, self._answer_in_turn)
+                beacon = Beacon(socket, self._clock, pace, partial(self._answer_in_turn, hosts))
                 self._beacons.add(beacon)
                 try:
                     if self._farewell is not None:
@@ -158,8 +163,8 @@ class Listener:
 
     async def _admit(
         self, nursery: trio.Nursery, stream: Stream, address: str
-    ) -> WebSocketConnection | None:
-        """The connection after its handshake, or None if it did not come to one."""
+    ) -> tuple[WebSocketConnection, Hosts] | None:
+        """The connection after its handshake, and whom it may speak for; None if there is none."""
         handshake = self._clock.deadline_scope(self._clock.now() + HANDSHAKE_SECONDS)
         with handshake, self._doorway.entering(handshake):
             if isinstance(stream, trio.SSLStream):
@@ -169,8 +174,8 @@ class Listener:
             request = await wrap_server_stream(
                 nursery, paced, max_message_size=MAX_MESSAGE_CHARACTERS
             )
-            if self.gate.admits(request.headers):
-                return await request.accept()
+            if hosts := self.gate.hosts_of(request.headers):
+                return await request.accept(), hosts
             self._report("beacon_refused", address, "it has not the right token")
             error = Permission("the token is missing or not the right one")
             await request.reject(401, body=refused(None, error).encode())
@@ -278,25 +283,28 @@ class Beacon:
 class Gate:
     """Who may come in: TLS and tokens, as the files had them when they were last read.
 
-    Without tokens everybody may send; without a context there is no TLS.
+    Without tokens everybody may send; without a context there is no TLS. `tokens` are known by the
+    digest of their header, so that the time of a look-up tells nothing of any of them.
     """
 
-    tokens: tuple[bytes, ...] = field(default=(), repr=False)
+    tokens: Mapping[bytes, Hosts] = field(factory=dict, repr=False)
     context: SSLContext | None = None
+
+    @classmethod
+    def of(cls, tokens: Mapping[bytes, Hosts], context: SSLContext | None = None) -> Gate:
+        return cls({sha256(BEARER + each).digest(): tokens[each] for each in tokens}, context)
 
     def wrapped(self, stream: Stream) -> Stream:
         if self.context is None:
             return stream
         return trio.SSLStream(stream, self.context, server_side=True, https_compatible=True)
 
-    def admits(self, headers: Iterable[tuple[bytes, bytes]]) -> bool:
-        """Whether there is a token among the headers of a handshake (RFC 6750, 2.1)."""
+    def hosts_of(self, headers: Iterable[tuple[bytes, bytes]]) -> Hosts:
+        """By the token among the headers of a handshake (RFC 6750, 2.1); none for a wrong one."""
         if not self.tokens:
-            return True
+            return ALL_HOSTS
         given = next((value for name, value in headers if name.lower() == AUTHORIZATION), b"")
-        # All are compared, each in constant time, so that time tells nothing of any of them.
-        equal = [hmac.compare_digest(given, BEARER + token) for token in self.tokens]
-        return any(equal)
+        return self.tokens.get(sha256(given).digest(), ())
 
 
 async def open_gate(config: ReactorConfig) -> Gate:
@@ -308,5 +316,5 @@ async def open_gate(config: ReactorConfig) -> Gate:
 
 
 def _read(config: ReactorConfig) -> Gate:
-    tokens = () if config.token_file is None else read_tokens(config.token_file)
-    return Gate(tokens, server_context(config))
+    tokens = {} if config.token_file is None else read_tokens(config.token_file)
+    return Gate.of(tokens, server_context(config))

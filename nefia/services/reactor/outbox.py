@@ -1,46 +1,56 @@
 """The outbox: what `exec` and `alert` want stands in a queue of nefia's own until it is done.
 
-Retries, back-off, dead letters and the hand-over to the next leader are the queue's (SPEC 8). The
-leader's own workers claim from it. An action is done at least once: a leader that dies between the
-deed and its acknowledgement leaves the task to its successor, which does it again.
+Leases, attempts and dead letters are the queue's (SPEC 8). The leader claims for each target apart
+(`rules`), so that one that hangs or fails holds up no other. An action is done at least once: a
+leader that dies between the deed and its acknowledgement leaves the task to its successor.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
+from random import Random
 from typing import Any
 
 import msgspec
 import structlog
 import trio
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import News, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.node.node import Node
 from nefia.services.reactor.events import AGAIN
 from nefia.services.reactor.rules import OUTBOX_QUEUE, Order, decode_order
-from nefia.state.commands import AckTask, ClaimTasks, Command, ExtendTask, FailTask
-from nefia.state.limits import MAX_ERROR_BYTES
-from nefia.state.records import Outcome, Refusal, Task, TasksOutcome
+from nefia.state.commands import AckTask, CancelTask, ClaimTasks, Command, ExtendTask, FailTask
+from nefia.state.limits import MAX_ERROR_BYTES, MAX_PAGE_RECORDS
+from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState
 
 WORKERS = 4
-"""Actions that are performed at a time."""
+"""Actions of one target that are performed at a time."""
+FIRST_RETRY_MS, MAX_RETRY_MS = 1_000, 60_000
+REST_SECONDS = 0.1
+"""Of a worker after a failure: however much waits for a target that is down, it costs little."""
 LEASE_SECONDS = 15.0
-"""How long a task waits for the next leader, at most, when its own has died."""
+"""How long a command waits for the next leader, at most, when its own has died."""
 EXTENSIONS_PER_LEASE = 3
 MARGIN_SECONDS = 1.0
 """So long before its lease may be over an action is ended."""
-IDLE_SECONDS = 60.0
-"""How often an idle worker looks without a hint."""
 AGAIN_SECONDS = 0.5
 HAND_BACK_SECONDS = 0.1
 MAX_ERROR_CHARACTERS = MAX_ERROR_BYTES // 4
+MAX_LOGGED_CHARACTERS = 500
 
 _log = structlog.get_logger()
 
 Perform = Callable[[Order, Task], Awaitable[dict[str, Any]]]
 """Does what an order wants; gives what is kept with the task. Raises NefiaError."""
+
+
+def retry_after_ms(task: Task) -> int:
+    """Exponential, with jitter: what has failed together does not come back together."""
+    most_ms = min(FIRST_RETRY_MS << (task.attempt - 1), MAX_RETRY_MS)
+    return Random(task.token).randint(most_ms // 2, most_ms)
 
 
 class Outbox:
@@ -51,31 +61,81 @@ class Outbox:
         self._clock = clock
         self._worker = worker
         self._perform = perform
+        self._targets: set[str] = set()
+        self._more_targets = trio.Event()
+        self._news = News(clock)
+
+    def serve(self, targets: Iterable[str]) -> None:
+        """These too, from now on. Those of before may still have tasks."""
+        self._targets.update(targets)
+        self._more_targets.set()
 
     async def run(self) -> None:
         """Until cancelled; what is not finished then is handed back."""
+        inherited = [task for page in self._pages(TaskState.LEASED) for task in page]
+        served: set[str] = set()
         async with trio.open_nursery() as nursery:
-            for _ in range(WORKERS):
-                nursery.start_soon(self._work)
+            nursery.start_soon(self._take_over, inherited)
+            while True:
+                self._more_targets = trio.Event()
+                for target in sorted(self._targets - served):
+                    nursery.start_soon(self._dispatch, target, nursery)
+                served |= self._targets
+                await self._more_targets.wait()
 
-    async def _work(self) -> None:
+    async def _take_over(self, leased: list[Task]) -> None:
+        """What earlier tenures have left, also for targets that no rule has any more.
+
+        An alert does not wait for the end of its lease: it may be the one that tells of a failover.
+        A command does, since it may have outlived its daemon.
+        """
+        self.serve(task.host for task in leased)
+        for task in leased:
+            with suppress(InvalidArgument):
+                if _order_of(task).do == "alert":
+                    await self._say(_handed_back(task))
+        for page in self._pages(TaskState.PENDING):
+            self.serve(task.host for task in page)
+            await trio.lowlevel.checkpoint()
+
+    def _pages(self, state: TaskState) -> Iterator[tuple[Task, ...]]:
+        cursor: str | None = ""
+        while cursor is not None:
+            page, cursor = self._node.replica.applier.machine.list_tasks(
+                OUTBOX_QUEUE, state, limit=MAX_PAGE_RECORDS, cursor=cursor
+            )
+            yield page
+
+    async def _dispatch(self, target: str, nursery: trio.Nursery) -> None:
+        """Claim the tasks of one target, as its workers become free."""
+        free = trio.Semaphore(WORKERS)
+
+        async def work(task: Task, held_until: float) -> None:
+            await self._do(task, held_until)
+            free.release()
+
         while True:
-            await self._node.waiters.wait(OUTBOX_QUEUE, ("",), IDLE_SECONDS)
+            await free.acquire()
+            nursery.start_soon(work, *await self._next(target))
+
+    async def _next(self, target: str) -> tuple[Task, float]:
+        """A claimed task, and until when it is certainly ours."""
+        while True:
+            await self._node.waiters.wait(OUTBOX_QUEUE, (target,), math.inf)
             held_until = self._clock.now() + LEASE_SECONDS
             try:
-                task = await self._claim()
+                if task := await self._claim(target):
+                    return task, held_until
             except NefiaError as error:
-                _log.info("outbox_waits", reason=error.message)
+                if self._news.worth_telling(error.code):
+                    _log.info("outbox_waits", reason=error.message)
                 await sleep(self._clock, AGAIN_SECONDS)
-            else:
-                if task is not None:
-                    await self._do(task, held_until)
 
-    async def _claim(self) -> Task | None:
+    async def _claim(self, target: str) -> Task | None:
         claim = ClaimTasks(
             worker=self._worker,
             queue=OUTBOX_QUEUE,
-            host="",
+            host=target,
             lease_ms=round(LEASE_SECONDS * 1000),
             limit=1,
         )
@@ -85,7 +145,7 @@ class Outbox:
 
     async def _do(self, task: Task, held_until: float) -> None:
         """Perform it while it is ours, and say how it went."""
-        answer: Command = FailTask(task.id, task.token, "its leader stopped", 0)
+        answer: Command = _handed_back(task)
         said = False
         held = self._clock.deadline_scope(held_until - MARGIN_SECONDS)
         try:
@@ -101,6 +161,8 @@ class Outbox:
                 await self._hand_back(answer)
         if held.cancelled_caught:
             _log.warning("outbox_task_lost", task=task.id, key=task.key)
+        if isinstance(answer, FailTask):
+            await sleep(self._clock, REST_SECONDS)
 
     async def _performed(self, task: Task) -> Command:
         """The answer to a claim: done, or failed and why."""
@@ -108,11 +170,23 @@ class Outbox:
             order = _order_of(task)
             result = await self._perform(order, task)
         except NefiaError as error:
-            _log.warning(
-                "action_failed", task=task.id, attempt=task.attempt, reason=error.message[:500]
-            )
-            return FailTask(task.id, task.token, error.message[:MAX_ERROR_CHARACTERS], None)
+            return await self._failure(task, error)
         return AckTask(task.id, task.token, msgspec.json.encode(result))
+
+    async def _failure(self, task: Task, error: NefiaError) -> Command:
+        """What the event itself makes impossible is not tried for hours, but cancelled."""
+        about = {"target": task.host, "task": task.id, "attempt": task.attempt}
+        reason = error.message[:MAX_ERROR_CHARACTERS]
+        is_last, is_hopeless = task.attempt >= task.max_attempts, isinstance(error, InvalidArgument)
+        if is_last or is_hopeless:
+            _log.error("action_given_up", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
+        elif self._news.worth_telling(task.host):
+            _log.warning("action_failed", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
+        failure = FailTask(task.id, task.token, reason, retry_after_ms(task))
+        if is_last or not is_hopeless:
+            return failure
+        await self._say(failure)  # so that the task says why
+        return CancelTask(task.id)
 
     async def _hold(self, task: Task, held: trio.CancelScope) -> None:
         """Extend the lease while the action lasts; end it when the task is another's."""
@@ -153,6 +227,10 @@ class Outbox:
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
         return outcome
+
+
+def _handed_back(task: Task) -> FailTask:
+    return FailTask(task.id, task.token, "its leader stopped", 0)
 
 
 def _order_of(task: Task) -> Order:

@@ -5,9 +5,11 @@ Each is done at least once. A failure is an `ActionFailed`, whose message is kep
 
 from __future__ import annotations
 
+import hmac
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from types import TracebackType
@@ -16,12 +18,21 @@ from typing import TYPE_CHECKING, Any, Self
 import msgspec
 import structlog
 import trio
+from attrs import field, frozen
 
 from nefia import __version__
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
-from nefia.config.reactor import AlertConfig, ExecConfig
+from nefia.config.reactor import (
+    KEY_HEADER,
+    SIGNATURE_HEADER,
+    TIMESTAMP_HEADER,
+    AlertConfig,
+    ExecConfig,
+    ReactorConfig,
+)
+from nefia.config.reactor_files import read_headers, read_secret
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
@@ -145,12 +156,47 @@ async def _drain(stdout: trio.abc.ReceiveStream, output: bytearray, ended: trio.
     ended.set()
 
 
+@frozen
+class Secrets:
+    """What is in the files of one alert. It goes to its webhook and nowhere else."""
+
+    signing_key: bytes = field(default=b"", repr=False)
+    headers: Mapping[str, str] = field(factory=dict, repr=False)
+
+    @classmethod
+    def read(cls, alert: AlertConfig) -> Secrets:
+        return cls(
+            read_secret(alert.secret_file) if alert.secret_file else b"",
+            read_headers(alert.headers_file) if alert.headers_file else {},
+        )
+
+    def signature(self, content: bytes) -> dict[str, str]:
+        """Headers: HMAC-SHA256 of the time, a dot and the body. None without a key."""
+        if not self.signing_key:
+            return {}
+        now = str(int(time.time()))
+        digest = hmac.digest(self.signing_key, f"{now}.".encode() + content, "sha256")
+        return {TIMESTAMP_HEADER: now, SIGNATURE_HEADER: f"sha256={digest.hex()}"}
+
+
+async def read_secrets(config: ReactorConfig) -> dict[AlertConfig, Secrets]:
+    """Of the alerts that have any. Raises InvalidConfiguration, which names the file."""
+    alerts = (each for rule in config.rules for each in rule.do if isinstance(each, AlertConfig))
+    return {
+        alert: await trio.to_thread.run_sync(Secrets.read, alert, abandon_on_cancel=True)
+        for alert in alerts
+        if alert.secret_file or alert.headers_file
+    }
+
+
 class Alerts:
-    """Posts to webhooks over connections that are kept, and writes to the log."""
+    """Posts to webhooks, and writes to the log. `secrets` are to be set with the rules."""
 
     def __init__(self, clock: NodeClock) -> None:
+        self.secrets: Mapping[AlertConfig, Secrets] = {}
         self._clock = clock
         self._client: AsyncClient | None = None
+        self._making_client = trio.Lock()
 
     async def __aenter__(self) -> Self:
         return self
@@ -186,16 +232,24 @@ class Alerts:
         return {"logged": True}
 
     async def _post(self, action: AlertConfig, content: bytes, key: str) -> int:
-        if self._client is None:
-            # It takes a quarter of a second, in which the loop would keep no lease.
-            self._client = await trio.to_thread.run_sync(_new_client)
-        from httpx2 import HTTPError, InvalidURL
+        secrets = self.secrets.get(action, Secrets())  # before a reload can come between
+        async with self._making_client:
+            if self._client is None:
+                # It takes a quarter of a second, in which the loop would keep no lease; nor can a
+                # tenure that ends wait for it.
+                self._client = await trio.to_thread.run_sync(_new_client, abandon_on_cancel=True)
+        from httpx2 import Headers, HTTPError, InvalidURL
 
-        headers = {
-            "Content-Type": "application/json",
-            "Idempotency-Key": key,
-            "User-Agent": f"nefia/{__version__}",
-        }
+        headers = Headers(
+            {"Content-Type": "application/json", "User-Agent": f"nefia/{__version__}"}
+        )
+        for more in (
+            action.headers,
+            secrets.headers,
+            secrets.signature(content),
+            {KEY_HEADER: key},
+        ):
+            headers.update(more)
         status = 0
         with self._clock.deadline_scope(self._clock.now() + action.timeout) as asking:
             try:
@@ -204,8 +258,8 @@ class Alerts:
                 )
                 async with request as response:
                     status = response.status_code
-            except (HTTPError, InvalidURL, OSError) as error:
-                raise ActionFailed(f"the webhook cannot be reached: {error!r}") from error
+            except (HTTPError, InvalidURL, OSError, ValueError) as error:
+                raise ActionFailed(f"the webhook cannot be reached: {_told_of(error)}") from error
         if asking.cancelled_caught and not status:
             lasted = format_duration(action.timeout)
             raise ActionFailed(f"the webhook has not answered within its timeout, {lasted}")
@@ -214,8 +268,19 @@ class Alerts:
         return status
 
 
-def _new_client() -> AsyncClient:
-    """The whole of a request is bounded by its action's timeout, which its own would not do."""
-    from httpx2 import AsyncClient
+def _told_of(error: Exception) -> str:
+    """Fit for the replicated state: once a request is made, an error may quote URL or headers."""
+    from httpx2 import ConnectError
 
-    return AsyncClient(timeout=None, follow_redirects=False)
+    return repr(error) if isinstance(error, ConnectError | OSError) else type(error).__name__
+
+
+def _new_client() -> AsyncClient:
+    """The whole of a request is bounded by its action's timeout, which its own would not do.
+
+    Connections are bounded by the outbox, for each target: a common bound would let some that hang
+    hold up all.
+    """
+    from httpx2 import AsyncClient, Limits
+
+    return AsyncClient(timeout=None, follow_redirects=False, limits=Limits(max_connections=None))

@@ -4,7 +4,8 @@ An event becomes one task for each action of each rule that it passes. A task's 
 event's host and id, the rule's name and the action's number, so that the same event pushed again
 adds nothing while that task lives and for 24 h after (SPEC 8). What `exec` and `alert` want goes to
 nefia's own queue as an `Order`; it names the action, whose command and URL stay in the leader's
-configuration and are not for an event, or for whoever may push a task, to choose.
+configuration and are not for an event, or for whoever may push a task, to choose. Such an
+action is a *target*, and its name stands where other tasks have their host.
 """
 
 from __future__ import annotations
@@ -102,15 +103,26 @@ class Rules:
     def __len__(self) -> int:
         return len(self._rules)
 
+    @property
+    def targets(self) -> list[str]:
+        """All for which these rules can put something into the outbox."""
+        return [
+            _target(name, number)
+            for name, rule in self._rules.items()
+            for number, action in enumerate(rule.config.do)
+            if not isinstance(action, EnqueueConfig)
+        ]
+
     def tasks(self, event: HostEvent, text: bytes) -> tuple[NewTask, ...]:
         """What comes of the event, whose JSON is `text`; empty if it passes no rule."""
         passed = [rule.config for rule in self._rules.values() if rule.passes(event)]
         if not passed:
             return ()
-        about = _digest(event)
+        # Apart, or a beacon could silence the cluster's next event by using its id first.
+        about = f"{'cluster' if event.is_own else 'event'}:{_digest(event)}"
         return tuple(
             [
-                _task(event, text, rule.name, number, action, f"event:{about}:{rule.name}:{number}")
+                _task(event, text, rule.name, number, action, f"{about}:{rule.name}:{number}")
                 for rule in passed
                 for number, action in enumerate(rule.do)
             ]
@@ -125,8 +137,12 @@ class Rules:
                 return action
         raise NotFound(
             f'the rule "{order.rule}" has no action {order.action} of the kind {order.do} any more',
-            hint="put it back and retry the task, or cancel it",
+            hint="put it back, or cancel the task",
         )
+
+
+def _target(rule: str, number: int) -> str:
+    return f"{rule}:{number}"
 
 
 def _digest(event: HostEvent) -> str:
@@ -140,7 +156,11 @@ def _task(
     if not isinstance(action, EnqueueConfig):
         order = Order(rule, number, action.action, Raw(text))
         return NewTask(
-            _encode(order), queue=OUTBOX_QUEUE, key=key, max_attempts=action.max_attempts
+            _encode(order),
+            queue=OUTBOX_QUEUE,
+            host=_target(rule, number),
+            key=key,
+            max_attempts=action.max_attempts,
         )
     return NewTask(
         _encode(rendered_values(action.payload, event)) if action.payload else text,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import structlog
@@ -17,11 +17,13 @@ from nefia.base.streams import Network
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.reactor import AlertConfig, ExecConfig, ReactorConfig
+from nefia.config.reactor_files import Hosts
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import (
     HostEvent,
     acknowledged,
+    authorize,
     close_reason,
     id_of,
     parse_event,
@@ -29,7 +31,8 @@ from nefia.services.reactor.events import (
 )
 from nefia.services.reactor.listener import Gate, Listener, open_gate
 from nefia.services.reactor.outbox import Outbox
-from nefia.services.reactor.performing import Alerts, Commands
+from nefia.services.reactor.own_events import OwnEvents
+from nefia.services.reactor.performing import Alerts, Commands, Secrets, read_secrets
 from nefia.services.reactor.rules import Order, Rules
 from nefia.state.commands import NewTask, PushTasks
 from nefia.state.records import Refusal, Task, TasksOutcome
@@ -64,15 +67,17 @@ class Reactor:
         self.fence()  # what an attempt that was cut short has left
         config = self.config
         try:
-            gate = await open_gate(config)
-            sockets = await self._network.listen(config.listen)
+            gate, secrets = await open_gate(config), await read_secrets(config)
+            sockets = await self._network.listen(config.listen) if config.listen else ()
         except (NefiaError, OSError) as error:
             why = error.message if isinstance(error, NefiaError) else error
             raise ServiceFailed(f"the Reactor {config.name} cannot start: {why}") from error
-        _warn(config)
+        if config.listen:
+            _warn(config)
         running = Running(
             config,
             gate,
+            secrets,
             tenure=tenure,
             node=self._node,
             clock=self._clock,
@@ -106,36 +111,36 @@ class Reactor:
         self.config = config
 
     async def reload(self) -> None:
-        """Take the rules, tokens and certificates of `config`; connections go on.
+        """Take the rules, tokens, secrets and certificates of `config`; connections go on.
 
         Raises ServiceFailed, and all is as it was then.
         """
         running, config = self._running, self.config
         if running is None:
             return
-        if config.listen != running.listener.config.listen:
+        if config.listen != (before := running.listener.config.listen):
             raise ServiceFailed(
-                f"the Reactor {config.name} still listens on {running.listener.config.listen}",
+                f"the Reactor {config.name} still listens on {before or 'no address'}",
                 hint=f"run `nefia service restart {config.name}`",
             )
         try:
-            gate = await open_gate(config)
+            gate, secrets = await open_gate(config), await read_secrets(config)
         except NefiaError as error:
             raise ServiceFailed(
                 f"the Reactor {config.name} goes on as it was: {error.message}"
             ) from error
-        running.listener.gate, running.listener.config = gate, config
-        running.rules = Rules(config.rules)
+        running.take(config, gate, secrets)
 
     def status(self) -> dict[str, Any]:
         """The counts are of this daemon's life."""
         connections = self._running.listener.connections if self._running is not None else 0
-        return {"listen": self.config.listen, "connections": connections, **self._counts}
+        return {"listen": self.config.listen or None, "connections": connections, **self._counts}
 
     def _farewell(self, tenure: Tenure) -> str:
         """Who leads now, if that is known and not this node still."""
         view = self._node.view()
-        if view.leader_id in (None, tenure.node_id) or view.leader_addr is None:
+        is_another = view.leader_id not in (None, tenure.node_id)
+        if not (is_another and view.leader_addr and self.config.listen):
             return close_reason(None, None)
         assert view.leader_id is not None
         return close_reason(view.leader_id, self.config.url_of(view.leader_id, view.leader_addr))
@@ -169,6 +174,7 @@ class Running:
         self,
         config: ReactorConfig,
         gate: Gate,
+        secrets: Mapping[AlertConfig, Secrets],
         *,
         tenure: Tenure,
         node: Node,
@@ -177,7 +183,6 @@ class Running:
         sockets: Sequence[StreamListener[Stream]],
     ) -> None:
         self.tenure = tenure
-        self.rules = Rules(config.rules)
         self.listener = Listener(config, gate, clock, self._answer, sockets)
         self.ended = trio.Event()
         self.failure: ServiceFailed | None = None
@@ -185,11 +190,22 @@ class Running:
         self._node = node
         self._counts = counts
         self._outbox = Outbox(node, clock, tenure.node_id, self._perform)
+        self._own_events = OwnEvents(node, clock, tenure, self._react)
         self._commands = Commands(clock)
         self._alerts = Alerts(clock)
         self._everything = trio.CancelScope()
         self._performing = trio.CancelScope()
         self._fenced = False
+        self.take(config, gate, secrets)
+
+    def take(
+        self, config: ReactorConfig, gate: Gate, secrets: Mapping[AlertConfig, Secrets]
+    ) -> None:
+        """A configuration with what is in its files, all in one step."""
+        self.listener.config, self.listener.gate = config, gate
+        self.rules = Rules(config.rules)
+        self._alerts.secrets = secrets
+        self._outbox.serve(self.rules.targets)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         try:
@@ -208,7 +224,9 @@ class Running:
 
     async def _work(self) -> None:
         with self._performing:
-            await self._outbox.run()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._outbox.run)
+                nursery.start_soon(self._own_events.run)
 
     async def leave(self, reason: str) -> None:
         """Hand back what is being performed, send all beacons away, and end."""
@@ -226,23 +244,28 @@ class Running:
 
     # Events.
 
-    async def _answer(self, message: str | bytes) -> str:
+    async def _react(self, event: HostEvent, text: bytes) -> None:
+        """See `own_events.React`."""
+        await self._push(self.rules.tasks(event, text))
+
+    async def _answer(self, hosts: Hosts, message: str | bytes) -> str:
         """An acknowledgement only once all that comes of the event is committed (SPEC 10).
 
         Nothing comes of an event that no rule wants, so there is nothing to wait for.
         """
         try:
-            event_id, tasks = self._consequences(message)
+            event_id, tasks = self._consequences(hosts, message)
             self._counts[await self._push(tasks)] += 1
         except NefiaError as error:
             self._counts["refused"] += 1
             return refused(id_of(message), error)
         return acknowledged(event_id)
 
-    def _consequences(self, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
+    def _consequences(self, hosts: Hosts, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
         """The event's id and what the rules make of it. All else of it is freed here, since many
         small objects that wait for their commit would each be looked at by Python's collector."""
         event, text = parse_event(message)
+        authorize(event, hosts)
         return event.id, self.rules.tasks(event, text)
 
     async def _push(self, tasks: tuple[NewTask, ...]) -> str:

@@ -22,6 +22,7 @@ from nefia.services.interface import Tenure
 from nefia.services.reactor.sender import open_beacon
 from nefia.services.reactor.service import Reactor
 from nefia.state.commands import AdvanceTime, Command, validate
+from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Task
 from tests.processes import free_ports
 from tests.state.state_driver import Driver
@@ -46,6 +47,8 @@ class FakeNode:
     gate: trio.Event | None = None
     commands: list[Command] = field(factory=list)
     leader: tuple[str | None, str | None] = ("n1", "10.0.0.1:9700")
+    applied: trio.Event = field(factory=trio.Event)
+    """Never set: it has no history."""
 
     @property
     def replica(self) -> FakeNode:
@@ -54,6 +57,14 @@ class FakeNode:
     @property
     def waiters(self) -> FakeNode:
         return self
+
+    @property
+    def applier(self) -> FakeNode:
+        return self
+
+    @property
+    def machine(self) -> Machine:
+        return self.driver.machine
 
     async def change(self, command: Command) -> Outcome:
         await trio.lowlevel.checkpoint()
@@ -71,7 +82,8 @@ class FakeNode:
         self.driver.now_ms = 1_000_000 + round(trio.current_time() * 1000)
         return self.driver.do(command)
 
-    async def wait(self, queue: str, host: str, seconds: float) -> None:
+    async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
+        [host] = hosts
         with trio.move_on_after(seconds):
             while not self.driver.machine.ready(queue, host):
                 await trio.sleep(POLL_SECONDS)

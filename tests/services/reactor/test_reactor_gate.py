@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,14 @@ from trio_websocket import ConnectionClosed, ConnectionRejected
 
 from nefia.base.errors import InvalidConfiguration, ServiceFailed, TLSFailed
 from nefia.base.streams import TcpNetwork
-from nefia.config.reactor import read_tokens, server_context
+from nefia.config.reactor_files import (
+    ALL_HOSTS,
+    MAX_TOKENS,
+    read_headers,
+    read_secret,
+    read_tokens,
+    server_context,
+)
 from nefia.services.reactor.listener import Gate
 from tests.processes import free_ports
 from tests.services.reactor.certificates import certified
@@ -61,11 +68,50 @@ async def test_who_has_the_token_comes_in(tmp_path: Path) -> None:
             assert b"permission" in (caught.value.body or b"")
 
 
+async def test_a_token_speaks_for_its_hosts_only(tmp_path: Path) -> None:
+    tokens = written(tmp_path, f"# whose\n{TOKEN} web-* backup\n\n{OTHER} db-1\n")
+    async with (
+        started(reactor_config(token_file=tokens)) as stage,
+        connected(stage.url, token=TOKEN) as beacon,
+    ):
+        for host in ("db-1", "backup-2", "WEB-1", "*"):
+            error = (await asked(beacon, EVENT | {"host": host}))["error"]
+            assert (error["code"], error["again"]) == ("permission", False)
+        assert stage.node.commands == []
+        for host in ("web-1", "backup"):
+            assert await asked(beacon, EVENT | {"host": host}) == {"ack": "1"}
+
+
+@pytest.mark.parametrize("kind", ["nefia.leader_changed", "Nefia.disk_low", "nefia.new"])
+async def test_no_beacon_speaks_for_the_cluster(kind: str) -> None:
+    async with started() as stage, connected(stage.url) as beacon:
+        assert (await asked(beacon, EVENT | {"type": kind}))["error"]["code"] == "permission"
+        assert stage.node.commands == []
+
+
+@pytest.mark.parametrize(
+    ("read", "text"),
+    [
+        (read_secret, f"{TOKEN}\n{OTHER}"),
+        (read_headers, TOKEN),
+        (read_headers, f"Bearer {TOKEN}: x"),
+        (read_headers, f"A: {TOKEN}\0"),
+        (read_headers, f"X-Nefia-Signature-256: {TOKEN}"),
+    ],
+)
+def test_a_wrong_secret_is_not_quoted(
+    tmp_path: Path, read: Callable[[Path], object], text: str
+) -> None:
+    with pytest.raises(InvalidConfiguration) as caught:
+        read(written(tmp_path, text))
+    assert TOKEN not in caught.value.message
+
+
 @given(st.lists(st.binary(min_size=1), min_size=1, max_size=5), st.binary())
 def test_only_a_token_is_one(tokens: list[bytes], given_: bytes) -> None:
-    gate = Gate(tuple(tokens))
-    assert gate.admits([(b"authorization", b"Bearer " + given_)]) is (given_ in tokens)
-    assert not gate.admits([(b"cookie", b"Bearer " + tokens[0])])
+    gate = Gate.of(dict.fromkeys(tokens, ALL_HOSTS))
+    assert bool(gate.hosts_of([(b"authorization", b"Bearer " + given_)])) is (given_ in tokens)
+    assert not gate.hosts_of([(b"cookie", b"Bearer " + tokens[0])])
     assert tokens[0].hex() not in repr(gate)
     assert str(tokens[0]) not in repr(gate)
 
@@ -76,7 +122,9 @@ def test_only_a_token_is_one(tokens: list[bytes], given_: bytes) -> None:
         ("", 0o600, "has no token"),
         ("short", 0o600, "16 or more"),
         ("tokenwithumläutes", 0o600, "ASCII"),
-        (f"{TOKEN}\n" * 17, 0o600, "more than 16"),
+        pytest.param(f"{TOKEN}\n" * (MAX_TOKENS + 1), 0o600, "more than 10000", id="many"),
+        (f"{TOKEN} a\n{TOKEN}", 0o600, "line 2 of .* repeats"),
+        (f"{TOKEN} a # not b", 0o600, "ends in a comment"),
         (TOKEN, 0o644, "read by others"),
         (TOKEN, 0o620, "read by others"),
     ],
@@ -218,4 +266,4 @@ async def test_an_open_door_is_warned_of(listen: str, warnings: list[str]) -> No
 def test_root_may_let_a_group_read(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root's files may have a group")
-    assert read_tokens(written(tmp_path, TOKEN, 0o640)) == (TOKEN.encode(),)
+    assert read_tokens(written(tmp_path, TOKEN, 0o640)) == {TOKEN.encode(): ALL_HOSTS}

@@ -8,14 +8,21 @@ from typing import Any, cast
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import NefiaError, NoQuorum, NotLeader, OutcomeUnknown
-from nefia.config.reactor import AlertConfig
+from nefia.base.errors import InvalidArgument, NefiaError, NoQuorum, NotLeader, OutcomeUnknown
+from nefia.config.reactor import AlertConfig, ExecConfig
 from nefia.node.node import Node
 from nefia.services.reactor.events import parse_event
-from nefia.services.reactor.outbox import LEASE_SECONDS, WORKERS, Outbox
+from nefia.services.reactor.outbox import (
+    LEASE_SECONDS,
+    REST_SECONDS,
+    WORKERS,
+    Outbox,
+    retry_after_ms,
+)
 from nefia.services.reactor.performing import ActionFailed
 from nefia.services.reactor.rules import OUTBOX_QUEUE, Order, Rules
 from nefia.state.commands import AckTask, CancelTask, FailTask, PushTasks
@@ -23,10 +30,14 @@ from nefia.state.records import Task, TaskState
 from tests.services.reactor.driving import EVENT, FakeNode, rule
 from tests.waiting import eventually
 
+ALERT, COMMAND = AlertConfig(max_attempts=3), ExecConfig(run=())
 
-def ordered(node: FakeNode, count: int = 1, max_attempts: int = 3) -> None:
-    """So many alerts are in the outbox."""
-    rules = Rules([rule(AlertConfig(max_attempts=max_attempts))])
+
+def ordered(
+    node: FakeNode, count: int = 1, action: AlertConfig | ExecConfig = ALERT, name: str = "rule"
+) -> None:
+    """So many of them are in the outbox."""
+    rules = Rules([rule(action, name=name)])
     for number in range(count):
         tasks = rules.tasks(*parse_event(json.dumps(EVENT | {"id": str(number)})))
         node.driver.do(PushTasks(tasks))
@@ -41,7 +52,6 @@ class Performer:
         self._act = act
 
     async def __call__(self, order: Order, task: Task) -> dict[str, Any]:
-        assert order.do == "alert"
         self.done.append(task.number)
         self.times.append(trio.current_time())
         return await self._act()
@@ -57,7 +67,9 @@ async def never() -> dict[str, Any]:
 
 
 def begun(nursery: trio.Nursery, node: FakeNode, perform: Performer, worker: str = "n1") -> None:
-    nursery.start_soon(Outbox(cast("Node", node), TrioNodeClock(), worker, perform).run)
+    outbox = Outbox(cast("Node", node), TrioNodeClock(), worker, perform)
+    outbox.serve(["rule:0"])
+    nursery.start_soon(outbox.run)
 
 
 def only(node: FakeNode) -> Task:
@@ -122,7 +134,7 @@ async def test_a_long_action_keeps_its_task(autojump_clock: MockClock) -> None:
         return {}
 
     node, perform = FakeNode(), Performer(long)
-    ordered(node)
+    ordered(node, action=COMMAND)
     async with trio.open_nursery() as nursery:
         begun(nursery, node, perform)
         begun(nursery, node, perform, "n2")
@@ -225,11 +237,12 @@ async def test_what_is_done_when_a_leader_stops_is_not_done_again(
 
 
 @pytest.mark.parametrize("error", [NotLeader("n2 leads"), NoQuorum("nobody answers")])
+@pytest.mark.parametrize(("action", "seconds"), [(ALERT, 0), (COMMAND, LEASE_SECONDS)])
 async def test_a_leader_that_dies_leaves_it_to_the_next(
-    error: NefiaError, autojump_clock: MockClock
+    error: NefiaError, action: AlertConfig | ExecConfig, seconds: float, autojump_clock: MockClock
 ) -> None:
     node, first, second = FakeNode(), Performer(never), Performer(at_once)
-    ordered(node)
+    ordered(node, action=action)
     async with trio.open_nursery() as nursery:
         begun(nursery, node, first)
         await eventually(lambda: first.done)
@@ -243,7 +256,7 @@ async def test_a_leader_that_dies_leaves_it_to_the_next(
             while only(node).state is not TaskState.DONE:  # noqa: ASYNC110
                 await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
-    assert second.times[0] - died_at <= LEASE_SECONDS + 1
+    assert second.times[0] - died_at == pytest.approx(seconds, abs=1)
 
 
 async def test_what_is_no_order_is_no_disaster(autojump_clock: MockClock) -> None:
@@ -255,3 +268,52 @@ async def test_what_is_no_order_is_no_disaster(autojump_clock: MockClock) -> Non
         nursery.cancel_scope.cancel()
     assert perform.done == []
     assert "no order" in only(node).error
+
+
+async def test_a_target_that_hangs_holds_up_no_other(autojump_clock: MockClock) -> None:
+    """Not even one that is known only by its tasks."""
+    node, perform = FakeNode(), Performer(never)
+    ordered(node, 20)
+    ordered(node, action=COMMAND, name="other")
+    with trio.move_on_after(1):
+        async with trio.open_nursery() as nursery:
+            begun(nursery, node, perform)
+    assert sorted(perform.done) == [*range(1, WORKERS + 1), 21]
+
+
+@pytest.mark.parametrize("action", [AlertConfig(), COMMAND])
+def test_by_default_it_is_tried_for_hours_and_each_minute(action: AlertConfig | ExecConfig) -> None:
+    node = FakeNode()
+    ordered(node, action=action)
+    task = only(node)
+    pauses = [
+        retry_after_ms(replace(task, attempt=n, token=n)) for n in range(1, task.max_attempts)
+    ]
+    assert sum(pauses) / 3_600_000 == pytest.approx(6, abs=0.5)
+    assert max(pauses) <= 60_000
+
+
+async def failing_for(seconds: float, node: FakeNode, error: NefiaError) -> int:
+    """How many attempts are made."""
+
+    async def fail() -> dict[str, Any]:
+        raise error
+
+    perform = Performer(fail)
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            begun(nursery, node, perform)
+    return len(perform.done)
+
+
+async def test_a_target_that_is_down_is_not_tried_in_a_flood(autojump_clock: MockClock) -> None:
+    node = FakeNode()
+    ordered(node, 200)
+    assert await failing_for(9.5 * REST_SECONDS, node, ActionFailed("down")) == 10 * WORKERS
+
+
+async def test_what_can_never_be_done_is_tried_once(autojump_clock: MockClock) -> None:
+    node = FakeNode()
+    ordered(node, action=COMMAND)
+    assert await failing_for(5, node, InvalidArgument("a gap")) == 1
+    assert (only(node).state, only(node).error) == (TaskState.CANCELLED, "a gap")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -20,7 +21,8 @@ from nefia.base.errors import InvalidArgument
 from nefia.config.reactor import AlertConfig, ExecConfig, parse_template
 from nefia.services.reactor import performing
 from nefia.services.reactor.events import parse_event
-from nefia.services.reactor.performing import ActionFailed, Alerts, Commands
+from nefia.services.reactor.performing import ActionFailed, Alerts, Commands, Secrets
+from tests.end_to_end.documents import program
 from tests.processes import lives
 from tests.services.reactor.driving import EVENT
 from tests.waiting import eventually
@@ -218,3 +220,38 @@ class TestAlerts:
         assert (told["event"], told["log_level"]) == ("alert", "warning")
         assert (told["rule"], told["host"], told["type"]) == ("rule", "web-1", "disk.usage")
         assert told["content"] == {"rule": "rule", "event": EVENT}
+
+    async def test_headers_of_ones_own(self, alerts: Alerts, webhook: Webhook) -> None:
+        action = AlertConfig(webhook=webhook.url, headers=(("content-type", "a/b"),))
+        alerts.secrets = {action: Secrets(headers={"Authorization": "Bearer x"})}
+        await tell(alerts, action)
+        [(headers, _)] = webhook.requests
+        assert (headers["content-type"], headers["Authorization"]) == ("a/b", "Bearer x")
+        assert not {"Content-Type", "X-Nefia-Signature-256"} & headers.keys()
+
+    async def test_a_failure_quotes_no_request(self, alerts: Alerts, nursery: trio.Nursery) -> None:
+        async def echo(stream: trio.SocketStream) -> None:
+            with suppress(trio.BrokenResourceError):
+                async for data in stream:
+                    await stream.send_all(data)
+
+        [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        nursery.start_soon(trio.serve_listeners, echo, [listener])
+        url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/secret"
+        with pytest.raises(ActionFailed, match="ProtocolError") as caught:
+            await tell(alerts, AlertConfig(webhook=url))
+        assert "secret" not in caught.value.message
+
+
+def test_a_signature_is_of_secret_body_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    documented: dict[str, Any] = {}
+    exec(program("docs/reactor.md", "signature.py"), documented)
+    is_signed, headers = documented["is_signed"], Secrets(b"key").signature(b"body")
+    assert is_signed("key", headers, b"body")
+    assert not is_signed("other", headers, b"body")
+    assert not is_signed("key", headers, b"other")
+    assert not is_signed("key", {}, b"body")
+    later = int(time.time()) + 600
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert not is_signed("key", headers, b"body")
+    assert not is_signed("key", headers | {"X-Nefia-Timestamp": str(later)}, b"body")

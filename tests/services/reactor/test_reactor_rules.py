@@ -243,3 +243,12 @@ def test_severities_are_in_order() -> None:
     for number, least in enumerate(SEVERITIES):
         passed = [each for each in SEVERITIES if passes(event(severity=each), min_severity=least)]
         assert passed == list(SEVERITIES[number:])
+
+
+def test_a_beacon_cannot_use_up_the_key_of_an_event_of_the_cluster() -> None:
+    rules = Rules([rule(AlertConfig())])
+    [own], [other] = (
+        rules.tasks(*parse_event(json.dumps({"id": "1", "host": "n1", "type": kind})))
+        for kind in ("nefia.a", "a")
+    )
+    assert own.key != other.key

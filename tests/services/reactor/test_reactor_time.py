@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 
@@ -24,6 +24,7 @@ from nefia.services.reactor.listener import (
     PONG_SECONDS,
     ROUND_BYTES,
     SEND_SECONDS,
+    Answer,
     Gate,
     Listener,
 )
@@ -37,9 +38,9 @@ async def acknowledge(message: str | bytes) -> str:
     return acknowledged(json.loads(message)["id"])
 
 
-def made_listener(answer: Callable[..., object] = acknowledge, rate: int = 100_000) -> Listener:
+def made_listener(answer: Answer = acknowledge, rate: int = 100_000) -> Listener:
     config = reactor_config(events_per_second=rate)
-    return Listener(config, Gate(), TrioNodeClock(), answer)  # type: ignore[arg-type]
+    return Listener(config, Gate(), TrioNodeClock(), lambda _, message: answer(message))
 
 
 async def beacon_on(nursery: trio.Nursery, stream: trio.abc.Stream) -> WebSocketConnection:

@@ -1,0 +1,175 @@
+"""The cluster's own events, from where they arise to a Reactor's rules, on real nodes."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.errors import Overloaded
+from nefia.config.reactor import EnqueueConfig, ReactorConfig
+from nefia.node import lookout
+from nefia.node.leading import Chronicle
+from nefia.services.leadership import Leadership
+from nefia.services.reactor.own_events import MEMORY, OwnEvents
+from nefia.services.reactor.service import Reactor
+from nefia.state.commands import Command, PushTasks, Remember
+from nefia.state.records import Outcome
+from nefia.storage.store import Room
+from tests.node.cluster import Cluster, Process
+from tests.node.service_stubs import ServiceCluster
+from tests.services.reactor.driving import rule
+
+CONFIG = ReactorConfig(name="reactor", rules=(rule(EnqueueConfig(queue="own"), type="nefia.*"),))
+
+
+class Reacting(ServiceCluster):
+    """A Reactor without `listen`, and behind it the service "a"."""
+
+    def _started(self, process: Process) -> None:
+        super()._started(process)
+        node, guard = process.node, self.guards[process.name]
+        network = self.cluster.net.of(process.name)
+        reactor = Reactor(
+            CONFIG, node=node, clock=process.clock, network=network, nursery=self._nursery
+        )
+        node.services = Leadership(node, process.clock, [reactor, *guard.services], guard=guard)
+
+    def told(self, name: str) -> list[dict[str, Any]]:
+        machine = max((p.machine for p in self.cluster.up.values()), key=lambda m: m.applied_index)
+        events = [json.loads(task.payload) for task in machine.list_tasks("own")[0]]
+        return [event for event in events if event["type"] == f"nefia.{name}"]
+
+    async def hosts(self, name: str, seconds: float = 5) -> list[str]:
+        """Of whom it has been told after so long."""
+        await trio.sleep(seconds)
+        return [event["host"] for event in self.told(name)]
+
+
+@pytest.fixture
+async def own(nodes: Cluster, nursery: trio.Nursery) -> Reacting:
+    reacting = Reacting(nodes, nursery, ("a",))
+    await nodes.form("n1", "n2", "n3")
+    await trio.sleep(1)
+    return reacting
+
+
+async def test_a_sound_cluster_tells_of_its_beginning_and_then_writes_nothing(
+    own: Reacting,
+) -> None:
+    index = own.cluster.up["n1"].machine.applied_index
+    assert await own.hosts("leader_changed", 10) == ["n1"]
+    assert own.cluster.up["n1"].machine.applied_index == index
+    assert [each["data"]["detail"] for each in own.told("services_running")] == ["reactor, a"]
+    changes = [(each["data"]["kind"], each["host"]) for each in own.told("members_changed")]
+    assert changes == [(kind, name) for name in ("n2", "n3") for kind in ("added", "promoted")]
+    assert own.told("node_unfit") == own.told("member_unreachable") == []
+
+
+async def test_a_failover(own: Reacting) -> None:
+    own.cluster.crash("n1")
+    leader = await own.cluster.new_leader("n1")
+    assert await own.hosts("member_unreachable", 15) == ["n1"]
+    for name in ("leader_changed", "services_running"):
+        assert await own.hosts(name, 0) == ["n1", leader]
+
+
+async def through_a_leader_that_cannot(own: Reacting, kind: type[Command]) -> list[str]:
+    """n2 leads, commits no such command, and dies. Returns all who have led."""
+    replica = own.cluster.up["n2"].node.replica
+    change = replica.change
+
+    async def refusing(command: Command, request_id: str = "") -> Outcome:
+        if isinstance(command, kind) and getattr(command, "service", MEMORY) == MEMORY:
+            raise Overloaded("not now")
+        return await change(command, request_id)
+
+    replica.change = refusing  # type: ignore[method-assign]
+    await own.cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(2)
+    own.cluster.crash("n2")
+    return ["n1", "n2", await own.cluster.new_leader("n2")]
+
+
+@pytest.mark.parametrize("kind", [PushTasks, Remember])
+async def test_what_a_leader_left_half_done_is_told_once(
+    own: Reacting, kind: type[Command]
+) -> None:
+    leaders = await through_a_leader_that_cannot(own, kind)
+    assert await own.hosts("leader_changed") == leaders
+
+
+async def test_without_the_cursor_a_failover_is_lost(
+    own: Reacting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    beginning = OwnEvents._beginning
+
+    def forgetful(self: OwnEvents) -> int:
+        with monkeypatch.context() as patch:
+            patch.setattr("nefia.services.reactor.own_events.CURSOR", "another")
+            return beginning(self)
+
+    monkeypatch.setattr(OwnEvents, "_beginning", forgetful)
+    leaders = await through_a_leader_that_cannot(own, PushTasks)
+    assert await own.hosts("leader_changed") == leaders[::2]
+
+
+async def test_a_reactor_that_was_stopped_catches_up(own: Reacting) -> None:
+    await own.cluster.ask("n1", "service_stop", name="reactor")
+    await own.cluster.ask("n1", "transfer_leader", to="n2")
+    assert await own.hosts("leader_changed") == ["n1"]
+    await own.cluster.ask("n2", "service_start", name="reactor")
+    assert await own.hosts("leader_changed") == ["n1", "n2"]
+
+
+@pytest.mark.parametrize("on_failure", ["retry", "yield"])
+async def test_a_service_that_fails_and_starts_no_more(own: Reacting, on_failure: str) -> None:
+    [service] = own.guards["n1"].services
+    service.config = evolve(service.config, on_failure=on_failure)
+    service.broken, service.stop_seconds = "it cannot", 0.2
+    service.fail()
+    assert await own.hosts("service_failed") == ["n1"]
+    assert own.told("service_failed")[0]["data"]["service"] == "a"
+    assert (own.cluster.leader == "n1") is (on_failure == "retry")
+
+
+@pytest.mark.parametrize("leader_dies", [False, True])
+async def test_the_troubles_of_a_follower(own: Reacting, leader_dies: bool) -> None:
+    if leader_dies:
+        own.cluster.crash("n1")
+    own.cluster.disks["n3"].room = Room(1, 2**30)
+    own.cluster.up["n3"].node.lookout.certificate_due = lambda: "it expires\n" * 100
+    own.links_down["n3"].set(True)
+    for name in ("disk_low", "certificate_expiring", "node_unfit"):
+        assert await own.hosts(name) == ["n3"]
+
+
+async def test_a_leader_that_becomes_unfit(own: Reacting) -> None:
+    own.links_down["n1"].set(True)
+    assert await own.hosts("node_unfit") == ["n1"]
+    assert own.cluster.leader != "n1"
+
+
+async def test_what_lasts_is_told_again_only_as_a_reminder(
+    own: Reacting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lookout, "QUIET_MS", 1000)
+    monkeypatch.setattr(lookout, "REMINDER_SECONDS", 12.0)
+    own.cluster.disks["n1"].room = Room(1, 2**30)
+    assert await own.hosts("disk_low", 10) == ["n1"]
+    assert await own.hosts("disk_low", 10) == ["n1", "n1"]
+
+
+@pytest.mark.parametrize("seen", [True, False])
+async def test_a_damaged_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also if no leader has written of it while it healed."""
+    if not seen:
+        monkeypatch.setattr(Chronicle, "tell_of_damage", staticmethod(trio.sleep_forever))
+        await own.cluster.ask("n1", "transfer_leader", to="n2")
+    own.cluster.crash("n3")
+    own.cluster.disks["n3"].spoil(8, 9)
+    await own.cluster.start("n3")
+    assert await own.hosts("log_damaged", 10) == ["n3"]
