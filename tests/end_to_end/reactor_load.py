@@ -44,7 +44,7 @@ def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
     urls = {d.node_id: f"ws://127.0.0.1:{p}" for d, p in zip(cluster.daemons, ports, strict=True)}
     rule = {
         "name": "all",
-        "match": {"type": "load"},
+        "match": {"type": "[!n]*"},  # what beacons send, and not "nefia.*"
         "do": [{"action": "enqueue", "queue": "events"}],
     }
     for daemon, url in zip(cluster.daemons, urls.values(), strict=True):
