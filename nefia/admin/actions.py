@@ -26,7 +26,7 @@ from nefia.admin.rows import Access
 from nefia.admin.table import ACTIONS
 from nefia.admin.tunnel_actions import TunnelActions
 from nefia.admin.views import PushedView, Views, event_view
-from nefia.base.asking import who_asks
+from nefia.base.asking import client_who_asks, who_asks
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
@@ -130,7 +130,7 @@ class Actions:
         try:
             command = change.command(self, request)
             settle = partial(self._settle, change, request, reply)
-            self._node.replica.propose(command, request.request_id, settle)
+            self._node.replica.propose(command, request.request_id, settle, client_who_asks())
         except NefiaError as error:
             reply(error)
         return None
@@ -412,7 +412,7 @@ class Actions:
         return change.result(self._views(), request, outcome)
 
     async def _outcome(self, command: Command, request: AdminRequest) -> Outcome:
-        outcome = await self._node.replica.change(command, request.request_id)
+        outcome = await self._node.replica.change(command, request.request_id, client_who_asks())
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
         return outcome

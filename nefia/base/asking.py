@@ -1,7 +1,7 @@
 """On whose behalf a task works: which local user, and which member of the cluster (SPEC 7).
 
-It is a context variable, as it concerns only the few requests that history and log tell of, and
-those are several calls away from where it is known.
+It is a context variable, as those whom it concerns, history, log and the order of proposals, are
+several calls away from where it is known.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from nefia.base.text import printable
 MAX_USER_CHARACTERS = 64
 
 
-@frozen
+@frozen(eq=False)
 class Asker:
     """`user`: as its node names it. `node_id`: the member that has passed it on; empty: none."""
 
@@ -29,6 +29,12 @@ _ASKER: ContextVar[Asker] = ContextVar("asker", default=Asker())  # noqa: B039 -
 def now_asks(user: str, node_id: str = "") -> None:
     """For the present task, and those that it starts from now on."""
     _ASKER.set(Asker(printable(user[:MAX_USER_CHARACTERS]), node_id))
+
+
+def client_who_asks() -> Asker | str:
+    """Stands for one connection to the admin socket, or for all that one member passes on."""
+    asker = _ASKER.get()
+    return asker.node_id or asker
 
 
 def user_who_asks() -> str:

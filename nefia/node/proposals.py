@@ -12,8 +12,8 @@ import heapq
 import math
 import time
 import traceback
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, TypeAlias, TypeVar
 
 import structlog
@@ -37,8 +37,8 @@ from nefia.state.machine import CommandFailed, Machine
 from nefia.state.records import Outcome
 from nefia.state.wire import batch_of, encode_change
 
-MAX_UNSETTLED = 16_384
-"""Changes that are asked for and not answered yet; beyond it new ones are refused."""
+MAX_WAITING = 16_384
+"""Changes that are not in the log yet. Beyond it the greedy are refused, beyond twice that all."""
 
 MAX_BATCH_CHANGES = 1024
 MAX_BATCH_BYTES = 1024 * 1024
@@ -94,6 +94,7 @@ class Proposal(Struct, eq=False):
     request_id: str
     settle: Settle
     deadline: float
+    client: Hashable
     settled: bool = False
 
     def end(self, result: Outcome | NefiaError) -> None:
@@ -103,48 +104,65 @@ class Proposal(Struct, eq=False):
 
 
 class Proposals:
-    """Those that are not in the log yet, in order; and of all of them, when their time is up."""
+    """Those that are not in the log yet; and of all of them, when their time is up.
+
+    Each client's wait in a line, in order, and the lines take turns: however much one has asked
+    for, another waits for one of its changes only.
+    """
 
     def __init__(self) -> None:
         self.window = Window()
-        self._queue: deque[Proposal] = deque()
+        self._lines: OrderedDict[Hashable, deque[Proposal]] = OrderedDict()
+        """By client; none is empty, and the first has its turn."""
+        self._waiting = 0
         self._unsettled: deque[Proposal] = deque()
         """In the order of their deadlines, which is that of their coming: all wait equally long."""
 
     def __bool__(self) -> bool:
         """Whether any is to be proposed."""
-        return bool(self._queue)
+        return bool(self._lines)
 
     @property
     def deadline(self) -> float:
         """When `expire` is due next, if nothing is settled until then; infinity if it is not."""
         return self._unsettled[0].deadline if self._unsettled else math.inf
 
-    def add(self, command: Command, request_id: str, settle: Settle, deadline: float) -> None:
-        """Raises Overloaded."""
-        unsettled = self._unsettled
-        if len(unsettled) >= MAX_UNSETTLED:
-            self._forget_settled()
-            if len(unsettled) >= MAX_UNSETTLED:
-                raise Overloaded(f"{MAX_UNSETTLED} changes wait already", hint="try again later")
-        proposal = Proposal(command, request_id, settle, deadline)
-        self._queue.append(proposal)
-        unsettled.append(proposal)
+    def add(
+        self,
+        command: Command,
+        request_id: str,
+        settle: Settle,
+        deadline: float,
+        client: Hashable = None,
+    ) -> None:
+        """Raises Overloaded, but not yet for a client that has less than its share."""
+        line = self._lines.get(client) or deque()
+        if self._waiting >= MAX_WAITING and (
+            len(line) >= MAX_WAITING // len(self._lines) or self._waiting >= 2 * MAX_WAITING
+        ):
+            raise Overloaded(f"{self._waiting} changes wait already", hint="try again later")
+        proposal = Proposal(command, request_id, settle, deadline, client)
+        line.append(proposal)
+        self._lines[client] = line
+        self._waiting += 1
+        self._unsettled.append(proposal)
 
     def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
         """Take what goes into one entry, stamped with the cluster time; its payload first."""
-        queue, window = self._queue, self.window
+        lines, window = self._lines, self.window
         parts: list[bytes] = []
         batch: list[tuple[Change, Proposal]] = []
         size_bytes = 0
-        while queue and len(batch) < MAX_BATCH_CHANGES and window.left > 0:
-            proposal = queue[0]
+        while lines and len(batch) < MAX_BATCH_CHANGES and window.left > 0:
+            line = lines[next(iter(lines))]
+            proposal = line[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
             if batch and size_bytes > MAX_BATCH_BYTES:
                 break
-            queue.popleft()
+            lines.move_to_end(proposal.client)
+            self._take_first(line)
             window.take(proposal.command, len(part))
             parts.append(part)
             batch.append((change, proposal))
@@ -152,18 +170,26 @@ class Proposals:
 
     def fail_waiting(self, error: NefiaError) -> None:
         """Nothing was changed: what is not in the log yet will never be."""
-        while self._queue:
-            self._queue.popleft().end(error)
+        while self._lines:
+            self._take_first(next(iter(self._lines.values()))).end(error)
 
     def expire(self, now: float) -> None:
         """End those whose time is up, according to whether they have come into the log."""
         self._forget_settled()
         while self.deadline <= now:
             proposal = self._unsettled.popleft()
-            if self._queue and self._queue[0] is proposal:
-                self._queue.popleft().end(_WAITED)
-            else:
+            line = self._lines.get(proposal.client)
+            if line and line[0] is proposal:
+                self._take_first(line).end(_WAITED)
+            elif not proposal.settled:
                 proposal.end(may_still_happen(_UNCONFIRMED, proposal.request_id))
+
+    def _take_first(self, line: deque[Proposal]) -> Proposal:
+        proposal = line.popleft()
+        self._waiting -= 1
+        if not line:
+            del self._lines[proposal.client]
+        return proposal
 
     def _forget_settled(self) -> None:
         unsettled = self._unsettled

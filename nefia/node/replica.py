@@ -8,7 +8,7 @@ Nothing here decides anything about the protocol.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
 from typing import TypeVar, assert_never
 
@@ -167,13 +167,17 @@ class Replica:
 
     # The shared state.
 
-    def propose(self, command: Command, request_id: str, settle: Settle) -> None:
+    def propose(
+        self, command: Command, request_id: str, settle: Settle, client: Hashable = None
+    ) -> None:
         """Have `command` committed and applied; `settle` is told its outcome, or why there is none.
 
         That is NotLeader, NoLeader or NoQuorum if nothing was changed, and OutcomeUnknown if the
         change was proposed and not confirmed within the apply timeout. Raises NotInitialized,
         NotLeader, NoLeader, NewerFormat and Overloaded at once, and as `validate` does: all
         commands come by here. To be followed by `proceed`.
+
+        Those of one `client` keep their order; None is nefia itself.
         """
         validate(command, request_id)
         self.require_leader()
@@ -183,7 +187,7 @@ class Replica:
                 hint="upgrade all members first; nefia cluster members -o json has their levels",
             )
         deadline = self._clock.now() + self.apply_timeout
-        self._proposals.add(command, request_id, settle, deadline)
+        self._proposals.add(command, request_id, settle, deadline, client)
 
     @property
     def feature_level(self) -> int:
@@ -195,10 +199,12 @@ class Replica:
         if self._proposals and not self.raft.write_is_out:  # else its end brings the next turn
             self._turn()
 
-    async def change(self, command: Command, request_id: str = "") -> Outcome:
+    async def change(
+        self, command: Command, request_id: str = "", client: Hashable = None
+    ) -> Outcome:
         """The outcome of `propose`, whose errors are raised."""
         promise: Promise[Outcome] = Promise()
-        self.propose(command, request_id, promise.settle)
+        self.propose(command, request_id, promise.settle, client)
         self.proceed()
         return await promise.wait()
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import accumulate, groupby
 from typing import Any, TypeAlias
 
 import trio
@@ -41,18 +43,17 @@ class Watcher:
         self._news = trio.Event()
         self._over = False
 
-    def tell(self, topic: str, event: WatchedEvent) -> None:
-        if topic in self._topics:
-            size_bytes = RECORD_OVERHEAD_BYTES
-            if isinstance(event, Happening):
-                size_bytes = event.record.size_bytes
-            # Once some are missed, so are all until that is told: events stay in their order.
-            if self._missed or self._unread_bytes + size_bytes > MAX_EVENTS_BYTES:
-                self._missed += 1
-            else:
-                self._unread.append((event, size_bytes))
-                self._unread_bytes += size_bytes
-            self._news.set()
+    def tell(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
+        """`sizes`: the bytes that each counts. No step of Python's is taken for each of them."""
+        if topic not in self._topics:
+            return
+        # Once some are missed, so are all until that is told: events stay in their order.
+        room_bytes = 0 if self._missed else MAX_EVENTS_BYTES - self._unread_bytes
+        fitting = bisect_right(list(accumulate(sizes)), room_bytes)
+        self._unread.extend(zip(events, sizes[:fitting], strict=False))
+        self._unread_bytes += sum(sizes[:fitting])
+        self._missed += len(events) - fitting
+        self._news.set()
 
     def end(self) -> None:
         self._over = True
@@ -86,6 +87,8 @@ class Watching:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._watchers: list[Watcher] = []
+        self._happened: list[Happening] = []
+        """In the entries that are being applied: thousands, each for every watcher."""
         self._machine = replica.applier.machine
         self._replaced = self._machine.replaced
         replica.observers.append(self._follow)
@@ -106,8 +109,9 @@ class Watching:
             self._attach()
 
     def tell(self, topic: str, event: WatchedEvent) -> None:
+        self._tell_what_happened()
         for watcher in self._watchers:
-            watcher.tell(topic, event)
+            watcher.tell(topic, [event], [RECORD_OVERHEAD_BYTES])
 
     async def run(self) -> None:
         """Until cancelled, as the node is; then nothing more will come."""
@@ -121,10 +125,11 @@ class Watching:
         self._machine.watch(None)
         self._machine = self._replica.applier.machine
         self._replaced = self._machine.replaced
-        self._machine.watch(self._happened if self._watchers else None)
+        self._machine.watch(self._happened.append if self._watchers else None)
 
     def _follow(self) -> None:
         """Another state, installed or restored, whatever has happened in between."""
+        self._tell_what_happened()
         machine = self._replica.applier.machine
         if self._machine is machine and self._replaced == machine.replaced:
             return
@@ -132,8 +137,13 @@ class Watching:
         for topic in ("queue", "session"):
             self.tell(topic, {"event": "missed", "count": None})
 
-    def _happened(self, happening: Happening) -> None:
-        self.tell("queue" if isinstance(happening.record, Task) else "session", happening)
+    def _tell_what_happened(self) -> None:
+        for kind, run in groupby(self._happened, lambda each: type(each.record)):
+            events = list(run)
+            sizes = [each.record.size_bytes for each in events]
+            for watcher in self._watchers:
+                watcher.tell("queue" if kind is Task else "session", events, sizes)
+        self._happened.clear()
 
     def _notice(self, notice: Notice) -> None:
         if not self._watchers:

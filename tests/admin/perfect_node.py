@@ -61,7 +61,7 @@ class Node:
         if not self.leads:
             raise NotLeader("not the leader", leader_id="n2", leader_addr="h:1")
 
-    async def change(self, command: Command, request_id: str) -> Outcome:
+    async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         await trio.lowlevel.checkpoint()
         validate(command, request_id)
         self.require_leader()
@@ -74,6 +74,7 @@ class Node:
         command: Command,
         request_id: str,
         settle: Callable[[Outcome | NefiaError], None],
+        client: object,
     ) -> None:
         validate(command, request_id)
         self.require_leader()

@@ -37,8 +37,11 @@ from tests.waiting import until
 
 KINDS = {"sh", "console", "text", "yaml", "json", "toml", "ini", "python", "conf"}
 PROGRAMS = {
-    "worker.py": "test_worker_docs.py",
-    "worker.sh": "test_worker_docs.py",
+    "worker.py": "work_trials.py",
+    "worker.sh": "work_trials.py",
+    "tick.sh": "work_trials.py",
+    "report.service": "work_trials.py",
+    "report.timer": "work_trials.py",
     "beacon.py": "test_reactor.py",
     "signature.py": "test_reactor.py",
     "counter.py": "test_embedding.py",

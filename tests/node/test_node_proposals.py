@@ -10,7 +10,7 @@ from nefia.base.errors import NefiaError, NoLeader, NoQuorum, OutcomeUnknown, Ov
 from nefia.node.proposals import (
     MAX_BATCH_BYTES,
     MAX_BATCH_CHANGES,
-    MAX_UNSETTLED,
+    MAX_WAITING,
     Proposals,
 )
 from nefia.state.commands import AdvanceTime, Batch, Change, ClaimTasks, NewTask, PushTasks
@@ -65,7 +65,7 @@ def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
 
 
 def test_too_many_are_refused_until_some_have_ended() -> None:
-    proposals = filled(MAX_UNSETTLED, [])
+    proposals = filled(MAX_WAITING, [])
     _, batch = proposals.next_batch(0)  # in the log, but not settled
     with pytest.raises(Overloaded):
         proposals.add(AdvanceTime(), "", lambda _: None, deadline=math.inf)
@@ -99,3 +99,11 @@ def test_what_is_not_in_the_log_can_be_refused_without_a_trace() -> None:
     proposals.fail_waiting(gone)
     assert ends == [gone, gone]
     assert not proposals
+
+
+def test_a_greedy_client_neither_delays_nor_shuts_out_another() -> None:
+    proposals = filled(MAX_WAITING, [])
+    for name in "ab":
+        proposals.add(AdvanceTime(), name, lambda _: None, math.inf, client="modest")
+    _, batch = proposals.next_batch(0)
+    assert [change.request_id for change, _ in batch[:5]] == ["r0", "a", "r1", "b", "r2"]

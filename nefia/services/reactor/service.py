@@ -273,7 +273,7 @@ class Running:
         if not tasks:
             return "unmatched"
         try:
-            outcome = await self._node.replica.change(PushTasks(tasks))
+            outcome = await self._node.replica.change(PushTasks(tasks), client=self)
         except (InvalidArgument, TooLarge) as error:
             raise type(error)(
                 f"a rule makes a task of it that cannot be: {error.message}"
