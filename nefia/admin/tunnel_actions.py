@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
-from nefia.base.asking import who_asks
+from nefia.base.asking import client_who_asks, who_asks
 from nefia.base.errors import InvalidArgument, NotFound, Overloaded
 from nefia.base.text import format_address, format_instant
 from nefia.node.node import Node
@@ -99,7 +99,7 @@ class TunnelActions:
     ) -> dict[str, Any]:
         """`what` the history says that the peer is; "" for nothing."""
         replica, before = self._node.replica, tunnel.shared.register().peers
-        outcome = await replica.change(command, request_id)
+        outcome = await replica.change(command, request_id, client_who_asks())
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
         assert isinstance(outcome, TunnelOutcome)

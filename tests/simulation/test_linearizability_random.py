@@ -40,7 +40,7 @@ class Truth:
     now: float = 0.0
     state: Machine = field(factory=Machine)
 
-    async def change(self, command: Command, request_id: str) -> Outcome:
+    async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         change = Change(round(self.now * 1000), request_id, command)
         return self.state.apply(self.state.applied_index + 1, [change])[0]
 

@@ -66,7 +66,7 @@ class FakeNode:
     def machine(self) -> Machine:
         return self.driver.machine
 
-    async def change(self, command: Command) -> Outcome:
+    async def change(self, command: Command, client: object = None) -> Outcome:
         await trio.lowlevel.checkpoint()
         validate(command)
         if self.gate is not None:

@@ -216,7 +216,7 @@ async def test_events_in_flight_are_bounded() -> None:
     running = most = 0
 
     class Counting(FakeNode):
-        async def change(self, command: Command) -> Outcome:
+        async def change(self, command: Command, client: object = None) -> Outcome:
             nonlocal running, most
             running, most = running + 1, max(most, running + 1)
             try:
