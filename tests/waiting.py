@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import trio
@@ -18,14 +19,23 @@ TRIO_POLL_SECONDS = 0.001
 """Less, since tests in simulated time measure with it."""
 
 
-def until(condition: Callable[[], Any], what: str, seconds: float = LIMIT_SECONDS) -> Any:
+def until(
+    condition: Callable[[], Any],
+    what: str,
+    seconds: float = LIMIT_SECONDS,
+    pause: float = POLL_SECONDS,
+) -> Any:
     """The first true value of `condition()`."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         if value := condition():
             return value
-        time.sleep(POLL_SECONDS)
+        time.sleep(pause)
     raise AssertionError(f"not within {seconds:g} s: {what}")
+
+
+at_leisure = partial(until, pause=0.1)
+"""Where to ask often would disturb what is measured."""
 
 
 async def eventually(condition: Callable[[], object], seconds: float = LIMIT_SECONDS) -> float:

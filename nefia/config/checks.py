@@ -348,6 +348,23 @@ def _addresses(config: Config) -> Iterator[Finding]:
             )
 
 
+def _flows(config: Config) -> Iterator[Finding]:
+    """A machine has one table of connections, and one conntrackd."""
+    named = ""
+    for number, service in _of_kind(config, AddressConfig):
+        flows, key = f"services[{number}].flows", f"services[{number}].flows_interface"
+        if service.flows and not config.cluster.enabled:
+            sentence = "needs a cluster, whose nodes could take them over; leave it out"
+            yield Finding((flows, "cluster.enabled"), sentence)
+        if service.flows_interface is None:
+            continue
+        named = named or service.flows_interface
+        if not service.flows:
+            yield Finding((key, flows), "does nothing by itself; write flows: true beside it")
+        elif service.flows_interface != named:
+            yield Finding((key,), f"is not {named}, as above; all flows go one way, so name one")
+
+
 def _host(address: str) -> str | None:
     try:
         return parse_address(address)[0]
@@ -457,6 +474,7 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     _admin_group,
     _tunnels,
     _addresses,
+    _flows,
     _commands,
     _one_reactor,
     _reactor_files,

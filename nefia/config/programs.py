@@ -15,7 +15,7 @@ from typing import TypeAlias
 from nefia.config.keys import Texts, settings_of
 from nefia.config.reactor import ExecConfig, ReactorConfig
 from nefia.config.schema import Config, ServiceConfig
-from nefia.config.services import WireguardConfig
+from nefia.config.services import FLOWS_NEED, WireguardConfig, with_flows
 
 CommandLine: TypeAlias = Sequence[str]
 
@@ -46,6 +46,8 @@ SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 def lacking(config: Config) -> list[str]:
     """Programs and scripts that the services run and this machine does not have."""
     named = {word for service in config.services for _, word in run_by(service)}
+    if with_flows(config.services):
+        named.update(FLOWS_NEED)
     return sorted(word for word in named if not (shutil.which(word) or os.path.exists(word)))
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from attrs import field, frozen
 
 from nefia.base.text import WrongValue
 from nefia.config.keys import (
+    BOOLEAN,
     DIAL_ADDRESS,
     PATH,
     TEXT,
@@ -34,6 +36,8 @@ SHORTEST_KEEPALIVE = "1s"
 LONGEST_KEEPALIVE = "18h"
 MAX_INTERFACE_CHARACTERS = 15
 """The kernel's limit."""
+FLOWS_NEED = {"conntrackd": "conntrackd", "nft": "nftables"}
+"""The programs that `flows` needs, and their packages."""
 
 _INTERFACE = re.compile(rf"[!-.0-9;-~]{{1,{MAX_INTERFACE_CHARACTERS}}}")
 
@@ -178,10 +182,27 @@ class AddressConfig(ServiceBase):
         )
     )
     interface: str = field(metadata=described(_INTERFACE_NAME, None, "The interface that gets it."))
+    flows: bool = setting(
+        BOOLEAN,
+        False,
+        "Connections through this gateway survive a failover: all of them, whichever address says "
+        "so. It needs conntrackd and nftables on every node.",
+    )
+    flows_interface: str | None = setting(
+        optional(_INTERFACE_NAME, absent=None),
+        "",
+        "Where the nodes tell each other of connections, by multicast that is neither encrypted "
+        "nor authenticated. Empty: the interface that has `advertise_addr`.",
+    )
 
     @property
     def ip(self) -> str:
         return self.address.partition("/")[0]
+
+
+def with_flows(services: Iterable[ServiceBase]) -> list[AddressConfig]:
+    """The addresses that say `flows: true`."""
+    return [each for each in services if isinstance(each, AddressConfig) and each.flows]
 
 
 @frozen(kw_only=True)

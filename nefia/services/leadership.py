@@ -31,7 +31,7 @@ from nefia.config import ServiceConfig
 from nefia.config.services import YIELD
 from nefia.node.leading import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
 from nefia.node.node import Node
-from nefia.services.interface import Bound, Guard, Service, ServiceState, Tenure, Vitals
+from nefia.services.interface import Bound, Guard, Prelude, Service, ServiceState, Tenure, Vitals
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
@@ -74,7 +74,9 @@ class Leadership(LeaderServices):
         guard: Guard | None,
         bound: Bound = lambda gone_by: None,
         vitals: Vitals | None = None,
+        prelude: Prelude | None = None,
     ) -> None:
+        self._prelude = prelude
         self._guard = guard
         self._vitals = vitals or Vitals()
         self._node = node
@@ -367,6 +369,8 @@ class Leadership(LeaderServices):
 
             if self._guard is not None:
                 nursery.start_soon(heed, self._guard)
+            if self._prelude is not None:
+                await nursery.start(self._prelude)
             nursery.start_soon(self.supervisor.run, tenure)
             await self._stop_wanted.wait()
             nursery.cancel_scope.cancel()

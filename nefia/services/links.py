@@ -11,7 +11,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.services.guard.netlink import DUMP, NETLINK_ROUTE, message
+from nefia.services.guard.netlink import DUMP, NETLINK_ROUTE, attributes_in, message
 
 RETRY_SECONDS = 1.0
 MAX_EVENT_BYTES = 64 * 1024
@@ -22,7 +22,6 @@ _NAME = 3  # IFLA_IFNAME
 _UP, _LOWER_UP = 0x1, 0x10000
 _HEADER = struct.Struct("=IHHII")
 _LINK = struct.Struct("=BxHiII")
-_ATTRIBUTE = struct.Struct("=HH")
 
 _log = structlog.get_logger("nefia.services")
 
@@ -97,14 +96,4 @@ def _messages(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _name_in(body: bytes) -> str:
-    start = _LINK.size
-    while start < len(body):
-        length, kind = _ATTRIBUTE.unpack_from(body, start)
-        if kind == _NAME:
-            return (
-                body[start + _ATTRIBUTE.size : start + length]
-                .rstrip(b"\0")
-                .decode(errors="replace")
-            )
-        start += length + -length % 4
-    return ""
+    return attributes_in(body[_LINK.size :]).get(_NAME, b"").rstrip(b"\0").decode(errors="replace")

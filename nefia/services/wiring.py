@@ -15,6 +15,7 @@ from nefia.config.reactor import ReactorConfig
 from nefia.config.services import AddressConfig, WireguardConfig
 from nefia.node.node import Node
 from nefia.services.fitness import SelfExamination
+from nefia.services.flows import Flows
 from nefia.services.health import Health
 from nefia.services.interface import Guard, Service
 from nefia.services.leadership import Leadership
@@ -54,6 +55,7 @@ class Equipment:
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
         self._health = Health(node.replica.raft.node_id, clock)
+        self.flows = Flows(node, clock, self._configs)
         self._leadership = node.services = Leadership(
             node,
             clock,
@@ -61,12 +63,14 @@ class Equipment:
             guard=guard,
             bound=self._bound,
             vitals=self._health,
+            prelude=self.flows.serve,
         )
         self._examination = SelfExamination(node.roster, clock, self._configs, guard, self._health)
         if node.may_lead:
             self._introduce()
             nursery.start_soon(self._health.run)
             nursery.start_soon(self._examination.run)
+            nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)
         if guard is not None:
             nursery.start_soon(keep_recipients, node, guard, clock)
@@ -90,6 +94,7 @@ class Equipment:
         await self._leadership.reconfigure(services, self._make)
         self._node.roster.say(services=tuple(each.name for each in services))
         self._examination.take(services)
+        self.flows.take(services)
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):

@@ -14,6 +14,7 @@ import pytest
 from nefia import config
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config, checks
+from nefia.config.programs import lacking
 from nefia.config.wg_quick import MAX_FILE_BYTES, MAX_PEERS, Hub, HubPeer, parse_hub, read_hub
 
 SECRET = "k" * 43 + "="
@@ -82,6 +83,22 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Place:
 def floating(**values: Any) -> dict[str, Any]:
     own = {"name": "floating", "kind": "address", "address": "192.0.2.10/24", "interface": "eth0"}
     return own | values
+
+
+def test_flows_lack_conntrackd_which_keeps_no_daemon_from_starting(place: Place) -> None:
+    assert lacking(place.load(floating())) == []
+    assert lacking(place.load(floating(flows=True))) == ["conntrackd", "nft"]
+    (place.bin / "conntrackd").touch(mode=0o755)
+    assert lacking(place.load(floating(flows=True))) == ["nft"]
+
+
+def test_flows_go_one_way_within_a_cluster(place: Place) -> None:
+    first = floating(flows=True, flows_interface="eth1")
+    second = first | {"name": "other", "address": "192.0.2.11/24"}
+    assert place.mistakes(first, second) == []
+    assert "is not eth1" in place.mistake(first, second | {"flows_interface": "eth2"})
+    assert "write flows: true" in place.mistake(first | {"flows": False})
+    assert "needs a cluster" in place.mistake(first, enabled=False)
 
 
 def test_a_good_tunnel(place: Place) -> None:

@@ -12,7 +12,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import TypeAlias
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
@@ -47,6 +47,16 @@ _ALIGNMENT = 4
 def attribute(kind: int, value: bytes) -> bytes:
     size = _ATTRIBUTE.size + len(value)
     return _ATTRIBUTE.pack(size, kind) + value + bytes(-size % _ALIGNMENT)
+
+
+def attributes_in(content: bytes) -> dict[int, bytes]:
+    """The values of attributes that follow each other, by their kind."""
+    values, start = {}, 0
+    while start < len(content):
+        size, kind = _ATTRIBUTE.unpack_from(content, start)
+        values[kind] = content[start + _ATTRIBUTE.size : start + size]
+        start += size + -size % _ALIGNMENT
+    return values
 
 
 def message(kind: int, flags: int, *body: bytes) -> bytes:
@@ -147,6 +157,21 @@ class Netlink:
                 attributes = bytes(self._answer[start + _ADDRESS_HEADER.size : end])
                 found |= (
                     index == link and prefix == address.network.prefixlen and wanted in attributes
+                )
+        return found
+
+    def addresses(self) -> list[tuple[int, Interface]]:
+        """All of this machine, each behind the index of its interface. Raises OSError."""
+        header = _ADDRESS_HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
+        self._socket.send(message(_GET_ADDRESS, DUMP, header))
+        found = []
+        for kind, start, end in self._answers():
+            if kind == _NEW_ADDRESS and self._answer[start] in (socket.AF_INET, socket.AF_INET6):
+                _, prefix, _, _, index = _ADDRESS_HEADER.unpack_from(self._answer, start)
+                values = attributes_in(bytes(self._answer[start + _ADDRESS_HEADER.size : end]))
+                # Where there are both, the second may be the other end's.
+                found.append(
+                    (index, ip_interface((values.get(_LOCAL) or values[_ADDRESS], prefix)))
                 )
         return found
 

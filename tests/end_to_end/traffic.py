@@ -1,0 +1,145 @@
+"""TCP connections between two hosts, and what becomes of them.
+
+Both ends of all of them are in one thread of this process: a socket stays in the network namespace
+in which it was made. Streams are paced, so that they cost next to nothing.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import socket
+import time
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from attrs import define, frozen
+
+from tests.hosts import Host
+from tests.opened import Opened
+from tests.waiting import LIMIT_SECONDS, at_leisure
+
+TICK_SECONDS = 0.02
+PIECE = bytes(1000)
+"""What a stream sends at each tick."""
+CLONE_NEWNET = 0x40000000
+
+
+@frozen
+class Habit:
+    """Who sends, and whether all the time or only when the failover is over."""
+
+    client_sends: bool
+    streams: bool
+
+
+HABITS = {
+    "download": Habit(client_sends=False, streams=True),
+    "upload": Habit(client_sends=True, streams=True),
+    "idle, client first": Habit(client_sends=True, streams=False),
+    "idle, server first": Habit(client_sends=False, streams=False),
+}
+
+
+def socket_on(
+    host: Host, family: int = socket.AF_INET, kind: int = socket.SOCK_STREAM
+) -> socket.socket:
+    def make() -> socket.socket:
+        with Path(f"/proc/{host.pid}/ns/net").open() as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+        return socket.socket(family, kind)
+
+    with ThreadPoolExecutor(1) as thread:  # which alone changes its namespace, and then ends
+        return thread.submit(make).result()
+
+
+@define
+class Conversation:
+    """One connection. It has survived if a last word, behind all else, is heard and answered.
+
+    `silence`: the longest that the receiver has waited for what was due, in seconds.
+    """
+
+    sender: socket.socket
+    receiver: socket.socket
+    streams: bool
+    silence: float = 0.0
+    survived: bool = False
+    is_broken: bool = False
+    _waits_since: float | None = None
+    _has_ended: bool = False
+
+    def tick(self, *, ending: bool) -> None:
+        if self.survived or self.is_broken or not (self.streams or ending):
+            return
+        self._waits_since = self._waits_since or time.monotonic()
+        try:
+            with suppress(BlockingIOError):
+                if self._has_ended:
+                    self.survived = self.sender.recv(1) == b"!"
+                else:
+                    self.sender.send(b"?" if ending else PIECE)
+                    self._has_ended = ending
+            with suppress(BlockingIOError):
+                if self.receiver.recv(1 << 20).endswith(b"?"):
+                    self.receiver.send(b"!")
+                now = time.monotonic()
+                self.silence, self._waits_since = max(self.silence, now - self._waits_since), now
+        except OSError:
+            self.is_broken = True
+
+
+class Traffic(Opened):
+    """A connection of each habit to each of `targets`, the server's addresses and ports by name."""
+
+    def __init__(self, client: Host, server: Host, targets: Mapping[str, tuple[str, int]]) -> None:
+        self._client, self._server, self._targets = client, server, targets
+        self._ending = self._closing = False
+        self.all: dict[tuple[str, str], Conversation] = {}
+        self.ports: list[int] = []
+        """The client's."""
+
+    def open(self, stack: ExitStack) -> None:
+        for way, target in self._targets.items():
+            for name, habit in HABITS.items():
+                client, server = self._connect(stack, target)
+                ends = (client, server) if habit.client_sends else (server, client)
+                self.all[way, name] = Conversation(*ends, habit.streams)
+        ticking = stack.enter_context(ThreadPoolExecutor(1)).submit(self._tick)
+        stack.callback(ticking.result)
+        stack.callback(setattr, self, "_closing", True)
+
+    def _connect(
+        self, stack: ExitStack, at: tuple[str, int]
+    ) -> tuple[socket.socket, socket.socket]:
+        family = socket.AF_INET6 if ":" in at[0] else socket.AF_INET
+        client = stack.enter_context(socket_on(self._client, family))
+        with socket_on(self._server, family) as listener:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind(at)
+            listener.listen()
+            for each in (client, listener):
+                each.settimeout(LIMIT_SECONDS)
+            client.connect(at)
+            server = stack.enter_context(listener.accept()[0])
+        for each in (client, server):
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            each.setblocking(False)
+        self.ports.append(client.getsockname()[1])
+        return client, server
+
+    def _tick(self) -> None:
+        while not self._closing:
+            for each in self.all.values():
+                each.tick(ending=self._ending)
+            time.sleep(TICK_SECONDS)
+
+    def end(self, seconds: float = LIMIT_SECONDS) -> list[tuple[str, str]]:
+        """Each says its last word. Returns those that have no answer within so long."""
+        self._ending = True
+        with suppress(AssertionError):
+            at_leisure(
+                lambda: all(c.survived or c.is_broken for c in self.all.values()), "", seconds
+            )
+        return [name for name, each in self.all.items() if not each.survived]

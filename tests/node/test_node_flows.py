@@ -1,0 +1,142 @@
+"""What conntrackd is asked, when, and what is said of it. end_to_end/test_flows has a real one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from ipaddress import ip_interface
+from pathlib import Path
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.errors import ServiceFailed
+from nefia.config.services import AddressConfig, WireguardConfig
+from nefia.services import conntrackd, flows
+from nefia.services.conntrackd import CacheFigures, Control, SyncLink
+from nefia.services.flows import LOOK_SECONDS, Flows
+from nefia.state.commands import AcquireTenure
+from tests.node.cluster import Cluster
+
+ADDRESS = AddressConfig(
+    name="a", address="192.0.2.10/24", interface="eth0", flows=True, flows_interface="eth0"
+)
+TUNNEL = WireguardConfig(name="t", config=Path("wg0.conf"))
+RESEND = [Control.FLUSH_EXTERNAL, Control.READ_KERNEL, Control.SEND_ALL]
+
+
+class Gateway:
+    """The flows of n2, which follows; with the addresses and the conntrackd of its machine."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.flows = Flows(cluster.up["n2"].node, cluster.up["n2"].clock, [ADDRESS, TUNNEL])
+        self.addresses = [("eth0", "fd00::2/64"), ("eth0", "192.0.2.2/24")]
+        self.asked: list[Control] = []
+        self.text = self.trouble = ""
+
+    def links(self, cluster_id: str) -> list[SyncLink]:
+        return [SyncLink(cluster_id, name, 1, ip_interface(at)) for name, at in self.addresses]
+
+    async def configure(self, link: SyncLink, ignored: Iterable[str]) -> bool:
+        before, self.text = self.text, conntrackd.configuration(link, ignored)
+        return before != self.text
+
+    async def ask(self, control: Control) -> None:
+        await self.figures()
+        self.asked.append(control)
+
+    async def figures(self) -> CacheFigures:
+        if self.trouble == "has not answered":
+            await trio.sleep_forever()
+        if self.trouble == "does not run":
+            raise ServiceFailed("conntrackd does not run")
+        packets = 0 if self.trouble == "hears no other node" else int(trio.current_time())
+        return CacheFigures(0, conntrackd.MAX_FLOWS if self.trouble == "is full" else 0, packets)
+
+
+async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
+    """This clock would not wait for a thread."""
+    return function(*arguments)
+
+
+@pytest.fixture
+async def gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Gateway:
+    made = Gateway(cluster)
+    # Each second of a cluster takes its time, also on this clock.
+    for name in ("RESEND_SECONDS", "PATIENCE_SECONDS", "PURGE_SECONDS"):
+        monkeypatch.setattr(flows, name, 3 * LOOK_SECONDS)
+    for name in ("configure", "ask", "figures"):
+        monkeypatch.setattr(conntrackd, name, getattr(made, name))
+    monkeypatch.setattr(flows, "_links_here", made.links)
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(flows, "HAS_SERVED", tmp_path / "has-served")
+    cluster.nursery.start_soon(made.flows.run)
+    await trio.sleep(2 * LOOK_SECONDS)
+    return made
+
+
+async def serve(gateway: Gateway, seconds: float) -> list[Control]:
+    """A tenure of so long; what was done by the time that services could start."""
+    async with trio.open_nursery() as nursery:
+        with trio.fail_after(flows.COMMIT_SECONDS + 0.1):
+            await nursery.start(gateway.flows.serve)
+        before = [*gateway.asked]
+        nursery.cancel_scope.deadline = trio.current_time() + seconds
+    return before
+
+
+async def test_a_tenure_begins_with_the_commit_and_resends_all(gateway: Gateway) -> None:
+    assert Control.COMMIT in await serve(gateway, 1.5 * flows.RESEND_SECONDS)
+    assert gateway.asked == [Control.COMMIT, *RESEND, *RESEND]
+
+
+@pytest.mark.parametrize(
+    "trouble", ["does not run", "has not answered", "hears no other node", "is full"]
+)
+async def test_trouble_holds_up_nothing_and_is_said_while_it_lasts(
+    gateway: Gateway, trouble: str
+) -> None:
+    gateway.trouble = trouble
+    await serve(gateway, flows.PATIENCE_SECONDS + 3 * LOOK_SECONDS)
+    assert f"may not survive a failover, since conntrackd {trouble}" in gateway.flows.warning
+    gateway.trouble = ""
+    await trio.sleep(flows.PATIENCE_SECONDS + LOOK_SECONDS)
+    assert not gateway.flows.warning
+
+
+@pytest.mark.parametrize(("has_served", "another_serves"), [(1, 1), (1, 0), (0, 1)])
+async def test_the_kernel_is_purged_only_of_a_tenure_that_has_a_successor(
+    cluster: Cluster, gateway: Gateway, has_served: int, another_serves: int
+) -> None:
+    if has_served:
+        await serve(gateway, 1)
+    if another_serves:
+        await cluster.up["n1"].node.replica.change(AcquireTenure(cluster.up["n1"].raft.term))
+    await trio.sleep(flows.PURGE_SECONDS - 1.5 * LOOK_SECONDS)
+    assert Control.FLUSH_KERNEL not in gateway.asked
+    assert (Control.FLUSH_INTERNAL in gateway.asked) == has_served * another_serves
+    await trio.sleep(4 * LOOK_SECONDS)
+    assert gateway.asked.count(Control.FLUSH_KERNEL) == has_served * another_serves
+
+
+async def test_own_and_floating_addresses_are_ignored_whoever_leads(gateway: Gateway) -> None:
+    before = gateway.text
+    for line in ("4_interface 192.0.2.2", "6_address fd00::2", "4_address 192.0.2.10"):
+        assert f"IPv{line}\n" in before
+    gateway.addresses[:0] = [("eth0", ADDRESS.address), ("wg0", "10.77.0.1/24")]
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert gateway.text == before
+    gateway.addresses.append(("eth1", "10.88.0.2/24"))
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert "IPv4_address 10.88.0.2\n" in gateway.text
+
+
+async def test_a_reload_is_heeded_within_a_tenure(gateway: Gateway, nursery: trio.Nursery) -> None:
+    gateway.flows.take([evolve(ADDRESS, flows=False)])
+    await nursery.start(gateway.flows.serve)
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert (gateway.asked, gateway.flows.status()) == ([], None)
+    gateway.flows.take([evolve(ADDRESS, flows_interface="eth9")])
+    await trio.sleep(LOOK_SECONDS)
+    assert gateway.asked == RESEND
+    assert "no address of its own on eth9" in gateway.flows.warning
