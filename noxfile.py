@@ -93,6 +93,7 @@ PROOFS = {
     "siege": "siege",
     "alerts": "webhooks outage --seconds 600",
     "heard": "webhooks failovers --rounds 10",
+    "flows": "flows_table --sites nefia nefia-tunnel",
     "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
     "damping": "fitness_trials kills flapping",
 }
