@@ -24,6 +24,9 @@ from nefia.services.interface import Guard
 
 GUARD_GRACE_SECONDS = 1.0
 """A guard that has died is followed by the next, and a clean-up is done, within so long, mostly."""
+FIRST_GUARD_SECONDS = 3.0
+"""The first starts beside the daemon, and often all else on the machine. A founder that made way
+for that would no longer be where the operator adds the next node."""
 FILES_SECONDS = 5.0
 """From one look at the files to the next, and how long one may take."""
 MAX_HUNG_LOOKS = 2
@@ -96,7 +99,8 @@ class SelfExamination:
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
-            with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as patience:
+            seconds = GUARD_GRACE_SECONDS if self._roster.own.is_examined else FIRST_GUARD_SECONDS
+            with self._clock.deadline_scope(self._clock.now() + seconds) as patience:
                 await guard.available()
             if patience.cancelled_caught:
                 self._note("guard", "its guard is missing, or still cleans up")
