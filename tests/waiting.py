@@ -14,7 +14,8 @@ from typing import Any
 import trio
 
 LIMIT_SECONDS = 60.0
-POLL_SECONDS = 0.005
+POLL_SECONDS, MAX_POLL_SECONDS = 0.005, 0.05
+"""It grows with the wait: to ask daemons takes the processor that they need."""
 TRIO_POLL_SECONDS = 0.001
 """Less, since tests in simulated time measure with it."""
 
@@ -26,8 +27,8 @@ def until(
     pause: float = POLL_SECONDS,
 ) -> Any:
     """The first true value of `condition()`."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    began = time.monotonic()
+    while (waited := time.monotonic() - began) < seconds:
         if value := condition():
             return value
         time.sleep(pause)

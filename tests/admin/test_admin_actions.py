@@ -346,7 +346,7 @@ class TestForwarding:
     async def test_other_errors_are_not_forwarded(
         self, node: Node, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        async def no_leader(command: Command, request_id: str) -> Outcome:
+        async def no_leader(command: Command, request_id: str, client: object) -> Outcome:
             raise NoLeader("nobody leads")
 
         monkeypatch.setattr(node, "change", no_leader)

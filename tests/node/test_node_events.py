@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Hashable
 from typing import Any
 
 import pytest
@@ -82,10 +83,10 @@ async def through_a_leader_that_cannot(own: Reacting, kind: type[Command]) -> li
     replica = own.cluster.up["n2"].node.replica
     change = replica.change
 
-    async def refusing(command: Command, request_id: str = "") -> Outcome:
+    async def refusing(command: Command, request_id: str = "", client: Hashable = None) -> Outcome:
         if isinstance(command, kind) and getattr(command, "service", MEMORY) == MEMORY:
             raise Overloaded("not now")
-        return await change(command, request_id)
+        return await change(command, request_id, client)
 
     replica.change = refusing  # type: ignore[method-assign]
     await own.cluster.ask("n1", "transfer_leader", to="n2")

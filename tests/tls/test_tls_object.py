@@ -91,13 +91,21 @@ class Wire:
             self.to_client.write(self.from_server.read()),
         )
 
-    def handshake(self) -> Wire:
-        for end in (self.client, self.server):
-            with pytest.raises(ssl.SSLWantReadError):
-                end.do_handshake()
+    def finish_client(self) -> None:
+        """A server that prefers another group asks for a second hello (RFC 8446, 4.1.4)."""
+        for _ in range(3):
+            with suppress(ssl.SSLWantReadError):
+                self.client.do_handshake()
+                self.carry()
+                return
             self.carry()
-        self.client.do_handshake()
-        self.carry()
+            with pytest.raises(ssl.SSLWantReadError):
+                self.server.do_handshake()
+            self.carry()
+        raise AssertionError("the handshake does not end")
+
+    def handshake(self) -> Wire:
+        self.finish_client()
         self.server.do_handshake()
         return self
 
@@ -262,12 +270,7 @@ def test_a_certificate_that_the_library_cannot_read(
     client.check_hostname = False
     client.load_cert_chain(files.cert, files.key)
     wire = Wire(client.wrap_bio, ours(context))
-    for end in (wire.client, wire.server):
-        with pytest.raises(ssl.SSLWantReadError):
-            end.do_handshake()
-        wire.carry()
-    wire.client.do_handshake()
-    wire.carry()
+    wire.finish_client()
     with suppress(ssl.SSLError):
         wire.server.do_handshake()
     with pytest.raises(ssl.SSLError, match=r"cannot be understood \(InvalidVersion"):
