@@ -31,7 +31,7 @@ def until(
     while (waited := time.monotonic() - began) < seconds:
         if value := condition():
             return value
-        time.sleep(pause)
+        time.sleep(max(pause, min(waited / 20, MAX_POLL_SECONDS)))
     raise AssertionError(f"not within {seconds:g} s: {what}")
 
 

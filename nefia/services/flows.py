@@ -21,11 +21,11 @@ from nefia.base.errors import ServiceFailed
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.services import AddressConfig, WireguardConfig, with_flows
+from nefia.node.leading import SERVICE
 from nefia.node.node import Node
 from nefia.services import conntrackd
 from nefia.services.conntrackd import CacheFigures, Control, SyncLink
 from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink
-from nefia.services.leadership import SERVICE
 
 COMMIT_SECONDS = 2.0
 """How long services wait for the commit, which goes on without them if it needs more."""

@@ -43,7 +43,7 @@ PROGRAMS = {
     "report.service": "work_trials.py",
     "report.timer": "work_trials.py",
     "beacon.py": "test_reactor.py",
-    "signature.py": "test_reactor.py",
+    "signature.py": "webhooks.py",
     "counter.py": "test_embedding.py",
     "floating_ip.py": "test_recipes.py",
     "hub.conf": "test_recipes.py",

@@ -117,7 +117,8 @@ def test_killing_at_a_terminal(cluster: Cluster, leader: Daemon) -> None:
     assert report["missing"] == [leader.node_id]
     assert len(report["compared"]) == 2
     # The lease and the stop budget are waited out: longer than changes are missed.
-    assert report["services_gap_ms"] > report["gap_ms"] > report["usual_ms"]
+    # With the guard's proof, either may be back first.
+    assert min(report["services_gap_ms"], report["gap_ms"]) > report["usual_ms"]
     cluster.wait_healthy()
     assert_nothing_is_left(cluster)
 

@@ -64,12 +64,11 @@ def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
     assert [len(proposals.next_batch(0)[1]) for _ in range(2)] == [3, 0]
 
 
-def test_too_many_are_refused_until_some_have_ended() -> None:
+def test_too_many_are_refused_until_some_are_in_the_log() -> None:
     proposals = filled(MAX_WAITING, [])
-    _, batch = proposals.next_batch(0)  # in the log, but not settled
     with pytest.raises(Overloaded):
         proposals.add(AdvanceTime(), "", lambda _: None, deadline=math.inf)
-    batch[0][1].end(TimeOutcome())
+    proposals.next_batch(0)
     proposals.add(AdvanceTime(), "", lambda _: None, deadline=math.inf)
 
 
