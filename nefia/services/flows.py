@@ -126,8 +126,8 @@ class Flows:
                     link = await self._configure()
                     pause = LOOK_SECONDS
                     if link is not None:
-                        await self._examine(link)
                         await self._purge()
+                        await self._examine(link)
                         self._note("")
             except ServiceFailed as error:
                 self._note(f"{error.message}; {error.hint}")

@@ -108,6 +108,7 @@ async def test_trouble_holds_up_nothing_and_is_said_while_it_lasts(
 async def test_the_kernel_is_purged_only_of_a_tenure_that_has_a_successor(
     cluster: Cluster, gateway: Gateway, has_served: int, another_serves: int
 ) -> None:
+    gateway.trouble = "is full"  # which is no reason to keep them
     if has_served:
         await serve(gateway, 1)
     if another_serves:
