@@ -171,10 +171,16 @@ class Steward:
         is_done = False
         with self._clock.deadline_scope(self._clock.now() + WRITE_SECONDS), suppress(NefiaError):
             for command in commands:
-                await self._replica.change(command)
+                await self._commit(command)
             is_done = True
         self._is_behind |= not is_done
         self._roster.look()
+
+    async def _commit(self, command: Remember) -> None:
+        """Raises what `Replica.change` does, and its refusal."""
+        outcome = await self._replica.change(command)
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
 
     def _now_ms(self) -> int:
         return self._replica.cluster_ms(self._clock.now())
@@ -313,10 +319,8 @@ class Steward:
         return {"changed": changed, "service": services.view(name)}
 
     async def _order(self, command: Remember, detail: str, reason: str) -> None:
-        """Raises what `Replica.change` does, and its refusal."""
-        outcome = await self._replica.change(command)
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
+        """Raises as `_commit` does."""
+        await self._commit(command)
         self._roster.look()
         kind = MAINTENANCE if command.service == DRAINED else SERVICE
         node_id = command.key if command.service == DRAINED else self._replica.raft.node_id

@@ -90,6 +90,8 @@ MAX_ANSWER_BYTES = 512 * 1024
 # Of the whole state.
 
 MAX_MEMORIES = 4_096
+RESERVED_MEMORIES = 1_024
+"""Beyond those, for nefia's own: nothing that services learn keeps a node from being drained."""
 MAX_EVENTS = 1_000
 """Of the history; the oldest goes when one more comes."""
 MAX_SESSIONS = 100_000

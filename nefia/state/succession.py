@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from nefia.raft.timing import epoch_of
 from nefia.state.commands import AcquireTenure, PledgeTenure, ReleaseTenure, Remember
-from nefia.state.limits import MAX_MEMORIES
+from nefia.state.limits import MAX_MEMORIES, RESERVED_MEMORIES
 from nefia.state.records import Counters, Memory, Outcome, Refusal, TimeOutcome
 from nefia.state.tables import Table
 
@@ -68,10 +68,12 @@ class Succession:
 
     def remember(self, command: Remember, now: int) -> Outcome:
         place = command.service, command.key
-        self.own_changes += command.service.startswith(OWN_PREFIX)
+        is_own = command.service.startswith(OWN_PREFIX)
+        self.own_changes += is_own
+        most = MAX_MEMORIES + (RESERVED_MEMORIES if is_own else 0)
         is_new = command.value and place not in self.table.records
-        if is_new and len(self.table.records) >= MAX_MEMORIES:
-            return Refusal("overloaded", f"{MAX_MEMORIES} things are remembered already.")
+        if is_new and len(self.table.records) >= most:
+            return Refusal("overloaded", f"{most} things are remembered already.")
         self._note(place, command.value, now)
         return TimeOutcome()
 

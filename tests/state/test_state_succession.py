@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import AcquireTenure, PledgeTenure, ReleaseTenure, Remember
+from nefia.state.duty import DRAINED, YES
 from nefia.state.limits import MAX_MEMORIES
 from nefia.state.machine import Machine
 from nefia.state.records import Refusal
@@ -70,6 +71,8 @@ def test_only_so_much_is_remembered() -> None:
     assert refusal.code == "overloaded"
     driver.do(Remember("wg0", "7", "y"))  # what is known may still change
     assert driver.machine.succession.remembered("wg0")["7"] == "y"
+    driver.do(Remember(DRAINED, "n1", YES))
+    assert driver.machine.succession.remembered(DRAINED) == {"n1": YES}
 
 
 def test_both_are_in_snapshot_and_digest() -> None:

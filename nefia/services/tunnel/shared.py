@@ -14,6 +14,7 @@ from nefia.node.replica import Replica
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.endpoints import EndpointMemory
 from nefia.state.commands import Remember
+from nefia.state.records import Refusal
 
 
 class SharedState(EndpointMemory, Protocol):
@@ -37,7 +38,9 @@ class OfReplica:
         return self.replica.applier.machine.succession.remembered(self.service)
 
     async def remember(self, key: str, value: str) -> None:
-        await self.replica.change(Remember(self.service, key, value))
+        outcome = await self.replica.change(Remember(self.service, key, value))
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
 
     def register(self) -> Register:
         machine, members = self.replica.applier.machine, {}
