@@ -22,6 +22,8 @@ from nefia.state.tables import page_of
 
 TUNNEL = "tunnel"
 """The kind of the events in the history."""
+LEFT_OUT = "left_out"
+"""Shown as the state of an active peer that the hub cannot serve."""
 THREAD_SECONDS = 10.0
 MAX_THREADS = 2
 
@@ -35,8 +37,8 @@ _log = structlog.get_logger()
 class TunnelActions:
     """`params` are those of `tunnel_table`. All raise NefiaError.
 
-    Each looks at all peers, and so does an addition when it is applied: hundreds at once would hold
-    up heartbeats. So there is one of each kind at a time, and no removal waits for additions.
+    Each looks at all peers: hundreds at once would hold up heartbeats. So there is one of each
+    kind at a time, and no removal waits for additions.
     """
 
     def __init__(self, node: Node) -> None:
@@ -104,7 +106,7 @@ class TunnelActions:
             raise outcome.to_error()
         assert isinstance(outcome, TunnelOutcome)
         peer, after = outcome.peer, tunnel.shared.register()
-        in_effect = await tunnel.align()
+        in_effect = await tunnel.align() and not tunnel.leaves_out(peer.public_key)
         place = peer.service, peer.public_key
         if what and before.get(place) != after.peers.get(place):  # not of a repetition
             detail = f"{peer.name} of {peer.service} is {what}: {', '.join(peer.allowed_ips)}"
@@ -127,7 +129,7 @@ class TunnelActions:
             raise InvalidArgument(f"the tunnels are {', '.join(tunnels)}", hint=hint)
         tunnel = tunnels[name]
         hub, register = await tunnel.file(), tunnel.shared.register()
-        return tunnel, PeerDirectory(name, hub, register.of(name), register.time_ms)
+        return tunnel, PeerDirectory(name, hub, register.of(name, hub), register.time_ms)
 
     async def _aside(self, work: Callable[[], T]) -> T:
         with trio.move_on_after(THREAD_SECONDS):
@@ -143,7 +145,7 @@ class TunnelActions:
             "name": peer.name,
             "public_key": peer.public_key,
             "allowed_ips": peer.allowed_ips,
-            "state": peer.state.value,
+            "state": LEFT_OUT if tunnel.leaves_out(peer.public_key) else peer.state.value,
             "source": peer.source,
             "has_preshared_key": peer.has_preshared_key,
             "expires_at": format_instant(expires_ms) if expires_ms else None,

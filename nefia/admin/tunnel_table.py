@@ -36,7 +36,7 @@ def _networks(name: str, value: Any) -> tuple[str, ...]:
 _SERVICE = Parameter("service", TEXT, "Which tunnel; empty: the only one.", default="")
 _CHANGED = (
     '`{"peer": {...}, "changed": bool, "in_effect": bool}`; not in effect, it is committed all the '
-    "same, and the hub is down or could not be told yet"
+    "same, and the hub is down, could not be told yet, or has the peer `left_out`"
 )
 
 TUNNEL_ACTIONS = (

@@ -51,7 +51,7 @@ KEEPALIVE_SECONDS = 25
 """What wg(8) recommends behind NAT; a new hub can call a client only while the NAT knows it."""
 COLUMNS = ("name", "allowed_ips", "state", "endpoint", "latest_handshake", "received", "sent")
 WIDE_COLUMNS = (*COLUMNS, "source", "expires_at", "public_key")
-NOT_IN_EFFECT = "The hub is down, or could not be told yet: see nefia cluster status on the leader."
+NOT_IN_EFFECT = "This is not in effect on the hub: nefia cluster status on the leader says why."
 
 _SERVICE = click.option(
     "--service", metavar="NAME", shell_complete=service_names, help="Which tunnel, of several."

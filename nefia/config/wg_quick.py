@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import TypeAlias
@@ -51,6 +52,17 @@ class HubPeer:
     preshared_key: str = field(default="", repr=False)
     endpoint: str = ""
     keepalive: str = ""
+
+    @cached_property
+    def networks(self) -> frozenset[str]:
+        """`allowed_ips`, as wg and ip show them."""
+        return frozenset(map(network_text, self.allowed_ips))
+
+
+def network_text(ip: Interface) -> str:
+    """By libc, which writes IPv4 within IPv6 otherwise than Python."""
+    family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
+    return f"{socket.inet_ntop(family, ip.network.network_address.packed)}/{ip.network.prefixlen}"
 
 
 @frozen(kw_only=True)

@@ -240,7 +240,8 @@ class TunnelPeer(_Value, frozen=True):
     and so the record stays when it has expired (`expires_ms`; 0: never) or `is_removed`.
 
     `sealed_key` is its preshared key (`tls.tunnel_keys`), `endpoint` where the hub calls it before
-    it was ever heard; both may be empty.
+    it was ever heard; both may be empty. One that `is_undone`, by the restore of an earlier
+    snapshot, only keeps its addresses from being given again.
     """
 
     service: str
@@ -252,6 +253,7 @@ class TunnelPeer(_Value, frozen=True):
     keepalive_seconds: int = 0
     expires_ms: int = 0
     is_removed: bool = False
+    is_undone: bool = False
 
     def check(self) -> None:
         tunnel_terms.peer_terms(self)
@@ -261,7 +263,8 @@ class TunnelPeer(_Value, frozen=True):
     def state(self, now: int) -> PeerState:
         if self.is_removed:
             return PeerState.REMOVED
-        return PeerState.EXPIRED if 0 < self.expires_ms <= now else PeerState.ACTIVE
+        is_over = self.is_undone or 0 < self.expires_ms <= now
+        return PeerState.EXPIRED if is_over else PeerState.ACTIVE
 
 
 # Outcomes: what a change has come to. The tag, which is never given to another, comes first.

@@ -22,7 +22,7 @@ MAX_16_BITS = 65_535
 """A port, or the seconds of a keepalive."""
 SEALED_BYTES = 48
 MAX_NETWORKS = 10_000
-"""Of all peers of all tunnels, removed ones too: an addition looks at each."""
+"""Of all peers of all tunnels, removed ones too."""
 MAX_NETWORKS_TO_REMOVE = 2 * MAX_NETWORKS
 """Peers of a file can be removed when none can be added any more."""
 

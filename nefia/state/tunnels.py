@@ -6,7 +6,9 @@ given twice. Among the active peers of one tunnel no two have the same name or a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from heapq import merge
 from itertools import pairwise
 
 from sortedcontainers import SortedList
@@ -18,6 +20,44 @@ from nefia.state.tables import Table
 from nefia.state.tunnel_terms import MAX_NETWORKS, MAX_NETWORKS_TO_REMOVE, Span, host_at, span_of
 
 
+class _Index:
+    """The public keys of one tunnel's records, whatever their state, by name and by network."""
+
+    def __init__(self) -> None:
+        self.spans: SortedList[Span] = SortedList()
+        self._keys: defaultdict[str | Span, set[str]] = defaultdict(set)
+
+    def add(self, peer: TunnelPeer) -> None:
+        self.spans.update(map(span_of, peer.allowed_ips))
+        for claim in _claims(peer):
+            self._keys[claim].add(peer.public_key)
+
+    def remove(self, peer: TunnelPeer) -> None:
+        for ip in peer.allowed_ips:
+            self.spans.remove(span_of(ip))
+        for claim in _claims(peer):
+            self._keys[claim].remove(peer.public_key)
+            if not self._keys[claim]:
+                del self._keys[claim]
+
+    def rivals(self, peer: TunnelPeer) -> set[str]:
+        """The others that have its name, or any of its addresses."""
+        claims = _claims(peer)
+        for first, last in map(span_of, peer.allowed_ips):
+            claims.update(self.spans.irange((first, first), (last, last)), _networks_with(first))
+        return {key for each in claims for key in self._keys.get(each, ())} - {peer.public_key}
+
+
+def _claims(peer: TunnelPeer) -> set[str | Span]:
+    return {peer.name, *map(span_of, peer.allowed_ips)}
+
+
+def _networks_with(address: int) -> Iterator[Span]:
+    for host_bits in range(address.bit_length() + 1):
+        mask = (1 << host_bits) - 1
+        yield address & ~mask, address | mask
+
+
 class Tunnels:
     """`table` is by service and public key; all else is derived from it.
 
@@ -27,6 +67,7 @@ class Tunnels:
     def __init__(self, peers: Iterable[TunnelPeer] = ()) -> None:
         self.table: Table[tuple[str, str], TunnelPeer] = Table()
         self._expiries: SortedList[int] = SortedList()
+        self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = 0
         for peer in peers:
             self._put(peer)
@@ -43,24 +84,21 @@ class Tunnels:
         former = self.table.records.get((command.service, command.public_key))
         if former is not None:
             _require_same(former, command)
-        others = [
-            each
-            for each in self.table.records.values()
-            if each.service == command.service and each is not former
-        ]
+        index = self._indexes.get(command.service) or _Index()
         kept = former or command
         called = command if command.endpoint else kept
         peer = TunnelPeer(
             service=command.service,
             name=command.name,
             public_key=command.public_key,
-            allowed_ips=command.allowed_ips or kept.allowed_ips or _free_addresses(command, others),
+            allowed_ips=command.allowed_ips or kept.allowed_ips or _free_addresses(command, index),
             sealed_key=command.sealed_key or kept.sealed_key,
             endpoint=called.endpoint,
             keepalive_seconds=called.keepalive_seconds,
             expires_ms=now + command.lifetime_ms if command.lifetime_ms else 0,
         )
-        if clash := clash_among([*others, peer], now):
+        rivals = [self.table.records[peer.service, key] for key in index.rivals(peer)]
+        if clash := clash_among([*rivals, peer], now):
             raise Conflict(clash)
         self._require_room(peer, former, MAX_NETWORKS)
         self._put(peer)
@@ -79,8 +117,17 @@ class Tunnels:
         return TunnelOutcome(peer, peer != former)
 
     def replaced_by(self, peers: Iterable[TunnelPeer]) -> Tunnels:
-        """Those of a restored snapshot; but what was removed since stays removed."""
-        return Tunnels([*peers, *[each for each in self.table.records.values() if each.is_removed]])
+        """Those of a restored snapshot. But what was removed since stays removed, and addresses
+        that were given since stay taken, as far as there is room."""
+        present = self.table.records
+        new = Tunnels([*peers, *[each for each in present.values() if each.is_removed]])
+        for place in sorted(present):
+            of = present[place]
+            if place not in new.table.records and new._networks + _counted(of) <= MAX_NETWORKS:
+                new._put(
+                    TunnelPeer(of.service, of.name, of.public_key, of.allowed_ips, is_undone=True)
+                )
+        return new
 
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)
@@ -95,6 +142,8 @@ class Tunnels:
         former = self.table.records.get(place)
         if former is not None:
             self._expiries.remove(former.expires_ms)
+            self._indexes[peer.service].remove(former)
+        self._indexes[peer.service].add(peer)
         self._expiries.add(peer.expires_ms)
         self._networks += _counted(peer) - _counted(former)
         self.table.put(place, peer)
@@ -107,7 +156,7 @@ def _counted(peer: TunnelPeer | None) -> int:
 def _require_same(former: TunnelPeer, command: AddTunnelPeer) -> None:
     if former.is_removed:
         raise Conflict(f"This key was removed for good, with {former.name}. Make a new one.")
-    if former.name != command.name:
+    if former.name != command.name and not former.is_undone:
         raise Conflict(f"This is the key of {former.name}.")
 
 
@@ -125,13 +174,12 @@ def clash_among(peers: Iterable[TunnelPeer], now: int) -> str:
     return ""
 
 
-def _free_addresses(command: AddTunnelPeer, others: Iterable[TunnelPeer]) -> tuple[str, ...]:
+def _free_addresses(command: AddTunnelPeer, index: _Index) -> tuple[str, ...]:
     """Of each IP version the first that nobody has or had. Raises Conflict."""
-    given = [ip for each in others for ip in each.allowed_ips]
-    taken = sorted(map(span_of, (*command.reserved, *given)))
+    reserved = sorted(map(span_of, command.reserved))
     by_version: dict[bool, str] = {}
     for network in command.networks:
-        is_ipv6 = ":" in network
+        is_ipv6, taken = ":" in network, merge(reserved, index.spans)
         by_version[is_ipv6] = by_version.get(is_ipv6) or _first_free(span_of(network), taken)
     if not by_version or not all(by_version.values()):
         raise Conflict(
@@ -141,7 +189,7 @@ def _free_addresses(command: AddTunnelPeer, others: Iterable[TunnelPeer]) -> tup
     return tuple(by_version.values())
 
 
-def _first_free(network: Span, taken: Sequence[Span]) -> str:
+def _first_free(network: Span, taken: Iterable[Span]) -> str:
     """Neither the network's own address nor its last; "" if there is none. `taken` in order."""
     number = network[0] + 1
     for first, last in taken:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,10 @@ from nefia.config import ServiceConfig
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import parse_hub
 from nefia.services.interface import Tenure
+from nefia.services.tunnel import endpoints
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.device import PeerFigures, execute, parse_dump, routes_of
-from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, remember, usable
+from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, usable
 from nefia.services.tunnel.hub import MAX_SHOWN_PEERS, PATIENCE_SECONDS, POLL_SECONDS, Tunnel
 from nefia.state.commands import AdvanceTime
 from nefia.tls.tunnel_keys import seal
@@ -83,6 +85,10 @@ class Kept:
             del self.known[key]
 
 
+async def remember(kept: Kept, peers: list[PeerFigures]) -> None:
+    await endpoints.remember(kept, peers, {each.public_key for each in peers})
+
+
 class Wire:
     """wg and ip. `dump` is what wg shows, `asked` when it did, `told` all else, with its input."""
 
@@ -92,6 +98,8 @@ class Wire:
         self.told: list[str] = []
         self.hangs = False
         self.fails = False
+        self.routes: str | None = None
+        """What ip shows, while it refuses to add any."""
 
     async def run(self, argv: Sequence[str], text: str) -> str:
         if "dump" in argv:
@@ -103,6 +111,10 @@ class Wire:
             await trio.sleep_forever()
         if self.fails:
             raise OSError("there is no wg")
+        if argv[0] == "ip" and self.routes is not None:
+            if "-batch" in argv:
+                raise OSError("File exists")
+            return self.routes
         return self.dump
 
 
@@ -161,9 +173,9 @@ async def test_only_a_handshake_shows_where_a_peer_is() -> None:
     assert kept.changes == []
 
 
-async def test_a_peer_that_is_no_more_is_forgotten_but_not_by_a_tunnel_that_is_down() -> None:
+async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
     kept = Kept(**{"A=": "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await remember(kept, [])
+    await endpoints.remember(kept, [], {"A="})
     await remember(kept, [peer("A=")])
     assert kept.changes == [("gone=", "")]
 
@@ -184,6 +196,14 @@ async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> Non
     assert len(kept.known) == MAX_ENDPOINTS
     assert "49=" not in kept.known
     assert "50=" in kept.known
+    for newest in (0, 500):
+        kept.changes.clear()
+        await remember(
+            kept, [peer(p.public_key, handshake=9000 + (p is peers[newest])) for p in peers]
+        )
+        assert kept.changes == [], "all are connected, and none displaces another"
+    await remember(kept, [peer("new=", handshake=9000), *peers])
+    assert kept.changes == [("50=", ""), ("new=", "192.0.2.7:1")]
 
 
 @pytest.mark.parametrize(
@@ -201,7 +221,7 @@ def test_what_is_no_endpoint_does_not_come_to_wg(said: str) -> None:
 def test_routes_are_those_of_wg_quick(table: str, routes: set[str]) -> None:
     own = f"[Interface]\nAddress = 10.0.0.1/24\nTable = {table}\n"
     hub = parse_hub(own + "[Peer]\nAllowedIPs = 10.0.0.2, 10.0.0.0/8, ::/0")
-    assert set(map(str, routes_of(hub, hub.peers))) == routes
+    assert routes_of(hub, hub.peers) == routes
 
 
 class Inner:
@@ -247,7 +267,10 @@ def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
 
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     own = {"PublicKey": "C=", "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
-    return Inner(write_tunnel(tmp_path, {}, {"PublicKey": "A="}, {"PublicKey": "B="}, own))
+    first, own["AllowedIPs"] = {"PublicKey": "A=", "AllowedIPs": "10.77.0.11"}, "10.77.0.13"
+    return Inner(
+        write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": "B="}, own)
+    )
 
 
 async def started(inner: Inner, wire: Wire, kept: Kept | None = None) -> Tunnel:
@@ -271,8 +294,8 @@ async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> N
     assert told.replace(f" PresharedKey={'A' * 43}=", "").split(" [Peer] PublicKey=") == [
         "wg addconf wg0 /dev/stdin",
         "B= Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
-        "C= Endpoint=192.0.2.3:8 PersistentKeepalive=3",
-        "A= PersistentKeepalive=off",
+        "C= AllowedIPs=10.77.0.13/32 Endpoint=192.0.2.3:8 PersistentKeepalive=3",
+        "A= AllowedIPs=10.77.0.11/32 PersistentKeepalive=off",
     ]
 
 
@@ -358,10 +381,12 @@ def dump_line(name: str) -> str:
 
 @simulated
 @pytest.mark.parametrize("is_removed", [True, False])
+@pytest.mark.parametrize("service", ["wg0", "renamed"])
 async def test_a_removed_key_never_comes_to_wg(
-    inner: Inner, tmp_path: Path, is_removed: bool
+    inner: Inner, tmp_path: Path, is_removed: bool, service: str
 ) -> None:
     """However the file writes it."""
+    inner.config = WireguardConfig(name=service, config=tmp_path / "wg0.conf")
     write_tunnel(tmp_path, {}, {"PublicKey": "A=", "publickey": " ".join(key("stolen"))})
     kept, wire = Kept(**{key("stolen"): "192.0.2.1:7"}), Wire("\n")
     if is_removed:
@@ -413,9 +438,95 @@ async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_p
     for name, hub, owner in (("a", "hub", "a"), ("old", "other", "old"), ("thief", "hub", "a")):
         add(kept.driver, name, sealed_key=seal(key("psk"), hub_key=key(hub), peer_key=key(owner)))
     add(kept.driver, "site", allowed_ips=("10.8.0.0/16",))
-    status = (await started(inner, wire, kept)).status()
+    tunnel = await started(inner, wire, kept)
+    status = tunnel.status()
+    assert [n for n in ("a", "old", "site") if tunnel.leaves_out(key(n))] == ["old", "site"]
     assert status["peer_count"] == 2
     assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in wire.told[-1]
     assert wire.told[-1].count("10.0.0.2/32") == 1
     assert "10.8.0.0" not in "".join(wire.told)
     assert "site is left out, as it has the address of node-4" in status["warning"]
+
+
+def edit(tunnel: Tunnel, old: str, new: str) -> None:
+    path = tunnel.config.config
+    path.write_text(path.read_text().replace(old, new))
+
+
+@simulated
+async def test_no_host_name_comes_to_wg(inner: Inner, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts: dict[str, str] = {}
+    real, wire = socket.getaddrinfo, Wire()
+
+    def find(host: str, port: str, **_: object) -> object:
+        return real(hosts.get(host, host), port, flags=socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", find)
+    tunnel = await started(inner, wire)
+    edit(tunnel, "192.0.2.3", "branch.example")
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
+    await watch(tunnel, 1)
+    assert "branch.example:7 is not found" in tunnel.status()["warning"]
+    hosts["branch.example"] = "2001:db8::9"
+    await watch(tunnel, 1)
+    assert wire.told[-1].endswith("Endpoint=[2001:db8::9]:7 PersistentKeepalive=3")
+    hosts["branch.example"] = "192.0.2.9"
+    await tunnel.reload()
+    assert "Endpoint=192.0.2.9:7" in wire.told[-1]
+    assert "branch" not in f"{wire.told}{tunnel.status()}"
+
+
+@simulated
+async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> None:
+    kept, wire = Kept(), Wire()
+    add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
+    wire.routes = "10.9.0.1 scope link\n"
+    tunnel = await started(inner, wire, kept)
+    assert "wg0: 10.8.0.0/16 cannot be routed into it;" in tunnel.status()["warning"]
+    wire.routes = None
+    await tunnel.align()
+    assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
+    assert "warning" not in tunnel.status()
+
+
+@simulated
+async def test_what_somebody_else_takes_from_peers_is_given_back(inner: Inner) -> None:
+    kept, wire = Kept(**{key("laptop"): "192.0.2.5:5"}), Wire(DUMP.replace("0.11/32", "0.0/24"))
+    add(kept.driver, "laptop")
+    tunnel = await started(inner, wire, kept)
+    wire.told.clear()
+    await watch(tunnel, 1)
+    _, laptop, other = wire.told[0].split("[Peer]")
+    assert f"Endpoint={kept.known[key('laptop')]}" in laptop
+    assert "AllowedIPs=10.77.0.11/32" in other
+
+
+@simulated
+async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inner) -> None:
+    wire = Wire()
+    tunnel = await started(inner, wire)
+    edit(tunnel, "10.77.0.11", "10.77.0.11, 10.77.0.13")
+    await tunnel.reload()
+    assert len(wire.told) == 1
+    assert "has the address of peer-10.77.0.13" in tunnel.status()["warning"]
+
+
+@simulated
+async def test_a_reload_claims_nothing_that_takes_a_restart(inner: Inner) -> None:
+    tunnel = await started(inner, Wire())
+    before = await tunnel.file()
+    edit(tunnel, "10.77.0.1/24", "10.78.0.1/24\nListenPort = 7")
+    await tunnel.reload()
+    assert await tunnel.file() == before
+    assert "waits for nefia service restart" in tunnel.status()["warning"]
+
+
+@simulated
+async def test_the_file_counts_again_when_an_import_is_undone(inner: Inner, tmp_path: Path) -> None:
+    write_tunnel(tmp_path, {}, {"PublicKey": key("imported")})
+    kept, wire = Kept(), Wire()
+    for name in ("imported", "added"):
+        add(kept.driver, name)
+    kept.driver.machine.tunnels = kept.driver.machine.tunnels.replaced_by(())
+    await started(inner, wire, kept)
+    assert (key("imported") in wire.told[-1], key("added") in wire.told[-1]) == (True, False)

@@ -121,11 +121,18 @@ def test_a_restore_brings_peers_but_none_that_was_removed_or_has_expired() -> No
     saved = list(driver.machine.snapshot_records())
     driver.wait(5)
     remove(driver, "stolen")
-    add(driver, "later")
+    later = add(driver, "later")
     for step in steps("r", saved, 1):
         for each in (driver, empty):
             each.do(decode_step(encode_step(step)))
-    assert states(driver.machine) == {"stays": "active", "stolen": "removed", "guest": "expired"}
+    assert states(driver.machine) == {
+        "stays": "active",
+        "stolen": "removed",
+        "guest": "expired",
+        "later": "expired",
+    }
+    assert driver.refused(addition("next")) == "conflict", "no address has become free"
+    assert add(driver, "later", name="again") == replace(later, name="again")
     assert len(states(empty.machine)) == 3
     remove(driver, "stays")
     assert states(driver.restored())["stays"] == "removed"
@@ -152,3 +159,13 @@ def test_there_is_room_to_remove_when_there_is_none_to_add(monkeypatch: pytest.M
     assert driver.refused(addition("b")) == "too_large"
     for name in "axyz":
         remove(driver, name)
+
+
+def test_an_addition_is_compared_only_with_its_rivals(monkeypatch: pytest.MonkeyPatch) -> None:
+    driver, compared = Driver(), list[TunnelPeer]()
+    for number in range(20):
+        add(driver, f"p{number}", allowed_ips=(f"fd00:{number + 1}::/32",))
+    add(driver, "p1", allowed_ips=("10.1.0.0/16",))
+    monkeypatch.setattr(tunnels, "clash_among", lambda peers, _: compared.extend(peers))
+    add(driver, "new", name="p9", allowed_ips=("fd00:2::/31", "fd00:6::7/128"))
+    assert sorted(each.name for each in compared) == ["p2", "p5", "p9", "p9"]

@@ -8,9 +8,9 @@ from ipaddress import ip_interface
 
 from attrs import evolve, field, frozen
 
-from nefia.config.wg_quick import Hub, HubPeer
+from nefia.config.wg_quick import Hub, HubPeer, network_text
 from nefia.state.records import PeerState, TunnelPeer
-from nefia.state.tunnel_terms import MAX_NETWORKS, overlap
+from nefia.state.tunnel_terms import MAX_NETWORKS, is_endpoint, overlap
 
 
 @frozen
@@ -25,52 +25,81 @@ class Register:
     next_expiry_ms: int | None
     members: Mapping[str, str]
 
-    def of(self, service: str) -> dict[str, TunnelPeer]:
-        """By public key."""
-        return {key: peer for (name, key), peer in self.peers.items() if name == service}
+    def of(self, service: str, hub: Hub) -> dict[str, TunnelPeer]:
+        """The records that count for a tunnel, by public key.
+
+        Against its file a removal counts under whatever name it was made: services are renamed.
+        """
+        peers, in_file = self.peers.values(), {peer.public_key for peer in hub.peers}
+        removed = {p.public_key: p for p in peers if p.is_removed and p.public_key in in_file}
+        return removed | {
+            p.public_key: p for p in peers if p.service == service and not p.is_undone
+        }
 
 
 @frozen
 class Admission:
     """`peers` by public key. `barred`: the names of those in the file that are removed or have
-    expired. `troubles`: a clause for each that does not get what it should."""
+    expired. `troubles`: a clause for each that does not get what it should. `left_out`: the
+    keys of those that get nothing. `unresolved`: the endpoints whose addresses are wanted."""
 
     peers: Mapping[str, HubPeer] = field(factory=dict)
     barred: tuple[str, ...] = ()
     troubles: tuple[str, ...] = ()
+    left_out: frozenset[str] = frozenset()
+    unresolved: frozenset[str] = frozenset()
 
 
-def admit(service: str, hub: Hub, register: Register) -> Admission:
-    """No peer keeps the hub from serving the others. For a thread, since there may be thousands."""
-    records = register.of(service)
+def admit(service: str, hub: Hub, register: Register, addresses: Mapping[str, str]) -> Admission:
+    """No peer keeps the hub from serving the others. For a thread, since there may be thousands.
+
+    `addresses` are those of `named_endpoints`, as far as they are known.
+    """
+    records = register.of(service, hub)
+    active = {k: p for k, p in records.items() if p.state(register.time_ms) is PeerState.ACTIVE}
     peers: dict[str, HubPeer] = {}
-    barred, troubles = [], []
-    for key, record in records.items():
-        if record.state(register.time_ms) is not PeerState.ACTIVE:
-            continue
-        if member := _member_behind(record, register.members):
+    troubles, unresolved, members = [], set(), tuple(register.members.items())
+    for key, record in active.items():
+        if member := _member_behind(record.allowed_ips, members):
             troubles.append(f"{record.name} is left out, as it has the address of {member}")
         elif opened := _opened(record, hub.private_key):
             peers[key] = opened
         else:
             troubles.append(f"{record.name} is left out, as another PrivateKey sealed its key")
-    given = {ip.network for peer in peers.values() for ip in peer.allowed_ips}
-    for peer in hub.peers:
-        known = records.get(peer.public_key)
-        if known is None:
-            own = tuple([ip for ip in peer.allowed_ips if ip.network not in given])
-            peers[peer.public_key] = peer
-            if own != peer.allowed_ips:
-                peers[peer.public_key] = evolve(peer, allowed_ips=own)
-                troubles.append(f"{peer.name} of the file has the address of a peer that was added")
-        elif known.state(register.time_ms) is not PeerState.ACTIVE:
-            barred.append(known.name)
-    return Admission(peers, tuple(barred), tuple(sorted(troubles)))
+    in_file = {peer.public_key: peer for peer in hub.peers}
+    own = [peer for key, peer in in_file.items() if key not in records]
+    # A network is one peer's: as with wg, the last one's.
+    owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
+    for peer in own:
+        given = peer
+        if lost := {network for network in peer.networks if owners[network] is not peer}:
+            kept = [ip for ip in peer.allowed_ips if network_text(ip) not in lost]
+            given = evolve(given, allowed_ips=tuple(kept))
+            troubles.append(f"{peer.name} of the file has the address of {owners[min(lost)].name}")
+        if peer.endpoint in addresses:
+            given = evolve(given, endpoint=addresses[peer.endpoint])
+        elif _is_named(peer.endpoint):
+            given = evolve(given, endpoint="", keepalive="")  # which would go to nobody
+            unresolved.add(peer.endpoint)
+        peers[peer.public_key] = given
+    barred = [records[key].name for key in in_file if key in records and key not in active]
+    left_out = frozenset(active.keys() - peers.keys())
+    return Admission(peers, tuple(barred), tuple(sorted(troubles)), left_out, frozenset(unresolved))
 
 
-def _member_behind(peer: TunnelPeer, members: Mapping[str, str]) -> str:
+def named_endpoints(hub: Hub) -> set[str]:
+    """Those of the file that have to be resolved."""
+    return {peer.endpoint for peer in hub.peers if _is_named(peer.endpoint)}
+
+
+def _is_named(endpoint: str) -> bool:
+    return bool(endpoint) and not is_endpoint(endpoint)
+
+
+@lru_cache(maxsize=MAX_NETWORKS)
+def _member_behind(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
     """One that has come since the peer, whose route would take Raft into the tunnel."""
-    return next((members[at] for at in members for ip in peer.allowed_ips if overlap(ip, at)), "")
+    return next((member for at, member in members for ip in allowed_ips if overlap(ip, at)), "")
 
 
 @lru_cache(maxsize=MAX_NETWORKS)

@@ -10,7 +10,7 @@ Nothing here needs the lease: where the guard has removed the link, there is not
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from ipaddress import IPv4Network, IPv6Network
+from contextlib import suppress
 from typing import Any, TypeAlias
 
 import structlog
@@ -18,15 +18,15 @@ import trio
 from attrs import evolve, frozen
 
 from nefia.base.text import format_second
-from nefia.config.wg_quick import Hub, HubPeer
+from nefia.config.wg_quick import Hub, HubPeer, network_text
+from nefia.state.tunnel_terms import span_of
 
 MAX_ERROR_CHARACTERS = 300
 
 _PEER_FIELDS = 8
-_NO_ENDPOINT = "(none)"
+_NONE = "(none)"
 _NO_KEY = "A" * 43 + "="
 
-Route: TypeAlias = IPv4Network | IPv6Network
 Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
 
 _log = structlog.get_logger("nefia.services")
@@ -44,6 +44,7 @@ class PeerFigures:
     latest_handshake: int
     received_bytes: int
     sent_bytes: int
+    networks: frozenset[str] = frozenset()
 
     def to_json(self) -> dict[str, Any]:
         handshake = self.latest_handshake
@@ -65,12 +66,13 @@ def parse_dump(text: str) -> tuple[PeerFigures, ...]:
     return tuple(
         PeerFigures(
             public_key=public_key,
-            endpoint="" if endpoint == _NO_ENDPOINT else endpoint,
+            endpoint="" if endpoint == _NONE else endpoint,
             latest_handshake=int(handshake),
             received_bytes=int(received),
             sent_bytes=int(sent),
+            networks=frozenset(() if networks == _NONE else networks.split(",")),
         )
-        for public_key, _, endpoint, _, handshake, received, sent, _ in (
+        for public_key, _, endpoint, networks, handshake, received, sent, _ in (
             line for line in lines if len(line) == _PEER_FIELDS
         )
     )
@@ -99,7 +101,14 @@ class Device:
         self._keepalive = str(keepalive)
         self._run = run
         self._given: Mapping[str, HubPeer] = {}
-        self._routes: set[Route] = set()
+        self._table = "main" if hub.table == "auto" else hub.table
+        self._routes: set[str] = set()
+        self._wanted_routes: set[str] = set()
+
+    @property
+    def missing_routes(self) -> set[str]:
+        """The networks whose routes ip has refused; `set_peers` tries them again."""
+        return self._wanted_routes - self._routes
 
     async def figures(self) -> dict[str, PeerFigures]:
         """By public key. Raises OSError."""
@@ -111,24 +120,26 @@ class Device:
         await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
 
     async def set_peers(
-        self, wanted: Mapping[str, HubPeer], present: Iterable[str], endpoints: Mapping[str, str]
+        self,
+        wanted: Mapping[str, HubPeer],
+        present: Mapping[str, PeerFigures],
+        endpoints: Mapping[str, str],
     ) -> None:
         """Have these and no others; one that is as it should be is not touched. Raises OSError.
 
         All by public key. Those that are not `present` are called at their `endpoints`.
         """
-        there = set(present)
-        if unwanted := sorted(there - wanted.keys()):
+        if unwanted := sorted(present.keys() - wanted.keys()):
             words = [word for key in unwanted for word in ("peer", key, "remove")]
             await self._run(("wg", "set", self._name, *words), "")
         given = self._given
-        if wanted is not given:
-            await self._set_routes(routes_of(self._hub, wanted.values()))
-        due = {
-            key: peer if key in there else self._called(peer, endpoints.get(key, ""))
-            for key, peer in wanted.items()
-            if key not in there or not _is_alike(given.get(key), peer)
-        }
+        await self._set_routes(routes_of(self._hub, wanted.values()))
+        due = {}
+        for key, peer in wanted.items():
+            if key not in present:
+                due[key] = self._called(peer, endpoints.get(key, ""))
+            elif present[key].networks != peer.networks or not _is_alike(given.get(key), peer):
+                due[key] = _left_where_heard(peer, given.get(key), present[key])
         if due:
             # Should wg end half-way, nobody knows what it has of these.
             self._given = {key: peer for key, peer in given.items() if key not in due}
@@ -143,36 +154,60 @@ class Device:
             return peer
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
-    async def _set_routes(self, wanted: set[Route]) -> None:
+    async def _set_routes(self, wanted: set[str]) -> None:
         """A route that the machine has already stays, and costs other peers nothing."""
-        table = "main" if self._hub.table == "auto" else self._hub.table
         lines = [
-            f"route {verb} {network} dev {self._name} table {table}\n"
+            f"route {verb} {network} dev {self._name} table {self._table}\n"
             for verb, networks in (("del", self._routes - wanted), ("add", wanted - self._routes))
-            for network in sorted(map(str, networks))
+            for network in sorted(networks)
         ]
         try:
             if lines:
                 await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
+            self._routes = wanted
         except OSError as error:
-            _log.warning("routes_not_set", interface=self._name, error=str(error))
-        self._routes = wanted
+            self._routes = (self._routes | wanted) & await self._routes_in_kernel()
+            if wanted - self._routes - self._wanted_routes:
+                _log.warning("routes_not_set", interface=self._name, error=str(error))
+        self._wanted_routes = wanted
+
+    async def _routes_in_kernel(self) -> set[str]:
+        found = set()
+        for family, default, bits in (("-4", "0.0.0.0/0", 32), ("-6", "::/0", 128)):
+            show = (
+                "ip",
+                family,
+                "-oneline",
+                "route",
+                "show",
+                "dev",
+                self._name,
+                "table",
+                self._table,
+            )
+            with suppress(OSError):  # a table without routes does not exist
+                for line in (await self._run(show, "")).splitlines():
+                    network = line.partition(" ")[0].replace("default", default)
+                    found.add(network if "/" in network else f"{network}/{bits}")
+        return found
 
 
-def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[Route]:
+def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
     """What wg-quick would route into the interface, but for a default route of its own making."""
     if hub.table == "off":
         return set()
-    networks = [ip.network for peer in peers for ip in peer.allowed_ips]
+    networks = {network for peer in peers for network in peer.networks}
     if hub.table != "auto":
-        return set(networks)
-    own = [address.network for address in hub.addresses]
-    return {
-        each
-        for each in networks
-        if each.prefixlen
-        and not any(each.network_address in it and each.prefixlen >= it.prefixlen for it in own)
-    }
+        return networks
+    for first, last in map(span_of, map(network_text, hub.addresses)):
+        networks = {it for it in networks if span_of(it)[0] < first or span_of(it)[1] > last}
+    return networks - {"0.0.0.0/0", "::/0"}
+
+
+def _left_where_heard(peer: HubPeer, given: HubPeer | None, figures: PeerFigures) -> HubPeer:
+    """Unless it is its endpoint that was changed."""
+    has_moved = given is not None and given.endpoint not in ("", peer.endpoint)
+    return evolve(peer, endpoint="") if figures.latest_handshake and not has_moved else peer
 
 
 def _is_alike(given: HubPeer | None, peer: HubPeer) -> bool:
@@ -184,7 +219,7 @@ def _section(peer: HubPeer) -> str:
     values = {
         "PublicKey": peer.public_key,
         "PresharedKey": peer.preshared_key or _NO_KEY,
-        "AllowedIPs": ",".join([str(ip.network) for ip in peer.allowed_ips]),
+        "AllowedIPs": ",".join(sorted(peer.networks)),
         "Endpoint": peer.endpoint,
         "PersistentKeepalive": peer.keepalive or "off",
     }

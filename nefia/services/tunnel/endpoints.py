@@ -6,9 +6,9 @@ section 6.2), and a new hub that knows where it is calls first.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 from contextlib import suppress
-from operator import attrgetter
+from heapq import nlargest
 from typing import Protocol
 
 from nefia.base.errors import NefiaError
@@ -17,6 +17,8 @@ from nefia.state.tunnel_terms import is_endpoint
 
 MAX_ENDPOINTS = 1000
 """That are remembered of one tunnel: of more peers, those heard last."""
+CONNECTED_SECONDS = 180
+"""A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
 MAX_CHANGES = 100
 """Proposed at one look; a hub that has just come up hears from all its peers at once."""
 
@@ -30,25 +32,32 @@ class EndpointMemory(Protocol):
         """Return once it is committed; "" forgets. Raises NefiaError."""
 
 
-async def remember(memory: EndpointMemory, peers: Collection[PeerFigures]) -> None:
+async def remember(
+    memory: EndpointMemory, peers: Collection[PeerFigures], admitted: Container[str]
+) -> None:
     """What is new of them. What cannot be committed now is left to the next time."""
     with suppress(NefiaError):
-        for key, value in _changes(memory.remembered(), peers)[:MAX_CHANGES]:
+        for key, value in _changes(memory.remembered(), peers, admitted)[:MAX_CHANGES]:
             await memory.remember(key, value)
 
 
-def _changes(known: Mapping[str, str], peers: Collection[PeerFigures]) -> list[tuple[str, str]]:
-    """By public key; "" for a peer that the tunnel has no more.
+def _changes(
+    known: Mapping[str, str], peers: Collection[PeerFigures], admitted: Container[str]
+) -> list[tuple[str, str]]:
+    """By public key; "" for a peer that the tunnel has no more, or that has to make room.
 
     Only a handshake shows that the peer is where its endpoint says.
     """
-    if not peers:
-        return []
-    heard = [peer for peer in peers if peer.endpoint and peer.latest_handshake]
-    newest = sorted(heard, key=attrgetter("latest_handshake"), reverse=True)[:MAX_ENDPOINTS]
-    found = {peer.public_key: peer.endpoint for peer in newest}
-    gone = known.keys() - {peer.public_key for peer in peers}
-    forgotten = [(key, "") for key in sorted(gone)]
+    heard = {peer.public_key: peer for peer in peers if peer.endpoint and peer.latest_handshake}
+    lately = max([peer.latest_handshake for peer in heard.values()], default=0) - CONNECTED_SECONDS
+
+    def rank(key: str) -> tuple[int, bool]:
+        """Those that are connected do not displace each other with every handshake."""
+        return min(heard[key].latest_handshake, lately) if key in heard else 0, key in known
+
+    kept = nlargest(MAX_ENDPOINTS, [key for key in {**known, **heard} if key in admitted], rank)
+    found = {key: heard[key].endpoint for key in kept if key in heard}
+    forgotten = [(key, "") for key in sorted(known.keys() - kept)]
     return forgotten + [(key, at) for key, at in found.items() if known.get(key) != at]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from heapq import nlargest
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -20,16 +20,17 @@ from nefia.config.keys import listed
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import Hub, read_hub
 from nefia.services.interface import Service, Tenure
-from nefia.services.tunnel.admission import Admission, Register, admit
+from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
 from nefia.services.tunnel.device import Device, Execute, PeerFigures, execute
-from nefia.services.tunnel.endpoints import remember, usable
+from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, remember, usable
+from nefia.services.tunnel.resolver import Resolver
 from nefia.services.tunnel.shared import SharedState
 
 POLL_SECONDS = 3.0
 HEED_SECONDS = 0.2
 """Between looks at the replicated state, which may change a thousand times a second."""
-CONNECTED_SECONDS = 180
-"""A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
+RESOLVE_SECONDS = 2.0
+"""How long a reload waits for host names."""
 PATIENCE_SECONDS = 5.0
 """With wg, and with the disk that has the tunnel's file."""
 MAX_READS = 2
@@ -45,7 +46,7 @@ class Tunnel:
     """Implements `Service` around the guard's. Peers are watched while the tunnel runs."""
 
     _hub: Hub
-    """The file, as it was taken up. This and `_device` are there from the first start on."""
+    """What is in force of the file. This and `_device` are there from the first start on."""
     _device: Device
 
     def __init__(
@@ -59,26 +60,30 @@ class Tunnel:
         self._clock = clock
         self._run = run
         self._reads = trio.CapacityLimiter(MAX_READS)
-        self._turn = trio.Lock()
+        self._turn, self._catching_up = trio.Lock(), trio.Lock()
         self.figures: Mapping[str, PeerFigures] = {}
         """By public key, as last read."""
         self._term = 0
         """In which it was brought up; 0 once it has been stopped."""
         self._admission = Admission()
-        self._admitted_by: tuple[Hub, Register] | None = None
+        self._admitted_by: tuple[Hub, Register, Mapping[str, str]] | None = None
+        self._resolver = Resolver()
+        self._needs_restart = False
         self._trouble = ""
         self._has_warned = False
 
     async def start(self, tenure: Tenure) -> None:
         """`tenure.memory` is where peers were last heard, by public key."""
         config, self.figures, self._term, self._trouble = self.config, {}, 0, ""
+        self._needs_restart = False
+        self._resolver.keep(())
         try:
             hub = self._hub = await self._read()
             await self._inner.start(tenure)
             async with self._turn:
                 self._device = Device(config.interface, hub, math.ceil(config.keepalive), self._run)
                 self._term = tenure.term
-                await self._give(hub, (), usable(tenure.memory))
+                await self._give(hub, {}, tenure.memory)
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
 
@@ -86,6 +91,7 @@ class Tunnel:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             nursery.start_soon(self._heed)
+            nursery.start_soon(self._resolve)
             failure = await self._inner.failed()
             nursery.cancel_scope.cancel()
         return failure
@@ -95,7 +101,7 @@ class Tunnel:
         would let in those that were removed."""
         while True:
             if await self.align():
-                await remember(self.shared, self.figures.values())
+                await remember(self.shared, self.figures.values(), self._admission.peers)
             await sleep(self._clock, POLL_SECONDS)
             self._warn_once()
 
@@ -107,8 +113,27 @@ class Tunnel:
                 await self.shared.applied()
                 await sleep(self._clock, HEED_SECONDS)
             seen = now
-            if self._admitted_by != (self._hub, now):
+            await self._catch_up()
+
+    async def _resolve(self) -> None:
+        async def call(name: str) -> None:
+            if await self._resolver.resolve(name):
+                await self._catch_up()
+
+        while True:
+            async with trio.open_nursery() as nursery:
+                for name in self._admission.unresolved:
+                    nursery.start_soon(call, name)
+            await sleep(self._clock, POLL_SECONDS)
+
+    async def _catch_up(self) -> None:
+        async with self._catching_up:
+            if self._admitted_by != (self._hub, self.shared.register(), self._resolver.addresses):
                 await self.align()
+
+    def leaves_out(self, public_key: str) -> bool:
+        """Whether the hub cannot serve this active peer; `status` says why."""
+        return self.is_up and public_key in self._admission.left_out
 
     @property
     def is_up(self) -> bool:
@@ -131,7 +156,7 @@ class Tunnel:
     async def _align(self) -> None:
         async with self._turn:
             self.figures = await self._device.figures()
-            await self._give(self._hub, self.figures, {})
+            await self._give(self._hub, self.figures, self.shared.remembered())
 
     async def file(self) -> Hub:
         """As the hub has taken it up, or else as it is. Raises ServiceFailed."""
@@ -174,21 +199,33 @@ class Tunnel:
             raise self._failure("was not reloaded", error) from None
 
     async def _take_up(self) -> None:
-        hub = await self._read()
+        file = await self._read()
+        key, names = file.private_key or self._hub.private_key, named_endpoints(file)
+        hub = evolve(self._hub, peers=file.peers, private_key=key)
+        with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for name in names:
+                    nursery.start_soon(self._resolver.resolve, name)
         async with self._turn:
-            await self._give(hub, await self._device.figures(), {})
-            if hub.private_key not in ("", self._hub.private_key):
-                await self._device.set_key(hub.private_key)
-            self._hub = hub
+            await self._give(hub, await self._device.figures(), self.shared.remembered())
+            if key != self._hub.private_key:
+                await self._device.set_key(key)
+            self._hub, self._needs_restart = hub, hub != file
+            self._resolver.keep(names)
 
-    async def _give(self, hub: Hub, present: Iterable[str], known: Mapping[str, str]) -> None:
-        by = hub, self.shared.register()
+    async def _give(
+        self, hub: Hub, present: Mapping[str, PeerFigures], heard: Mapping[str, str]
+    ) -> None:
+        """Those that are not `present` are called where they were last `heard`."""
+        by = hub, self.shared.register(), self._resolver.addresses
         if by != self._admitted_by:
             admission = await trio.to_thread.run_sync(
                 admit, self.config.name, *by, abandon_on_cancel=True
             )
             self._admission, self._admitted_by = admission, by
-        await self._device.set_peers(self._admission.peers, present, known)
+        wanted = self._admission.peers
+        known = {key: at for key, at in heard.items() if key not in present}
+        await self._device.set_peers(wanted, present, usable(known))
 
     async def _read(self) -> Hub:
         """Raises OSError and ValueError. In a thread, since a disk may hang."""
@@ -205,6 +242,19 @@ class Tunnel:
     def _failure(self, what: str, error: Exception) -> ServiceFailed:
         return ServiceFailed(f"{self.config.name} {what}: {self.config.config}: {error}")
 
+    def _troubles(self) -> Iterator[str]:
+        if self._trouble:
+            yield self._trouble
+        yield from self._admission.troubles
+        if not self.is_up:
+            return
+        if self._needs_restart:
+            yield "what has changed in [Interface] waits for nefia service restart"
+        for name in sorted(self._admission.unresolved & self._resolver.failed):
+            yield f"the endpoint {name} is not found"
+        for network in sorted(self._device.missing_routes):
+            yield f"{network} cannot be routed into it"
+
     def status(self) -> dict[str, Any]:
         """Peers as last read, those with the newest handshake first."""
         admitted, name = self._admission, self.config.name
@@ -216,7 +266,7 @@ class Tunnel:
             "connected_count": sum([each.latest_handshake > since for each in peers]),
             "peers": [{"name": admitted.peers[p.public_key].name} | p.to_json() for p in newest],
         }
-        if troubles := [*filter(None, (self._trouble, *admitted.troubles))]:
+        if troubles := [*self._troubles()]:
             shown["warning"] = f"{name}: {listed(troubles)}; see nefia tunnel list"
         if admitted.barred:
             shown["note"] = (
