@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import stat
 import sys
@@ -26,6 +27,14 @@ def why_not_secret(path: Path, found: os.stat_result) -> str | None:
     if mode & (GROUP_WRITES_OTHERS_ANY if found.st_uid == 0 else OTHERS_ANY):
         return f"may be read by others (mode {mode:04o}); chmod 0600 {path}"
     return None
+
+
+def signal_name(number: int) -> str:
+    """Such as "SIGKILL"; most real-time signals have only their number."""
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"
 
 
 def notify_manager(address: str, *assignments: str) -> None:

@@ -26,6 +26,7 @@ from typing import Any
 from attrs import Factory, define
 
 from nefia.base.errors import InvalidArgument, NefiaError, NoDaemon, NoLeader
+from nefia.base.system import signal_name
 from nefia.cli.dev.nodes import DevNode, lay_out, workplace
 
 MAX_NODES = 9
@@ -269,7 +270,7 @@ def _say(sentence: str) -> None:
 
 
 def _cause(code: int) -> str:
-    return signal.Signals(-code).name if code < 0 else f"exit code {code}"
+    return signal_name(-code) if code < 0 else f"exit code {code}"
 
 
 def screen(cluster: Cluster, root: Path, *, kept: bool) -> str:

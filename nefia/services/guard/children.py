@@ -17,6 +17,7 @@ from typing import NoReturn
 
 from attrs import define, field, frozen
 
+from nefia.base.system import signal_name
 from nefia.services.guard import INHERITED
 from nefia.services.guard.ipc import Account
 from nefia.services.guard.kernel import boottime, die_with
@@ -31,6 +32,8 @@ MAX_OUTPUT_BYTES = 4096
 MAX_READ_BYTES = 64 * 1024
 MAX_SESSIONS = 1024
 """Remembered before it is looked which of them still have a process."""
+CLOSED = -1
+"""In place of a descriptor, whose number is soon another's."""
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
@@ -60,7 +63,7 @@ class _Process:
 @define(eq=False)
 class Child:
     """A command. `output` and `execed` are pipes: what it prints, and one that ends when its
-    program runs. `tail` is the last of what it has printed."""
+    program runs; or `CLOSED`. `tail` is the last of what it has printed."""
 
     pid: int
     spawn: Spawn
@@ -82,7 +85,7 @@ class Child:
 
     def account(self, code: int) -> str:
         """How it has ended, in a clause. `code` as `os.waitstatus_to_exitcode` has it."""
-        how = f"exit code {code}" if code >= 0 else f"killed by {signal.Signals(-code).name}"
+        how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
         said = self.tail.decode(errors="replace").strip()
         return f"{how}: {said}" if said else how
 

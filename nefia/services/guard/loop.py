@@ -18,7 +18,7 @@ from typing import Any, assert_never
 from nefia.base.errors import NefiaError
 from nefia.base.pledge import SECRET_BYTES
 from nefia.config import ServiceConfig
-from nefia.services.guard.children import Child, Children
+from nefia.services.guard.children import CLOSED, Child, Children
 from nefia.services.guard.herald import Herald, has_ended, process_behind
 from nefia.services.guard.ipc import (
     MAX_MESSAGE_BYTES,
@@ -326,6 +326,7 @@ class GuardLoop:
         has_executed = child.has_executed()
         if has_executed is not None:
             self._close(child.execed)
+            child.execed = CLOSED
             if has_executed and child.spawn.is_main:
                 self._machine.executed(boottime(), child.spawn.number)
 
@@ -338,9 +339,10 @@ class GuardLoop:
             self._log.info("output", service=child.spawn.service, line=line)
         if not data:
             self._close(child.output)
+            child.output = CLOSED
 
     def _ended(self, child: Child, code: int) -> None:
-        if child.output in self._handlers:
+        if child.output != CLOSED:
             self._read(child)  # of what holds the pipe open beyond its end, nothing is heard
             self._close(child.output)
         self._close(child.execed)

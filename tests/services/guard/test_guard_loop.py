@@ -97,6 +97,24 @@ def test_what_outlives_its_main_process_fails_with_it(
     assert not lives(pid_in(tmp_path / "pid"))
 
 
+def test_a_signal_without_a_name_ends_one_service_alone(running: GuardProcess) -> None:
+    running.begin_start(shell("sleep 0.2; kill -40 $$"))
+    assert running.receive(Failed).detail == "killed by signal 40"
+
+
+def test_the_end_of_one_service_closes_no_pipe_of_another(
+    running: GuardProcess, tmp_path: Path
+) -> None:
+    """Later ones get the numbers of descriptors that the first has had."""
+    assert running.start(shell("exec sleep 1000", name="first")) == ""
+    script = f"until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo heard; exit 3"
+    for name in "abc":
+        assert running.start(shell(script, name=name)) == ""
+    assert running.stop("first") == ""
+    (tmp_path / "go").touch()
+    assert [running.receive(Failed).detail for _ in "abc"] == ["exit code 3: heard"] * 3
+
+
 def test_who_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         assert process.begin(lease=0.3) == ""
