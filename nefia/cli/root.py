@@ -11,7 +11,7 @@ import click
 from nefia import __version__
 from nefia.base.system import own_program
 from nefia.cli.framework import Root, Setup, pass_setup
-from nefia.cli.output import line
+from nefia.cli.output import line, note
 
 MAX_DEV_NODES = 9
 
@@ -116,7 +116,10 @@ def config() -> None:
 def check(setup: Setup) -> None:
     """Check nefia.yaml as the daemon does at its start."""
     from nefia.cli.invite import note_lacking
+    from nefia.config.checks import advice
 
     config = setup.load()
     line(f"{config.path} is correct.")
     note_lacking(config)
+    for sentence in advice(config):
+        note(sentence)

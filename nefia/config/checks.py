@@ -10,6 +10,7 @@ import os
 import shutil
 import stat
 from collections.abc import Callable, Iterable, Iterator
+from fnmatch import fnmatchcase
 from glob import escape, glob
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
@@ -60,6 +61,18 @@ def check(config: Config, report: Report, *, is_root: bool) -> None:
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:
             report.add(finding.keys[0], finding.sentence)
+
+
+def advice(config: Config) -> Sentences:
+    """What is allowed, and seldom meant."""
+    for number, reactor in _of_kind(config, ReactorConfig):
+        types = [rule.match.type for rule in reactor.rules]
+        if number and any(t.startswith("nefia.") or fnmatchcase("nefia.", t) for t in types):
+            before = " or ".join(each.name for each in config.services[:number])
+            yield (
+                f"The Reactor {reactor.name} tells of none of the cluster's events while {before} "
+                "does not start. Put it first in services:, unless it needs what is before it."
+            )
 
 
 def _repeated(values: Iterable[tuple[int, str]]) -> dict[int, int]:

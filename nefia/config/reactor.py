@@ -10,6 +10,7 @@ import json
 import re
 from pathlib import Path
 from typing import TypeAlias
+from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
@@ -187,6 +188,10 @@ def _value(raw: Scalar) -> Rendered:
 def _webhook(raw: Scalar) -> str:
     if not isinstance(raw, str) or not _URL.fullmatch(raw):
         raise WrongValue(f'{shown(raw)} is not a URL; write one that begins with "https://"')
+    try:
+        _ = urlsplit(raw).port
+    except ValueError:
+        raise WrongValue(f"has no possible host or port; ports go up to {MAX_PORT}") from None
     return raw
 
 

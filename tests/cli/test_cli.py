@@ -224,6 +224,22 @@ class TestErrors:
         assert f"  {path}:2: " in result.stderr
         assert f"  {path}:3: " in result.stderr
 
+    @pytest.mark.parametrize(
+        ("at", "pattern", "is_said"),
+        [(1, "nefia.*", True), (1, "*", True), (1, "disk.*", False), (0, "*", False)],
+    )
+    def test_a_reactor_behind_what_it_should_tell_of(
+        self, tmp_path: Path, at: int, pattern: str, is_said: bool
+    ) -> None:
+        rule = {"name": "a", "match": {"type": pattern}, "do": [{"action": "alert"}]}
+        services: list[object] = [{"name": "app", "kind": "command", "run": ["true"]}]
+        services.insert(at, {"name": "r", "kind": "reactor", "rules": [rule]})
+        path = tmp_path / "nefia.yaml"
+        path.write_text(json.dumps({"services": services}))
+        result = run("config", "check", "--config", str(path))
+        assert result.exit_code == 0
+        assert ("while app does not start" in result.stderr) is is_said
+
     def test_no_colour_but_on_a_terminal(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "members", MEMBERS, "cluster", "members")
         assert "\x1b" not in result.output

@@ -382,3 +382,8 @@ def test_mistakes_of_an_alert(place: Place, fields: dict[str, object], says: str
     [mistake] = place.mistakes(reactor)
     assert mistake.startswith("services[0].rules[0].do[0].")
     assert says in mistake
+
+
+def test_a_webhook_at_a_port_that_cannot_be(place: Place) -> None:
+    rule = {"name": "a", "do": [{"action": "alert", "webhook": "http://a:80800/"}]}
+    assert "65535" in place.mistake({"name": "r", "kind": "reactor", "rules": [rule]})

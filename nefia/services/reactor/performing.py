@@ -23,6 +23,7 @@ from attrs import field, frozen
 from nefia import __version__
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.base.system import signal_name
 from nefia.base.text import format_duration
 from nefia.config.reactor import (
     KEY_HEADER,
@@ -33,6 +34,7 @@ from nefia.config.reactor import (
     ReactorConfig,
 )
 from nefia.config.reactor_files import read_headers, read_secret
+from nefia.services.guard import INHERITED
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
@@ -47,6 +49,7 @@ OUTPUT_SECONDS = 0.5
 REAP_SECONDS = 1.0
 """What SIGKILL may take; a process that the kernel cannot kill is left behind."""
 
+_INHERITED = (*INHERITED, "HOME", "USER", "LOGNAME")
 _LEVELS = {"debug": "debug", "info": "info", "warning": "warning"}
 _encode = msgspec.json.Encoder().encode
 _log = structlog.get_logger()
@@ -80,6 +83,7 @@ class Commands:
         Raises ActionFailed for any other end, and InvalidArgument where the event lacks a value.
         """
         argv = [rendered_argument(each, event) for each in action.run]
+        inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
         try:
             process = await trio.lowlevel.open_process(
                 argv,
@@ -87,7 +91,7 @@ class Commands:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                env={**os.environ, **environment},
+                env={**inherited, **environment},
             )
         except (OSError, ValueError) as error:
             raise ActionFailed(f"{argv[0]} cannot be run: {error}") from error
@@ -138,7 +142,7 @@ def _kill(group: int) -> None:
 def _end_of(process: trio.Process) -> str:
     code = process.returncode
     assert code is not None
-    return f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+    return f"exit code {code}" if code >= 0 else signal_name(-code)
 
 
 async def _feed(stdin: trio.abc.SendStream, text: bytes) -> None:
@@ -279,8 +283,23 @@ def _new_client() -> AsyncClient:
     """The whole of a request is bounded by its action's timeout, which its own would not do.
 
     Connections are bounded by the outbox, for each target: a common bound would let some that hang
-    hold up all.
-    """
-    from httpx2 import AsyncClient, Limits
+    hold up all. No cookie is kept: one that cannot be sent back would stop all alerts to its host.
 
-    return AsyncClient(timeout=None, follow_redirects=False, limits=Limits(max_connections=None))
+    Raises ActionFailed.
+    """
+    from http.cookiejar import CookieJar, DefaultCookiePolicy
+
+    from httpx2 import AsyncClient, InvalidURL, Limits
+
+    try:
+        return AsyncClient(
+            timeout=None,
+            follow_redirects=False,
+            limits=Limits(max_connections=None),
+            cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
+        )
+    except (ImportError, InvalidURL, OSError, ValueError) as error:  # ImportError: for SOCKS
+        raise ActionFailed(
+            "the daemon's environment names a proxy (*_PROXY) or authorities (SSL_CERT_*) that "
+            f"cannot be used: {_told_of(error)}"
+        ) from error

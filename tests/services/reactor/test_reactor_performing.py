@@ -48,6 +48,16 @@ class TestCommands:
         said = await run(shell('echo "$1 $NEFIA_TERM"', "--host=${host}"), NEFIA_TERM="7")
         assert said == "--host=web-1 7\n"
 
+    async def test_the_daemons_environment_is_not_its_own(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setenv("NOTIFY_SOCKET", "/run/systemd/notify")
+        assert await run(shell('echo "$NOTIFY_SOCKET$PATH"')) == f"{os.environ['PATH']}\n"
+
+    async def test_a_signal_without_a_name(self) -> None:
+        with pytest.raises(ActionFailed, match="signal 40"):
+            await run(shell("kill -40 $$"))
+
     async def test_no_shell_looks_at_a_value(self, tmp_path: Path) -> None:
         value = f"$(touch {tmp_path}/touched); `id`"
         event, text = parse_event(json.dumps(EVENT | {"data": {"x": value}}))
@@ -138,6 +148,7 @@ class Webhook:
 
     def __init__(self) -> None:
         self.status = 204
+        self.headers = {"Location": "/elsewhere"}
         self.hang = threading.Event()
         self.hang.set()
         self.requests: list[tuple[dict[str, str], Any]] = []
@@ -149,7 +160,8 @@ class Webhook:
                 outer.requests.append((dict(self.headers), json.loads(body)))
                 outer.hang.wait(10)
                 self.send_response(outer.status)
-                self.send_header("Location", "/elsewhere")
+                for name, value in outer.headers.items():
+                    self.send_header(name, value)
                 self.end_headers()
 
             def log_message(self, *_: object) -> None:
@@ -203,6 +215,22 @@ class TestAlerts:
         with pytest.raises(ActionFailed, match=str(status)):
             await tell(alerts, AlertConfig(webhook=webhook.url))
         assert len(webhook.requests) == 1, "a redirect is not followed"
+
+    @pytest.mark.parametrize("cookie", ["a=b", "a=\xff"])
+    async def test_no_cookie_is_kept(self, alerts: Alerts, webhook: Webhook, cookie: str) -> None:
+        webhook.headers["Set-Cookie"] = cookie
+        for _ in range(2):
+            await tell(alerts, AlertConfig(webhook=webhook.url))
+        assert "Cookie" not in webhook.requests[1][0]
+
+    @pytest.mark.parametrize("proxy", ["socks5://127.0.0.1:1", "ftp://secret@a", "http://a:secret"])
+    async def test_a_proxy_that_cannot_be_used(
+        self, alerts: Alerts, monkeypatch: pytest.MonkeyPatch, proxy: str
+    ) -> None:
+        monkeypatch.setenv("all_proxy", proxy)
+        with pytest.raises(ActionFailed) as failure:
+            await tell(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
+        assert "secret" not in failure.value.message
 
     async def test_one_that_cannot_be_reached(self, alerts: Alerts) -> None:
         with pytest.raises(ActionFailed, match="cannot be reached"):
