@@ -73,10 +73,9 @@ class Lookout:
             found = {(kind, node_id): detail for kind, node_id, detail in self._troubles(now)}
             told_at = {what: told_at.get(what, -math.inf) for what in found}
             for what, detail in found.items():
-                if now - told_at[what] >= REMINDER_SECONDS:
+                if now - told_at[what] >= REMINDER_SECONDS and not self._is_written_lately(*what):
                     told_at[what] = now
-                    if not self._is_written_lately(*what):
-                        await self._membership.chronicle.insist(*what, detail)
+                    await self._membership.chronicle.insist(*what, detail)
             with self._clock.deadline_scope(now + LOOK_SECONDS):
                 await changed.wait()
 

@@ -217,6 +217,7 @@ class Leadership(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._adopt()
+        self._untold.clear()  # it would be written down with this term and the present time
         self._planned = None
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:

@@ -164,6 +164,31 @@ async def test_what_lasts_is_told_again_only_as_a_reminder(
     assert await own.hosts("disk_low", 10) == ["n1", "n1"]
 
 
+async def test_a_trouble_that_returns_soon_and_lasts_is_told_after_the_quiet(
+    own: Reacting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lookout, "QUIET_MS", 12_000)
+    for free_bytes in (1, 2**30, 1):
+        own.cluster.disks["n1"].room = Room(free_bytes, 2**30)
+        assert await own.hosts("disk_low", 3) == ["n1"]
+    assert await own.hosts("disk_low", 8) == ["n1", "n1"]
+
+
+async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -> None:
+    first = own.cluster.up["n1"]
+    for name in ("n2", "n3"):
+        own.cluster.crash(name)
+    await trio.sleep(2)
+    await own.cluster.start("n2")
+    await trio.sleep(5)
+    if own.cluster.leader != "n1":
+        await own.cluster.ask("n2", "transfer_leader", to="n1")
+        await trio.sleep(2)
+    term, lines = first.node.replica.raft.term, first.machine.history_after(0)
+    told = [line.detail for line in lines if (line.term, line.kind) == (term, "service")]
+    assert told == ["reactor runs", "a runs"]
+
+
 @pytest.mark.parametrize("seen", [True, False])
 async def test_a_damaged_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if no leader has written of it while it healed."""
