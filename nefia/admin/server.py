@@ -216,16 +216,14 @@ class _Connection:
                     await self._clients.lines.spend(CHUNK_COST_BYTES)
                 await self._take_in_turns(self._lines.feed(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            await self._turn_to_end()
-            self._cut(unread=True)  # an end without anything unread is none that breaks
+            await self._cut_in_turn(unread=True)  # only what is unread makes an end break
             return
         await self._take_in_turns(self._lines.finish())
         self._read_all = True
         self._work.set()
         if _hung_up(self._stream):
             # Nobody is left to answer, and a claim that waits must not lease a task to nobody.
-            await self._turn_to_end()
-            self._cut()
+            await self._cut_in_turn()
         else:
             self._nursery.cancel_scope.deadline = trio.current_time() + LAST_ANSWERS_SECONDS
 
@@ -240,9 +238,11 @@ class _Connection:
                 return
             self._have_sent(answered)
 
-    async def _turn_to_end(self) -> None:
+    async def _cut_in_turn(self, *, unread: bool = False) -> None:
         """Many may end at once, each with all that it has asked for."""
+        self._write_off(unread=unread)  # first: what its claims bring meanwhile is given back
         await self._clients.lines.spend(self._in_flight * TASK_COST_BYTES)
+        self._cut()
 
     async def _take_in_turns(self, lines: list[bytes | None]) -> None:
         allowance = self._clients.lines
@@ -396,8 +396,7 @@ class _Connection:
                 try:
                     await self._stream.send_all(chunk)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
-                    await self._turn_to_end()
-                    self._cut()
+                    await self._cut_in_turn()
                     return False
             if patience.cancelled_caught:
                 self.give_up()
@@ -409,14 +408,17 @@ class _Connection:
         _log.warning("admin_client_cut_off", buffered_bytes=self.buffered_bytes)
         self._cut()
 
-    def _cut(self, *, unread: bool = False) -> None:
+    def _cut(self) -> None:
+        self._write_off()
+        self._nursery.cancel_scope.cancel()
+
+    def _write_off(self, *, unread: bool = False) -> None:
         """From now on nothing is kept for it. `unread`: nor has it read the last of its answers."""
         if self._newest_claim and (unread or self.unsent_bytes):
             self._clients.unread(self._newest_claim)
             self._newest_claim = ""
         self._is_cut = True
         self._lines, self._lines_out = LineBuffer(), bytearray()
-        self._nursery.cancel_scope.cancel()
 
 
 def _user_of(stream: trio.abc.Stream) -> str:

@@ -16,6 +16,7 @@ from nefia.admin.actions import Actions, SessionLifetimes
 from nefia.admin.protocol import AdminRequest, Reply, parse_request
 from nefia.admin.returning import TRIES, Returns
 from nefia.admin.server import serve_admin
+from nefia.base.turns import Allowance
 from nefia.node import node as node_module
 from tests.admin.perfect_node import Node
 from tests.waiting import eventually
@@ -92,6 +93,27 @@ async def test_nor_one_that_another_answer_lies_behind(
     await client.aclose()
     await trio.sleep(0.05)
     assert shop.unread == []
+
+
+@pytest.mark.parametrize("claims", [WAITING * 3, WAITING + CLAIM])
+async def test_all_that_is_claimed_for_a_client_that_awaits_its_end_is_known(
+    shop: Shop,
+    tmp_path: Path,
+    nursery: trio.Nursery,
+    monkeypatch: pytest.MonkeyPatch,
+    claims: bytes,
+) -> None:
+    async def tasks_come_meanwhile(*_: object) -> None:
+        shop.stock.set()
+        await trio.sleep(0.01)
+
+    client = await shop.client(nursery, tmp_path / "s")
+    await client.send_all(claims)
+    await wait_all_tasks_blocked(0.01)
+    monkeypatch.setattr(Allowance, "spend", tasks_come_meanwhile)
+    await client.aclose()
+    await wait_all_tasks_blocked(0.05)
+    assert sorted(shop.unread) == sorted(shop.asked) != []
 
 
 async def test_it_is_given_back_as_soon_as_there_is_a_leader(
