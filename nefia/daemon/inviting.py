@@ -178,8 +178,11 @@ class Inviter:
         [certificate] = in_pem(authority.certificate)
         token, until = Token.make(certificate), time.time() + GOOD_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=user_who_asks())
+        replaces_a_used_one = any(each.key for each in self._invitations if each.node_id == node_id)
         self._invitations = [*others, invitation]
         await self._save()
+        if replaces_a_used_one:
+            await trio.sleep(1.0)  # certificates are told apart by the second in which they begin
         with trio.move_on_after(OPEN_SECONDS):
             while not self._address:
                 await self._changed.wait()

@@ -200,8 +200,9 @@ async def test_a_thief_who_came_first_is_locked_out_when_the_right_machine_is_ad
     place: Place,
 ) -> None:
     """It has a certificate for the id, though it never was a member, and by whichever member."""
-    thief = await join(*await place.invite())
-    await trio.sleep(1.0)
+    stolen = await place.invite()
+    await trio.sleep(1 - time.time() % 1)  # so that all the rest could fit into one second
+    thief = await join(*stolen)
     address, token = await place.invite()
     key = new_key()
     right = await join(address, token, key)

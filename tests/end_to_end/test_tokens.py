@@ -74,7 +74,6 @@ def attempts(first: Machine, right: Machine, thief: Machine) -> Iterator[str]:
     yield come(right, kept_address, token)
     yield come(thief, kept_address, own)
     yield come(right, kept_address, own)
-    time.sleep(1.0)  # certificates are told by the second in which they begin
     address, again = line_of(first, "node-2")
     yield come(right, address, again)
     right.start()
