@@ -52,8 +52,8 @@ class AdvanceTime(""",
     ),
     Patch(
         "nefia/node/leading.py",
-        "                await self.replica.changed.wait()\n",
-        f"""                await self.replica.changed.wait()
+        "raft.campaign_reason)\n",
+        f"""raft.campaign_reason)
         from nefia.state.commands import Greet
         from nefia.state.wire import GREETING
         {GATE}
@@ -103,8 +103,6 @@ def changes_go_on(cluster: Cluster) -> Iterator[Pusher]:
         yield pusher
     finally:
         pusher.stop()
-        left = pusher.clean_up()
-    assert not left
     cluster.wait_equal()
     acknowledged = {each.number for each in pusher.acknowledged}
     assert len(acknowledged) >= MIN_CHANGES
@@ -112,6 +110,7 @@ def changes_go_on(cluster: Cluster) -> Iterator[Pusher]:
         held = Counter(task["payload"] for task in all_tasks(daemon))
         assert acknowledged <= held.keys()
         assert set(held.values()) == {1}
+    assert not pusher.clean_up()
 
 
 def ends_as_too_old(daemon: Daemon) -> None:
