@@ -120,21 +120,29 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
                 os.kill(pid, signal.SIGKILL)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
-    _wait_until(is_swept, "processes that an earlier guard left do not end", log, connection)
+    # On a busy machine some process or other exits all the time: that is worth no warning.
+    trouble = "processes that an earlier guard left do not end"
+    _wait_until(is_swept, trouble, log, connection, quiet_seconds=EXIT_SECONDS)
     become_subreaper()
     return lock
 
 
 def _wait_until(
-    condition: Callable[[], bool], trouble: str, log: GuardLog, connection: socket.socket | None
+    condition: Callable[[], bool],
+    trouble: str,
+    log: GuardLog,
+    connection: socket.socket | None,
+    *,
+    quiet_seconds: float = 0,
 ) -> None:
     """Raises NotAlone if it takes too long, or if who waits for this guard has gone."""
-    if condition():
-        return
-    log.warning("guard_waits", reason=trouble)
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    began, has_warned = time.monotonic(), False
     while not condition():
-        if time.monotonic() >= deadline:
+        waited = time.monotonic() - began
+        if waited >= quiet_seconds and not has_warned:
+            log.warning("guard_waits", reason=trouble)
+            has_warned = True
+        if waited >= PATIENCE_SECONDS:
             raise NotAlone(trouble)
         if connection and _has_ended(connection):
             raise NotAlone(f"{trouble}, and the daemon has gone meanwhile")

@@ -245,6 +245,25 @@ def test_told_to_end_it_ends_its_services_first(tmp_path: Path) -> None:
         assert not lives(pid)
 
 
+BESIDE_AN_EXIT = """
+import sys
+from nefia.services.guard import __main__ as launch
+
+looks = iter([[4711], [4711]])
+launch.exiting = lambda: next(looks, [])
+sys.exit(launch.main(sys.argv[1:]))
+"""
+
+
+def test_a_stranger_that_exits_is_no_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", BESIDE_AN_EXIT))
+    with guard(tmp_path) as process:
+        until(lambda: "guard_ready" in process.log.read_text(), "that it is ready")
+        assert "guard_waits" not in process.log.read_text()
+
+
 BREAKING = """
 import sys
 from nefia.services.guard import __main__ as launch
