@@ -81,10 +81,12 @@ def _removed(status: Status) -> Iterator[str]:
     node = status["node_id"]
     yield f"{node} was removed from the cluster, so it does not vote and never leads."
     if status.get("locked_out"):
+        yield "Its key was locked out with it and stays so."
         yield (
-            "Its key was locked out with it and stays so. To come back, it needs a new one: from "
-            f"nefia cluster invite {node}, or nefia cert issue --node {node}."
+            f"Stop its daemon. To come back it needs a new key: nefia cluster invite {node} on a "
+            f"member, or nefia cert issue --node {node} --replace and then add-peer."
         )
+        return
     yield f"Stop its daemon, or add it again on the leader: nefia cluster add-peer --id {node} ..."
 
 
@@ -173,6 +175,8 @@ def _obstacles(status: Status) -> Iterator[str]:
             f"{node} is a witness (may_lead: false): it leads only while nobody else can, to hand "
             "over at once."
         )
+    elif _fitness(status)["fitness"] == "drained":
+        yield f"{node} is drained: it runs no services until nefia cluster resume {node}."
     elif because := _fitness(status)["unfit_because"]:
         yield f"{node} leads only while no other node can serve: {because}."
     yield from _damage(status)

@@ -315,6 +315,10 @@ def _show_locks(node_id: str, result: dict[str, Any]) -> None:
     locked, shared = result["locked_keys"], result["shared_keys"]
     if locked or not shared:
         note(f"Its key opens the cluster no more. To come back, {node_id} needs a new one.")
+        note(
+            "If it was stolen, replace the keys and tokens of the services, and the authority too "
+            "if cluster-ca-key.pem was on it."
+        )
     if shared:
         note(
             f"{'A' if locked else 'Its'} key that {node_id} has shown still opens the cluster, as "

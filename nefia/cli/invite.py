@@ -311,13 +311,21 @@ def _read(path: Path) -> bytes | None:
 
 
 def note_lacking(config: Config) -> None:
-    """Programs and scripts are brought by nobody: they come with packages, and are of a machine."""
+    """Programs, scripts and interfaces are a machine's own, and may come later: no mistakes."""
     from nefia.config.programs import lacking
+    from nefia.config.services import AddressConfig
 
     if missing := lacking(config):
         note(
             f"The services run what this machine does not have yet: {', '.join(missing)}. Install "
             "it before this node leads."
+        )
+    addresses = [each for each in config.services if isinstance(each, AddressConfig)]
+    named = {name for each in addresses for name in (each.interface, each.flows_interface) if name}
+    if named and (absent := named - {name for _, name in socket.if_nameindex()}):
+        note(
+            "The services name interfaces that this machine does not have now: "
+            f"{', '.join(sorted(absent))}. See ip link."
         )
 
 

@@ -247,7 +247,7 @@ def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
         yield f"{path} cannot be used: {getattr(error, 'strerror', None) or error}"
         return
     if stat.S_IMODE(mode) & stat.S_IRWXO:
-        yield f"{path} is open to everyone, and has the private key; chmod 600 it"
+        yield f"{path} is open to everyone, and has the private key; chmod 0600 {path}"
     if glob(UNIT_LINKS.format(escape(service.interface))):
         yield (
             f"systemd would start the tunnel too, on every node; run "

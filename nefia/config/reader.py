@@ -348,6 +348,8 @@ def _nearest(name: str, settings: dict[str, Setting]) -> str:
     """Which key may have been meant: one of this very name, of the same section, of another."""
     from difflib import get_close_matches
 
+    if name in settings_of(Config):
+        return f'did you mean "{name}" at the top level?'
     elsewhere = {key.rpartition(".")[2]: key for key, _ in all_settings(Config)}
     if name in elsewhere:
         return f'did you mean "{elsewhere[name]}"?'

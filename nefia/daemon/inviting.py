@@ -217,8 +217,8 @@ class Inviter:
             authorities = in_pem(read_file(self._files.ca))
         except (Permission, ValueError) as error:
             raise TLSFailed(
-                f"this member cannot invite, since it does not hold the authority's key alone: "
-                f"{error}",
+                f"this member cannot invite, since it does not hold the authority's key, or others "
+                f"could read it: {error}",
                 hint="run the command on the member that does: the one where nefia cluster init "
                 f"--tls was run, or put the key beside tls_ca_file, as {CA_KEY}",
             ) from None

@@ -126,6 +126,10 @@ class Supervisor:
         Raises NotFound and ServiceFailed.
         """
         each = self.find(name)
+        if not each.is_wanted:
+            raise ServiceFailed(
+                f"an operator has stopped {name}", hint=f"run nefia service start {name}"
+            )
         if each.state is ServiceState.STOPPED:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         each.restart.set()

@@ -233,6 +233,23 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             "...",
         ],
     ),
+    "revoked": (
+        status(BOTH, state="Removed", **NONE) | {"locked_out": True},
+        [
+            "node-1 was removed from the cluster, so it does not vote and never leads.",
+            "Its key was locked out with it and stays so.",
+            "Stop its daemon. To come back it needs a new key: nefia cluster invite node-1 on a "
+            "member, or nefia cert issue --node node-1 --replace and then add-peer.",
+        ],
+    ),
+    "drained": (
+        status(BOTH, fitness={"fitness": "drained", "unfit_because": "an operator has drained it"}),
+        [
+            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
+            "node-1 could not take over now:",
+            "node-1 is drained: it runs no services until nefia cluster resume node-1.",
+        ],
+    ),
     "waiting, with a hint": (
         status([], state="Uninitialized", **NONE, hint="on node-2, run nefia cluster add-peer x"),
         [

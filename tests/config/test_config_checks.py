@@ -120,7 +120,7 @@ def test_the_file_is_there(place: Place) -> None:
 @pytest.mark.parametrize(("mode", "is_open"), [(0o604, True), (0o601, True), (0o640, False)])
 def test_the_file_is_not_open_to_everyone(place: Place, mode: int, is_open: bool) -> None:
     place.tunnel.chmod(mode)
-    assert ["chmod 600 it" in mistake for mistake in place.mistakes()] == [True] * is_open
+    assert ["key; chmod 0600 /" in mistake for mistake in place.mistakes()] == [True] * is_open
 
 
 @pytest.mark.parametrize("name", ["longer-than-most.conf", "wg 0.conf", "wg0.txt", "wg:0.conf"])

@@ -392,3 +392,12 @@ async def test_what_does_not_run_here_is_not_restarted(services: ServiceCluster)
     await services.cluster.until(lambda: node.services.status()[0]["state"] == "stopped")
     with pytest.raises(ServiceFailed, match="a does not run here: it is stopped"):
         node.services.restart("a")
+
+
+async def test_restart_of_what_an_operator_has_stopped_names_start(
+    services: ServiceCluster,
+) -> None:
+    await services.cluster.ask("n1", "service_stop", name="a")
+    with pytest.raises(ServiceFailed, match="an operator has stopped a") as refusal:
+        services.cluster.up["n1"].node.services.restart("a")
+    assert refusal.value.hint == "run nefia service start a"

@@ -91,7 +91,7 @@ def _agree(plan: Drill, yes: bool) -> None:
     text = WILL_BY_HAND if plan.by_hand else WILL[plan.kind]
     pid = plan.local.pid if plan.local else None
     note(text.format(leader=plan.before.node_id, pid=pid, address=plan.address))
-    services = f", and these services: {', '.join(plan.services)}" if plan.services else ""
+    services = f", and these services pause: {', '.join(plan.services)}" if plan.services else ""
     note(f"Until another leads, the cluster takes no changes{services}.")
     if yes:
         return
