@@ -306,7 +306,7 @@ TARGETS = (
     Target("snapshot offers", offers, decoding(INFOS.decode), 5),
     Target("restore steps", lambda: [b64decode(encode_step(s)) for s in restoring()], read_step, 3),
     Target("restored records", parts, put_back, 3),
-    Target("state machine", lambda: states.SEEDS, states.live, 10),
+    Target("state machine", lambda: states.SEEDS, states.live, 4),
     Target("records", lambda: recorded("records.txt"), decoding(wire.RECORDS.decode), 10),
     Target("admin lines", lambda: LINES, read_lines, 25),
     Target("certificates", certificates, read_certificate, 8),

@@ -295,7 +295,8 @@ async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Time entries go on while tasks can expire, one a minute. Timers are long, to be quick."""
-    monkeypatch.setattr("nefia.node.caretaker.LOOK_SECONDS", HOUR_SECONDS)
+    for chore in ("caretaker.LOOK", "likeness.LOOK", "lookout.LOOK", "proofs.GREETING"):
+        monkeypatch.setattr(f"nefia.node.{chore}_SECONDS", HOUR_SECONDS)
     slow = Options(heartbeat_timeout=600.0, election_timeout=600.0, leader_lease=300.0)
     cluster = Cluster(nursery, settings=evolve(SETTINGS, options=slow, snapshots=RARELY))
     await cluster.form("n1")
