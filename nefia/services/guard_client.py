@@ -26,6 +26,7 @@ from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.services import AddressConfig, ProgramBase, WireguardConfig
 from nefia.config.wg_quick import read_hub
+from nefia.services.dead_guard import fence_after
 from nefia.services.guard.ipc import (
     Account,
     Ask,
@@ -95,6 +96,8 @@ class GuardClient:
         self._clock = clock
         self._environment = environment
         self._connection: GuardConnection | None = None
+        self._pid: int | None = None
+        """Of the guard that has said hello last, until it is lost."""
         self._loss: GuardLost | None = GuardLost("the guard is starting")
         self._lost = trio.Event()
         self._lost.set()
@@ -201,8 +204,18 @@ class GuardClient:
                     hint = {"hint": error.hint} if error.hint else {}
                     _log.warning("guard_lost", error=error.message, **hint)
                 self._lose(error)
+                await self._fence_after_it()
                 if not had_one:
                     await sleep(self._clock, RETRY_SECONDS)
+
+    async def _fence_after_it(self) -> None:
+        """Before there is a next one, whose services look the same."""
+        pid, self._pid = self._pid, None
+        if pid is not None:
+            ran = [each.started_with for each in self._services.values()]
+            await trio.to_thread.run_sync(
+                fence_after, pid, self._state_dir, ran, abandon_on_cancel=True
+            )
 
     async def _run_one(self) -> None:
         """Raises GuardLost, when it is."""
@@ -218,7 +231,7 @@ class GuardClient:
         try:
             hello = await connection.hello(self._clock)
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)
-            self._connection = connection
+            self._connection, self._pid = connection, hello.pid
             self._loss, self._lost = None, trio.Event()
             connection.send(Recipients(list(self._recipients)))
             self._configure(connection)
@@ -346,7 +359,7 @@ class ExternalService:
         self.config = config
         self.shown: dict[str, Any] = {}
         self._guard = guard
-        self._started_with = config
+        self.started_with = config
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._detail = ""
@@ -354,7 +367,7 @@ class ExternalService:
     async def start(self, tenure: Tenure) -> None:
         self.shown = {}
         self._failed = trio.Event()
-        self._started_with = self.config
+        self.started_with = self.config
         section = to_section(self.config)
         environment = tenure.environment("leader")
         try:
@@ -403,7 +416,7 @@ class ExternalService:
         while True:
             await self._guard.sleep(LOOK_SECONDS)
             with suppress(OSError):
-                if is_gone(self._started_with):
+                if is_gone(self.started_with):
                     self.has_failed("somebody else has removed its link or address")
 
     async def stop(self, reason: str) -> None:
@@ -419,7 +432,7 @@ class ExternalService:
         self.config = config
 
     async def reload(self) -> None:
-        if self.config != self._started_with:
+        if self.config != self.started_with:
             raise ServiceFailed(
                 f"{self.config.name} runs with the settings that it was started with; those in "
                 "nefia.yaml are others",

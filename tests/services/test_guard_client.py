@@ -247,6 +247,19 @@ async def test_a_guard_that_is_killed_is_followed_by_one_that_has_cleaned_up(
         await begin(guard, 1)
 
 
+async def test_what_a_killed_guard_leaves_ends_though_no_other_comes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = shell(f"sleep 100 & echo $! > {tmp_path}/orphan; wait")
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        await guard.service(config).start(TENURE)
+        orphan = pid_in(tmp_path / "orphan")
+        monkeypatch.setenv(UNIT_ONLY, "unit")
+        os.kill(guard_of(tmp_path), signal.SIGKILL)
+        await eventually(lambda: not lives(orphan))
+
+
 async def test_a_guard_that_stands_still_costs_no_memory_and_gets_the_newest_lease(
     tmp_path: Path,
 ) -> None:

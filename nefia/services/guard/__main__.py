@@ -26,7 +26,7 @@ import msgspec
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
-from nefia.services.guard.children import exiting, guard_mark, marked
+from nefia.services.guard.children import exiting, guard_mark, kill_marked
 from nefia.services.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, Section
 from nefia.services.guard.kernel import become_subreaper, become_urgent, lock_memory
 from nefia.services.guard.kinds import from_section
@@ -114,10 +114,7 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
     awaits_exits_until = time.monotonic() + EXIT_SECONDS
 
     def is_swept() -> bool:
-        left = marked(mark)
-        for pid in left:
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
+        left = kill_marked(mark)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
     # On a busy machine some process or other exits all the time: that is worth no warning.

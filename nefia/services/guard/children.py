@@ -231,6 +231,19 @@ def marked(mark: str) -> list[int]:
     return [pid for pid in pids if pid != own and mark_of(pid).rpartition("/")[0] == mark]
 
 
+def kill_marked(mark: str) -> bool:
+    """Whether there were any."""
+    left = marked(mark)
+    for pid in left:
+        _signal(pid, signal.SIGKILL)
+    return bool(left)
+
+
+def still_runs(pid: int) -> bool:
+    """Not so from before it closes its files."""
+    return any(process.pid == pid and not process.exits for process in _processes())
+
+
 def exiting() -> list[int]:
     """Processes of whoever on their way out: they have lost their environment, and so their mark,
     but not yet their files and locks."""
