@@ -295,7 +295,13 @@ async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Time entries go on while tasks can expire, one a minute. Timers are long, to be quick."""
-    for chore in ("caretaker.LOOK", "likeness.LOOK", "lookout.LOOK", "proofs.GREETING"):
+    for chore in (
+        "caretaker.LOOK",
+        "likeness.LOOK",
+        "lookout.LOOK",
+        "rivals.ASK",
+        "proofs.GREETING",
+    ):
         monkeypatch.setattr(f"nefia.node.{chore}_SECONDS", HOUR_SECONDS)
     slow = Options(heartbeat_timeout=600.0, election_timeout=600.0, leader_lease=300.0)
     cluster = Cluster(nursery, settings=evolve(SETTINGS, options=slow, snapshots=RARELY))
