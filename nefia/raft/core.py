@@ -583,7 +583,7 @@ class Raft:
                 # Its rounds were of that term; it may lead again by now, and count others.
                 self._follower.refuse(message.sender, round_=0)
                 if bounds.are_epochs_apart(message.term, self.term):
-                    self.healing.stranded()
+                    self.healing.stranded(message.term)
             case _:
                 pass
 

@@ -73,6 +73,8 @@ class SelfHealing:
         self._raft = raft
         self._random = random
         self._doubted_at = math.inf
+        self._left_behind_by = 0, -math.inf, -math.inf
+        """See `stranded`: that leader's term, and when it was heard first and last."""
 
     @property
     def forgotten(self) -> bool:
@@ -129,9 +131,16 @@ class SelfHealing:
                 healing = Healing(self._generation(), index=1)
             raft.begin_anew(evolve(raft.hard_state, healing=healing))
 
-    def stranded(self) -> None:
-        """The others go on in a term from which on they take this node's for a lie."""
-        if self.is_forlorn:
+    def stranded(self, term: int) -> None:
+        """A leader speaks in `term`, from which on this node's is taken for a lie.
+
+        Only one that goes on doing so has a majority: a single message may be old, or another lie.
+        """
+        known, first_at, last_at = self._left_behind_by
+        if term != known or self._is_long_ago(last_at):
+            first_at = self._raft.now
+        self._left_behind_by = term, first_at, self._raft.now
+        if self.is_forlorn and self._is_long_ago(first_at):
             self._raft.begin_anew(HardState(healing=Healing(self._generation())))
 
     def _generation(self) -> int:

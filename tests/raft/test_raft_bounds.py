@@ -10,6 +10,7 @@ from attrs import evolve
 from nefia.raft.bounds import MAX_CLUSTER_MS, MAX_INDEX, ProtocolViolation
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
+from nefia.raft.healing import DOUBT_TIMEOUTS
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -129,3 +130,19 @@ def test_who_has_no_log_follows_a_cluster_of_many_epochs() -> None:
     raft = cluster["b"]
     raft.step(cluster.now, heartbeat(FROM, term=400 << EPOCH_SHIFT))
     assert raft.leader_id == "x"
+
+
+@pytest.mark.parametrize(("seconds", "keeps_its_log"), [(1, True), (2 * DOUBT_TIMEOUTS, False)])
+def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_log: bool) -> None:
+    """One old heartbeat once did it, and the last two of three were stuck (hostile seed 204)."""
+    cluster = Cluster(members("abc"))
+    cluster.elect("a")
+    cluster.cut("b", "ac")
+    raft = cluster["b"]
+    for epoch in (10, 20):
+        raft.step(cluster.now, heartbeat(FROM, term=epoch << EPOCH_SHIFT))
+    cluster.pass_time(2 * DOUBT_TIMEOUTS)
+    for _ in range(int(seconds)):
+        raft.step(cluster.now, heartbeat(FROM))
+        cluster.pass_time(1)
+    assert bool(raft.log.last_index) is keeps_its_log
