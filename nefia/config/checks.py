@@ -295,11 +295,20 @@ def _keepalive(hub: Hub) -> Sentences:
         )
 
 
+def _faulty_peers(hub: Hub) -> Sentences:
+    return hub.faulty_peers()
+
+
 def _is_everything(network: Interface) -> bool:
     return network.network.prefixlen == 0
 
 
-HUB_RULES: tuple[Callable[[Hub], Sentences], ...] = (_hub_settings, _default_route, _keepalive)
+HUB_RULES: tuple[Callable[[Hub], Sentences], ...] = (
+    _hub_settings,
+    _default_route,
+    _keepalive,
+    _faulty_peers,
+)
 
 
 def _raft_inside(config: Config, hub: Hub) -> Sentences:

@@ -31,7 +31,7 @@ _OWN = (
 _PEER = ("publickey", "presharedkey", "allowedips", "endpoint", "persistentkeepalive")
 _KNOWN = {"[interface]": _OWN, "[peer]": _PEER}
 _SECRETS = ("privatekey", "presharedkey")
-_KEY = re.compile(r"[A-Za-z0-9+/]{43}=")
+_KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 """Base64 of 32 bytes."""
 _NAMING = re.compile(
     rf"#+\s*(?:(?:(?:friendly_)?name|client|begin|begin_peer)[\s=:]+)?({PEER_NAME})[\s#]*",
@@ -58,6 +58,15 @@ class HubPeer:
         """`allowed_ips`, as wg and ip show them."""
         return frozenset(map(network_text, self.allowed_ips))
 
+    @property
+    def mistake(self) -> str:
+        """For which wg would refuse it and all that come with it; "" if it has none."""
+        if not _KEY.fullmatch(self.public_key):
+            return "no PublicKey of 44 characters of base64"
+        if not re.fullmatch("[0-9]{0,5}", self.keepalive) or int(self.keepalive or 0) > 65535:
+            return "a PersistentKeepalive that is not from 0 to 65535"
+        return ""
+
 
 def network_text(ip: Interface) -> str:
     """By libc, which writes IPv4 within IPv6 otherwise than Python."""
@@ -78,6 +87,10 @@ class Hub:
     pre_down: tuple[str, ...] = ()
     post_down: tuple[str, ...] = ()
     peers: tuple[HubPeer, ...] = ()
+
+    def faulty_peers(self) -> Iterator[str]:
+        """A sentence about the file for each."""
+        return (f"has a peer, {p.name}, with {p.mistake}" for p in self.peers if p.mistake)
 
 
 def read_hub(path: Path) -> Hub:

@@ -26,7 +26,7 @@ Address = 10.77.0.1/24, fd77::1/64
 {interface}
 
 [Peer]
-PublicKey = A=
+PublicKey = AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=
 AllowedIPs = 10.77.0.11/32, 10.88.0.0/16
 {peer}
 """
@@ -183,6 +183,8 @@ def test_a_hub_has_a_port(place: Place) -> None:
         ("AllowedIPs = 0.0.0.0/0", "has a peer with AllowedIPs of prefix /0"),
         ("AllowedIPs = ::/0", "has a peer with AllowedIPs of prefix /0"),
         ("PersistentKeepalive = 25", "has PersistentKeepalive for a peer without Endpoint"),
+        ("PublicKey = cut", "peer-10.77.0.11, with no PublicKey of 44"),
+        ("Endpoint = x:1\nPersistentKeepalive = 25s", "that is not from 0 to 65535"),
     ],
 )
 def test_what_a_peer_may_not_have(place: Place, peer: str, part: str) -> None:

@@ -22,7 +22,14 @@ from nefia.services.tunnel import endpoints
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.device import PeerFigures, execute, parse_dump, routes_of
 from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, usable
-from nefia.services.tunnel.hub import MAX_SHOWN_PEERS, PATIENCE_SECONDS, POLL_SECONDS, Tunnel
+from nefia.services.tunnel.hub import (
+    CALL_SECONDS,
+    HUNG_SECONDS,
+    MAX_SHOWN_PEERS,
+    PATIENCE_SECONDS,
+    POLL_SECONDS,
+    Tunnel,
+)
 from nefia.state.commands import AdvanceTime
 from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
@@ -32,11 +39,12 @@ from tests.state.test_state_tunnels import add, key, remove
 
 simulated = pytest.mark.trio(run=run_simulated)
 
+A, B, C = map(key, "ABC")
 DUMP = (
     "private=\tpublic=\t51820\toff\n"
-    "A=\t(none)\t192.0.2.7:4711\t10.77.0.11/32\t1700000000\t532\t476\t25\n"
-    "B=\tsecret=\t[2001:db8::7]:9\t(none)\t0\t0\t148\toff\n"
-    "C=\t(none)\t(none)\t10.77.0.13/32\t0\t0\t0\toff\n"
+    f"{A}\t(none)\t192.0.2.7:4711\t10.77.0.11/32\t1700000000\t532\t476\t25\n"
+    f"{B}\tsecret=\t[2001:db8::7]:9\t(none)\t0\t0\t148\toff\n"
+    f"{C}\t(none)\t(none)\t10.77.0.13/32\t0\t0\t0\toff\n"
     "of a later wg\n"
 )
 
@@ -108,7 +116,8 @@ class Wire:
             self.told.append(" ".join([*argv, *text.split()]))
         await trio.lowlevel.checkpoint()
         if self.hangs:
-            await trio.sleep_forever()
+            async with trio.open_nursery() as nursery:  # cancelled, run_process raises a group
+                nursery.start_soon(trio.sleep_forever)
         if self.fails:
             raise OSError("there is no wg")
         if argv[0] == "ip" and self.routes is not None:
@@ -122,21 +131,21 @@ def test_a_dump_is_read_without_its_secrets() -> None:
     peers = parse_dump(DUMP)
     assert [peer.to_json() for peer in peers] == [
         {
-            "public_key": "A=",
+            "public_key": A,
             "endpoint": "192.0.2.7:4711",
             "latest_handshake": "2023-11-14T22:13:20Z",
             "received_bytes": 532,
             "sent_bytes": 476,
         },
         {
-            "public_key": "B=",
+            "public_key": B,
             "endpoint": "[2001:db8::7]:9",
             "latest_handshake": None,
             "received_bytes": 0,
             "sent_bytes": 148,
         },
         {
-            "public_key": "C=",
+            "public_key": C,
             "endpoint": None,
             "latest_handshake": None,
             "received_bytes": 0,
@@ -158,33 +167,33 @@ async def test_of_no_interface_wg_says_so() -> None:
 
 
 async def test_what_is_new_is_remembered_once() -> None:
-    kept, other = Kept(), peer("B=", "192.0.2.8:1")
+    kept, other = Kept(), peer(B, "192.0.2.8:1")
     for _ in range(2):
-        await remember(kept, [peer("A="), other])
-    assert sorted(kept.changes) == [("A=", "192.0.2.7:1"), ("B=", "192.0.2.8:1")]
-    await remember(kept, [peer("A=", "192.0.2.7:2"), other])
-    assert kept.changes[2:] == [("A=", "192.0.2.7:2")]
+        await remember(kept, [peer(A), other])
+    assert sorted(kept.changes) == [(A, "192.0.2.7:1"), (B, "192.0.2.8:1")]
+    await remember(kept, [peer(A, "192.0.2.7:2"), other])
+    assert kept.changes[2:] == [(A, "192.0.2.7:2")]
 
 
 async def test_only_a_handshake_shows_where_a_peer_is() -> None:
     """What this leader was told itself, and tries, is no news."""
-    kept = Kept(**{"A=": "192.0.2.1:1"})
-    await remember(kept, [peer("A=", "192.0.2.9:9", handshake=0), peer("B=", "")])
+    kept = Kept(**{A: "192.0.2.1:1"})
+    await remember(kept, [peer(A, "192.0.2.9:9", handshake=0), peer(B, "")])
     assert kept.changes == []
 
 
 async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
-    kept = Kept(**{"A=": "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await endpoints.remember(kept, [], {"A="})
-    await remember(kept, [peer("A=")])
+    kept = Kept(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
+    await endpoints.remember(kept, [], {A})
+    await remember(kept, [peer(A)])
     assert kept.changes == [("gone=", "")]
 
 
 async def test_what_is_refused_is_left_to_the_next_time() -> None:
     kept = Kept()
     for kept.refuses in (True, False):
-        await remember(kept, [peer("A=")])
-    assert kept.changes == [("A=", "192.0.2.7:1")]
+        await remember(kept, [peer(A)])
+    assert kept.changes == [(A, "192.0.2.7:1")]
 
 
 async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> None:
@@ -210,8 +219,8 @@ async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> Non
     "said", ["1.2.3.4:5\nAllowedIPs=::/0", "example.org:1", "1.2.3:4", "1.2.3.4:70000", "[::1%x]:1"]
 )
 def test_what_is_no_endpoint_does_not_come_to_wg(said: str) -> None:
-    sound = {"A=": "192.0.2.1:7", "B=": "[2001:db8::1]:7"}
-    assert usable(sound | {"C=": said}) == sound
+    sound = {A: "192.0.2.1:7", B: "[2001:db8::1]:7"}
+    assert usable(sound | {C: said}) == sound
 
 
 @pytest.mark.parametrize(
@@ -266,11 +275,9 @@ def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
         return function(*arguments)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
-    own = {"PublicKey": "C=", "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
-    first, own["AllowedIPs"] = {"PublicKey": "A=", "AllowedIPs": "10.77.0.11"}, "10.77.0.13"
-    return Inner(
-        write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": "B="}, own)
-    )
+    own = {"PublicKey": C, "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
+    first, own["AllowedIPs"] = {"PublicKey": A, "AllowedIPs": "10.77.0.11"}, "10.77.0.13"
+    return Inner(write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": B}, own))
 
 
 async def started(inner: Inner, wire: Wire, kept: Kept | None = None) -> Tunnel:
@@ -288,14 +295,14 @@ async def watch(tunnel: Tunnel, seconds: float) -> None:
 @simulated
 async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> None:
     wire = Wire()
-    known = {"B=": "[2001:db8::1]:7", "C=": "192.0.2.3:8", "gone=": "192.0.2.1:7"}
+    known = {B: "[2001:db8::1]:7", C: "192.0.2.3:8", "gone=": "192.0.2.1:7"}
     await started(inner, wire, Kept(**known))
     [told] = wire.told
     assert told.replace(f" PresharedKey={'A' * 43}=", "").split(" [Peer] PublicKey=") == [
         "wg addconf wg0 /dev/stdin",
-        "B= Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
-        "C= AllowedIPs=10.77.0.13/32 Endpoint=192.0.2.3:8 PersistentKeepalive=3",
-        "A= AllowedIPs=10.77.0.11/32 PersistentKeepalive=off",
+        f"{B} Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
+        f"{C} AllowedIPs=10.77.0.13/32 Endpoint=192.0.2.3:8 PersistentKeepalive=3",
+        f"{A} AllowedIPs=10.77.0.11/32 PersistentKeepalive=off",
     ]
 
 
@@ -305,7 +312,7 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
     tunnel = await started(inner, wire, kept)
     await watch(tunnel, 2.5 * POLL_SECONDS)
     assert len(wire.asked) == 3
-    assert kept.known == {"A=": "192.0.2.7:4711"}
+    assert kept.known == {A: "192.0.2.7:4711"}
     assert tunnel.status()["lease_in_kernel"] is True
     assert tunnel.status()["peer_count"] == 3
     await tunnel.reload()
@@ -320,13 +327,13 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
 @simulated
 async def test_status_has_those_heard_last(inner: Inner, tmp_path: Path) -> None:
     count = MAX_SHOWN_PEERS + 50
-    write_tunnel(tmp_path, {}, *({"PublicKey": f"{n}="} for n in range(count)))
-    wire = Wire("".join(f"\n{n}=\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count)))
+    write_tunnel(tmp_path, {}, *({"PublicKey": key(str(n))} for n in range(count)))
+    wire = Wire("".join(f"\n{key(str(n))}\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count)))
     tunnel = await started(inner, wire)
     await watch(tunnel, 1)
     status = tunnel.status()
     assert (status["peer_count"], len(status["peers"])) == (count, MAX_SHOWN_PEERS)
-    assert status["peers"][0]["public_key"] == f"{count - 1}="
+    assert status["peers"][0]["public_key"] == key(str(count - 1))
 
 
 @simulated
@@ -387,7 +394,7 @@ async def test_a_removed_key_never_comes_to_wg(
 ) -> None:
     """However the file writes it."""
     inner.config = WireguardConfig(name=service, config=tmp_path / "wg0.conf")
-    write_tunnel(tmp_path, {}, {"PublicKey": "A=", "publickey": " ".join(key("stolen"))})
+    write_tunnel(tmp_path, {}, {"PublicKey": A, "publickey": " ".join(key("stolen"))})
     kept, wire = Kept(**{key("stolen"): "192.0.2.1:7"}), Wire("\n")
     if is_removed:
         remove(kept.driver, "stolen")
@@ -431,7 +438,7 @@ async def test_whom_somebody_else_lets_in_is_put_out_and_a_failure_is_said(inner
 
 @simulated
 async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_path: Path) -> None:
-    twin = {"PublicKey": "A=", "AllowedIPs": "10.0.0.2"}
+    twin = {"PublicKey": A, "AllowedIPs": "10.0.0.2"}
     write_tunnel(tmp_path, {"PrivateKey": key("hub")}, twin)
     kept, wire = Kept(), Wire()
     kept.members = {"10.8.0.4/32": "node-4"}
@@ -530,3 +537,41 @@ async def test_the_file_counts_again_when_an_import_is_undone(inner: Inner, tmp_
     kept.driver.machine.tunnels = kept.driver.machine.tunnels.replaced_by(())
     await started(inner, wire, kept)
     assert (key("imported") in wire.told[-1], key("added") in wire.told[-1]) == (True, False)
+
+
+@simulated
+@pytest.mark.parametrize("how", ["hangs", "fails"])
+async def test_only_an_interface_that_hangs_is_given_up(inner: Inner, how: str) -> None:
+    wire, said = Wire(), ""
+    tunnel = await started(inner, wire)
+    setattr(wire, how, True)
+    with trio.move_on_after(2 * HUNG_SECONDS):
+        said = (await tunnel.failed()).message
+    assert ("wg0 hangs" in said) == ("fence" in inner.calls) == (how == "hangs")
+
+
+@simulated
+async def test_a_damaged_file_costs_no_peer_that_it_need_not(inner: Inner) -> None:
+    wire = Wire()
+    tunnel = await started(inner, wire)
+    path = tunnel.config.config
+    for text, said in (("", "is empty"), (path.read_text().replace(B, "cut"), "no PublicKey")):
+        path.write_text(text)
+        with pytest.raises(ServiceFailed, match=said):
+            await tunnel.reload()
+    assert len(wire.told) == 1
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
+    assert wire.told[-1].count("[Peer]") == 2
+    assert tunnel.leaves_out("cut")
+
+
+@simulated
+@pytest.mark.parametrize("handshake", [0, 1])
+async def test_who_is_not_where_it_was_is_called_where_the_file_says(
+    inner: Inner, handshake: int
+) -> None:
+    wire = Wire(
+        DUMP.replace("(none)\t10.77.0.13/32\t0", f"192.0.2.3:8\t10.77.0.13/32\t{handshake}")
+    )
+    await watch(await started(inner, wire, Kept(**{C: "192.0.2.3:8"})), 2 * CALL_SECONDS)
+    assert "".join(wire.told).count("Endpoint=192.0.2.3:7") == 1 - handshake

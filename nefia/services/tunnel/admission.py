@@ -68,6 +68,9 @@ def admit(service: str, hub: Hub, register: Register, addresses: Mapping[str, st
             troubles.append(f"{record.name} is left out, as another PrivateKey sealed its key")
     in_file = {peer.public_key: peer for peer in hub.peers}
     own = [peer for key, peer in in_file.items() if key not in records]
+    faulty = [peer for peer in own if peer.mistake]
+    troubles += [f"{peer.name} is left out, as it has {peer.mistake}" for peer in faulty]
+    own = [peer for peer in own if not peer.mistake]
     # A network is one peer's: as with wg, the last one's.
     owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
     for peer in own:
@@ -83,7 +86,7 @@ def admit(service: str, hub: Hub, register: Register, addresses: Mapping[str, st
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
     barred = [records[key].name for key in in_file if key in records and key not in active]
-    left_out = frozenset(active.keys() - peers.keys())
+    left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     return Admission(peers, tuple(barred), tuple(sorted(troubles)), left_out, frozenset(unresolved))
 
 

@@ -148,6 +148,15 @@ class Device:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
         self._given = wanted
 
+    def give_up_calls(self, present: Mapping[str, PeerFigures]) -> None:
+        """Who has not answered where it was last heard gets its own endpoint by `set_peers`."""
+        silent = {key: it.endpoint for key, it in present.items() if not it.latest_handshake}
+        self._given = {
+            key: peer
+            for key, peer in self._given.items()
+            if key not in silent or peer.endpoint in ("", silent[key])
+        }
+
     def _called(self, peer: HubPeer, endpoint: str) -> HubPeer:
         """An endpoint alone starts no handshake, a keepalive does."""
         if not endpoint:

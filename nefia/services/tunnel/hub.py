@@ -33,6 +33,10 @@ RESOLVE_SECONDS = 2.0
 """How long a reload waits for host names."""
 PATIENCE_SECONDS = 5.0
 """With wg, and with the disk that has the tunnel's file."""
+HUNG_SECONDS = 15.0
+"""An interface that has not answered wg for so long forwards nothing either: the service fails."""
+CALL_SECONDS = 10.0
+"""For two handshakes where a peer was last heard; then the endpoint that it was given counts."""
 MAX_READS = 2
 """Threads that may wait for that file."""
 MAX_SHOWN_PEERS = 100
@@ -69,6 +73,7 @@ class Tunnel:
         self._admitted_by: tuple[Hub, Register, Mapping[str, str]] | None = None
         self._resolver = Resolver()
         self._needs_restart = False
+        self._unanswered_since = self._calls_end = math.inf
         self._trouble = ""
         self._has_warned = False
 
@@ -76,6 +81,7 @@ class Tunnel:
         """`tenure.memory` is where peers were last heard, by public key."""
         config, self.figures, self._term, self._trouble = self.config, {}, 0, ""
         self._needs_restart = False
+        self._unanswered_since = math.inf
         self._resolver.keep(())
         try:
             hub = self._hub = await self._read()
@@ -84,24 +90,34 @@ class Tunnel:
                 self._device = Device(config.interface, hub, math.ceil(config.keepalive), self._run)
                 self._term = tenure.term
                 await self._give(hub, {}, tenure.memory)
+                self._calls_end = self._clock.now() + CALL_SECONDS
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
 
     async def failed(self) -> ServiceFailed:
+        failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch)
+
+            async def end_with(failure: Callable[[], Awaitable[ServiceFailed]]) -> None:
+                failures.append(await failure())
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(end_with, self._inner.failed)
+            nursery.start_soon(end_with, self._watch)
             nursery.start_soon(self._heed)
             nursery.start_soon(self._resolve)
-            failure = await self._inner.failed()
-            nursery.cancel_scope.cancel()
-        return failure
+        return failures[0]
 
-    async def _watch(self) -> None:
-        """That also undoes what others do to the peers: a `wg syncconf` of the file, out of habit,
-        would let in those that were removed."""
+    async def _watch(self) -> ServiceFailed:
+        """Until the interface hangs. That also undoes what others do to the peers: a `wg syncconf`
+        of the file, out of habit, would let in those that were removed."""
         while True:
             if await self.align():
                 await remember(self.shared, self.figures.values(), self._admission.peers)
+            elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
+                self.fence()  # it would not end by itself
+                name = self.config.name
+                return ServiceFailed(f"{name} hangs: wg has had no answer for {HUNG_SECONDS:g} s")
             await sleep(self._clock, POLL_SECONDS)
             self._warn_once()
 
@@ -155,8 +171,22 @@ class Tunnel:
 
     async def _align(self) -> None:
         async with self._turn:
-            self.figures = await self._device.figures()
+            self.figures = await self._look()
+            if self._clock.now() > self._calls_end:
+                self._calls_end = math.inf
+                self._device.give_up_calls(self.figures)
             await self._give(self._hub, self.figures, self.shared.remembered())
+
+    async def _look(self) -> Mapping[str, PeerFigures]:
+        """An error is an answer too: that wg cannot be run is no reason to end the tunnel."""
+        self._unanswered_since = min(self._unanswered_since, self._clock.now())
+        try:
+            figures = await self._device.figures()
+        except OSError:
+            self._unanswered_since = math.inf
+            raise
+        self._unanswered_since = math.inf
+        return figures
 
     async def file(self) -> Hub:
         """As the hub has taken it up, or else as it is. Raises ServiceFailed."""
@@ -200,6 +230,8 @@ class Tunnel:
 
     async def _take_up(self) -> None:
         file = await self._read()
+        if mistake := next(file.faulty_peers(), ""):
+            raise ValueError(mistake)
         key, names = file.private_key or self._hub.private_key, named_endpoints(file)
         hub = evolve(self._hub, peers=file.peers, private_key=key)
         with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
@@ -229,9 +261,12 @@ class Tunnel:
 
     async def _read(self) -> Hub:
         """Raises OSError and ValueError. In a thread, since a disk may hang."""
-        return await trio.to_thread.run_sync(
+        hub = await trio.to_thread.run_sync(
             read_hub, self.config.config, abandon_on_cancel=True, limiter=self._reads
         )
+        if hub == Hub():  # as a full disk leaves it; wg-quick would make a tunnel for nobody of it
+            raise ValueError("is empty")
+        return hub
 
     async def _within_time(self, do: Callable[[], Awaitable[T]]) -> T:
         """Raises TimeoutError, which is an OSError."""
