@@ -252,7 +252,8 @@ def know_most(scene: Scene) -> float:
     seconds = scene.served_after(at, [late])
     assert drained.log_text.count("leadership_begins") > led_before
     assert late.call("queue_get", id=newest)["task"]["payload"] == "newest"
-    assert {run.node_id for run in scene.runs(at)} == {late.node_id}
+    runs = until(lambda: scene.runs(at), "the service has written that it lives")
+    assert {run.node_id for run in runs} == {late.node_id}
     return seconds
 
 
