@@ -51,8 +51,8 @@ MUTANTS = {
         "        return\n",
         "kill_stubborn",
     ),
-    "the next guard does not sweep": Mutant(
-        "nefia/services/guard/__main__.py",
+    "nobody sweeps behind a killed guard": Mutant(
+        "nefia/services/guard/children.py",
         "left = marked(mark)",
         "left: list[int] = []",
         "guard",

@@ -101,8 +101,8 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "an answer that lies unread counts as read",
         SERVER,
-        "            self._cut(unread=True)",
-        "            self._cut()",
+        "self._cut_in_turn(unread=True)",
+        "self._cut_in_turn()",
         RETURNING,
     ),
     _mutant(
