@@ -45,8 +45,10 @@ def live(directory: str, service: int, began: float, has_lock: bool) -> NoReturn
     memory = mmap.mmap(fd, LIFE.size)
     LIFE.pack_into(memory, 0, began, began, has_lock)
     os.rename(fresh, f"{directory}/{name}")
+    # Not by pack_into, which writes zeros first: a reader would see a service without its lock.
+    times = memoryview(memory)[:16].cast("d")
     while True:
-        LIFE.pack_into(memory, 0, began, time.clock_gettime(time.CLOCK_BOOTTIME), has_lock)
+        times[1] = time.clock_gettime(time.CLOCK_BOOTTIME)
         time.sleep(BEAT_SECONDS)
 
 
