@@ -159,7 +159,9 @@ class Children:
     def census(self) -> tuple[frozenset[int], bool]:
         """The runs that have a process, and whether there is one of none."""
         runs = self._attributed().values()
-        return frozenset(run for run in runs if run is not None), None in runs
+        # /proc misses who is forked while it is read: that nobody is left, only the kernel knows.
+        strangers = None in runs if runs else has_children()
+        return frozenset(run for run in runs if run is not None), strangers
 
     def _kill_all_of(self, find: Callable[[], Collection[_Process]]) -> None:
         killed: set[int] = set()
