@@ -16,6 +16,8 @@ from nefia.base.pledge import SECRET_BYTES
 from nefia.services.guard.proof import TenureProof
 from tests.node.service_stubs import Lives, StubGuard
 
+ENDS_AFTER = (0.002, 0.002, 0.1, 0.5, 0.5)
+"""In stop budgets. The extremes: a whole tenure has to fit into the end of the one before."""
 PLEDGELESS = 0.15
 """Of the tenures: those of guards of an older version."""
 
@@ -97,7 +99,7 @@ class ProvingGuard(StubGuard):
 
     async def _end(self, proof: TenureProof) -> None:
         """The tenure that `proof` is for, if it is not over yet."""
-        await sleep(self.clock, self._random.uniform(0.001, self._budget / 2))
+        await sleep(self.clock, self._random.choice(ENDS_AFTER) * self._budget)
         if self._proof is proof and self.lease_end > -math.inf:
             self.end_all()
             self._set_lease(-math.inf)

@@ -28,7 +28,9 @@ from tests.node.proving_guard import ProvingGuard
 from tests.node.service_stubs import Lives, ServiceCluster
 from tests.node.simulated import run_simulated
 
-SECONDS = 12.0
+SECONDS = 4.0
+IN_A_ROW = 0.6
+"""Of the seeds: five nodes, whose leaders only crash and are soon back, so that none waits long."""
 FORMING_SECONDS = 30.0
 SERVICES = ("first",)
 WAYS_SECONDS = (0.001, 0.004)
@@ -57,6 +59,7 @@ class Outcome:
 class Successions:
     def __init__(self, seed: int, nursery: trio.Nursery, outcome: Outcome) -> None:
         self._random = Random(f"successions {seed}")
+        self._in_a_row = self._random.random() < IN_A_ROW
         self._nursery = nursery
         self._outcome = outcome
         self._cluster = Cluster(nursery, seed=seed)
@@ -136,12 +139,14 @@ class Successions:
             if self._leader in self._cluster.up:
                 kinds = (self._crash, self._crash, self._crash, self._crash_both, self._lose_guard)
                 others = (self._isolate, self._lose_guard_and_lead)
-                self._random.choice((*kinds, *others))(self._leader)
+                trouble = self._random.choice((*kinds, *others))
+                (self._crash if self._in_a_row else trouble)(self._leader)
 
     def _crash(self, name: str) -> None:
         self._say(f"{name} crashes")
         self._cluster.crash(name)
-        self._nursery.start_soon(self._revive, name, self._random.uniform(0.05, 1.5))
+        away_seconds = self._random.uniform(0.05, 0.3 if self._in_a_row else 1.5)
+        self._nursery.start_soon(self._revive, name, away_seconds)
 
     def _crash_unheard(self, name: str) -> None:
         """What it says last reaches nobody."""
@@ -209,7 +214,8 @@ class Successions:
     # The whole.
 
     async def run(self) -> None:
-        names = ["n1", "n2", "n3", "n4", "n5"][: self._random.choice([3, 5])]
+        size = 5 if self._in_a_row else self._random.choice([3, 5])
+        names = ["n1", "n2", "n3", "n4", "n5"][:size]
         with trio.fail_after(FORMING_SECONDS):
             await self._cluster.form(*names)
         self._nursery.start_soon(self._intrude)
@@ -224,6 +230,8 @@ class Successions:
 
     async def _recover(self, names: list[str]) -> None:
         """All die, and an operator goes on with one whose log may lack the newest entries."""
+        with trio.move_on_after(RECOVERED_SECONDS):
+            await self._cluster.until(self.services.lives.running)
         running = self.services.lives.running()
         chosen = self._random.choice([n for n in names if not running or n != running[-1].node])
         self._kept_down.update(names)
