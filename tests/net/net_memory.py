@@ -202,6 +202,15 @@ class MemoryNetwork:
                 near.reset()
                 far.reset()
 
+    def lose(self, node: str) -> None:
+        """What it has sent and nobody has read never arrives: only for one that has ended."""
+        for _, _, near, far in self.streams:
+            for pipe in (near.outgoing, far.outgoing):
+                if pipe.source == node:
+                    pipe.data.clear()
+                    pipe.arriving.clear()
+                    pipe.arrived_bytes = 0
+
     def kill(self, node: str) -> None:
         """What the kernel does for a process that ends: its sockets close, its ports refuse."""
         for listener in [li for li in self.listeners.values() if li.address.startswith(f"{node}:")]:

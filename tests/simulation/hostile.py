@@ -108,6 +108,7 @@ class HostileSimulator(Simulator):
 
     def begins_anew(self, node: SimulatedNode) -> None:
         self.count("logs given up")
+        self.record(node.id, "gives up its log")
 
     # Lies.
 

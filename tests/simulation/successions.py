@@ -157,6 +157,7 @@ class Successions:
             await trio.sleep(self._random.uniform(0.01, 0.05))
             if name in self._cluster.up:
                 self._crash(name)
+                self._cluster.net.lose(name)
             await self._heal(0.0)
 
         self._nursery.start_soon(crash)
