@@ -30,7 +30,7 @@ from collections.abc import Set as AbstractSet
 from random import Random
 from typing import TYPE_CHECKING
 
-from attrs import asdict, evolve, frozen
+from attrs import asdict, define, evolve, frozen
 
 from nefia.raft.effects import LogDamaged, LogWhole
 from nefia.raft.entries import Damage, Gap, HardState, Healing
@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from nefia.raft.leader import Leader
 
 
+DOUBT_PAUSE_TIMEOUTS = 5
+"""Longer than it takes to dial again, or to elect a leader anew."""
 DOUBT_TIMEOUTS = 10
 """After so many heartbeat timeouts without a leader that it can follow, a node doubts what it was
 told before."""
@@ -66,15 +68,31 @@ def noted(hard_state: HardState, damage: Damage, last_term: int, generation: int
     return evolve(hard_state, term=term, vote=vote, healing=Healing(generation))
 
 
+@define
+class _Doubt:
+    """Of this node's own log. A leader gives cause all the time; a few messages may be old, or
+    lies, however far apart they are."""
+
+    cause: int = 0
+    first_at: float = -math.inf
+    last_at: float = -math.inf
+
+    def has_lasted(self, raft: Raft, cause: int = 0) -> bool:
+        """There is cause for it now. Another `cause`, or a pause, begins it anew."""
+        timeout = raft.options.heartbeat_timeout
+        if cause != self.cause or raft.now - self.last_at > DOUBT_PAUSE_TIMEOUTS * timeout:
+            self.cause, self.first_at = cause, raft.now
+        self.last_at = raft.now
+        return raft.now - self.first_at > DOUBT_TIMEOUTS * timeout
+
+
 class SelfHealing:
     """What a node may do whose log was damaged. Its state is `HardState.healing`."""
 
     def __init__(self, raft: Raft, random: Random) -> None:
         self._raft = raft
         self._random = random
-        self._doubted_at = math.inf
-        self._left_behind_by = 0, -math.inf, -math.inf
-        """See `stranded`: that leader's term, and when it was heard first and last."""
+        self._contradicted, self._left_behind = _Doubt(), _Doubt()
 
     @property
     def forgotten(self) -> bool:
@@ -112,35 +130,26 @@ class SelfHealing:
     @property
     def is_forlorn(self) -> bool:
         """Whether no leader that this node can follow has been there for long."""
-        return self._raft.leader is None and self._is_long_ago(self._raft.contact_at)
-
-    def _is_long_ago(self, when: float) -> bool:
-        return self._raft.now - when > DOUBT_TIMEOUTS * self._raft.options.heartbeat_timeout
+        raft = self._raft
+        long_seconds = DOUBT_TIMEOUTS * raft.options.heartbeat_timeout
+        return raft.leader is None and raft.now - raft.contact_at > long_seconds
 
     def agreed(self) -> None:
         """A leader has all that this node has committed."""
-        self._doubted_at = math.inf
+        self._contradicted.last_at = -math.inf
 
     def contradicted(self) -> None:
         """A leader has another past than this node. Its term and votes are not in doubt."""
         raft = self._raft
-        self._doubted_at = min(self._doubted_at, raft.now)
-        if self._is_long_ago(self._doubted_at):
+        if raft.leader is None and self._contradicted.has_lasted(raft):
             healing = raft.hard_state.healing
             if healing is None or not healing.forgotten:  # its old place is worth no vote
                 healing = Healing(self._generation(), index=1)
             raft.begin_anew(evolve(raft.hard_state, healing=healing))
 
     def stranded(self, term: int) -> None:
-        """A leader speaks in `term`, from which on this node's is taken for a lie.
-
-        Only one that goes on doing so has a majority: a single message may be old, or another lie.
-        """
-        known, first_at, last_at = self._left_behind_by
-        if term != known or self._is_long_ago(last_at):
-            first_at = self._raft.now
-        self._left_behind_by = term, first_at, self._raft.now
-        if self.is_forlorn and self._is_long_ago(first_at):
+        """A leader speaks in `term`, from which on this node's is taken for a lie."""
+        if self._left_behind.has_lasted(self._raft, term) and self.is_forlorn:
             self._raft.begin_anew(HardState(healing=Healing(self._generation())))
 
     def _generation(self) -> int:

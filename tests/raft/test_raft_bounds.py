@@ -146,3 +146,18 @@ def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_
         raft.step(cluster.now, heartbeat(FROM))
         cluster.pass_time(1)
     assert bool(raft.log.last_index) is keeps_its_log
+
+
+@pytest.mark.parametrize(("node_id", "pause"), [("a", 1), ("b", DOUBT_TIMEOUTS + 1)])
+def test_neither_a_leader_nor_who_is_seldom_contradicted_gives_up(node_id: str, pause: int) -> None:
+    """Two lies, ten timeouts apart, once did it, even to a leader (hostile seed 2113)."""
+    cluster = Cluster(members("abc"))
+    cluster.elect("a")
+    cluster.pass_time(0.2)
+    cluster.cut("b", "ac")
+    lie = heartbeat(NEXT, recipient=node_id, prev_log_index=1, prev_log_term=TERM + 1)
+    for _ in range(int(3 * DOUBT_TIMEOUTS / pause)):
+        with pytest.raises(ProtocolViolation):
+            cluster[node_id].step(cluster.now, lie)
+        assert cluster[node_id].log.last_index
+        cluster.pass_time(pause)

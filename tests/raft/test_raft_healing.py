@@ -388,9 +388,9 @@ def test_who_has_forgotten_does_not_count_again_for_a_contradiction() -> None:
     cluster = Cluster(members("abc"))
     leading(cluster, "a")
     raft = restarted(cluster, "b", 2, FORGOTTEN)
-    for _ in range(2):
+    for _ in range(DOUBT_TIMEOUTS + 2):
         raft.healing.contradicted()
-        raft.now += 2 * DOUBT_TIMEOUTS * raft.options.heartbeat_timeout
+        raft.now += raft.options.heartbeat_timeout
     assert raft.log.last_index == 0
     assert raft.healing.forgotten
 
