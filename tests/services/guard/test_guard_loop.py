@@ -440,7 +440,7 @@ class TestTheseTestsNotice:
     def test_that_what_a_killed_guard_leaves_is_looked_for(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "launch.marked = lambda mark: []")
+        without(monkeypatch, "children.marked = lambda mark: []")
         orphan, _ = left_by_a_killed_guard(tmp_path)
         with guard(tmp_path):
             assert lives(orphan)
