@@ -316,7 +316,7 @@ def test_all_that_is_wrong_with_one_tunnel_is_said_at_once(place: Place) -> None
     place.write_tunnel("SaveConfig = true", "PersistentKeepalive = 25")
     place.tunnel.chmod(0o644)
     for part, mistake in zip(
-        ("chmod 600", "SaveConfig", "PersistentKeepalive"), place.mistakes(), strict=True
+        ("chmod 0600", "SaveConfig", "PersistentKeepalive"), place.mistakes(), strict=True
     ):
         assert part in mistake
 
