@@ -4,36 +4,50 @@ from __future__ import annotations
 
 import os
 import time
+from pathlib import Path
 
-from tests.end_to_end.cluster import Cluster, Daemon
+from attrs import frozen
+
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib
 
 IDLE_SECONDS = 6.0
-MAX_IDLE_CPU = 0.03
+MAX_WAKINGS_A_SECOND = 60
+"""Heartbeats, their answers and chores: about 30 on the leader, however fast the machine is."""
+SPINNING = 0.2
+"""Of a core. A loop that never sleeps is never woken, so only this shows it."""
 MAX_IDLE_GROWTH_KIB = 512
 
 
-def cpu_seconds(daemon: Daemon) -> float:
-    with open(f"/proc/{daemon.pid}/stat") as stat:
-        fields = stat.read().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+@frozen
+class Spent:
+    at: float
+    cpu_seconds: float
+    wakings: int
+    memory_kib: int
 
 
-def test_an_idle_cluster_rests(cluster: Cluster) -> None:
-    """CPU time is counted by the kernel for each process, so a busy machine does not distort it."""
-    cluster.wait_healthy()
-    time.sleep(1.0)  # what its forming leaves to do
-    log_index = cluster.daemons[0].status()["last_index"]
-    cpu = [cpu_seconds(daemon) for daemon in cluster.daemons]
-    memory = [memory_kib(daemon.pid) for daemon in cluster.daemons]
-    time.sleep(IDLE_SECONDS)
-    for daemon, cpu_before, memory_before in zip(cluster.daemons, cpu, memory, strict=True):
-        share = (cpu_seconds(daemon) - cpu_before) / IDLE_SECONDS
-        growth = memory_kib(daemon.pid) - memory_before
-        print(f"{daemon.node_id}: {100 * share:.1f} % of a core, {growth:+d} KiB")
-        assert share < MAX_IDLE_CPU, daemon.node_id
-        assert growth < MAX_IDLE_GROWTH_KIB, daemon.node_id
-    assert cluster.daemons[0].status()["last_index"] == log_index, "an idle log does not grow"
+def spent(daemon: Daemon) -> Spent:
+    process = Path(f"/proc/{daemon.pid}")
+    fields = (process / "stat").read_text().rsplit(")", 1)[1].split()
+    cpu_seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    wakings = (process / "status").read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]
+    return Spent(time.monotonic(), cpu_seconds, int(wakings), memory_kib(daemon.pid))
+
+
+def test_an_idle_cluster_rests(place: Path) -> None:
+    with new_cluster(place, raft=PATIENT) as cluster:
+        leader = cluster.form().wait_healthy()
+        time.sleep(1.0)  # what its forming leaves to do
+        log_index = leader.status()["last_index"]
+        at_first = [spent(daemon) for daemon in cluster.daemons]
+        time.sleep(IDLE_SECONDS)
+        for before, after in zip(at_first, map(spent, cluster.daemons), strict=True):
+            seconds = after.at - before.at
+            assert (after.wakings - before.wakings) / seconds < MAX_WAKINGS_A_SECOND
+            assert (after.cpu_seconds - before.cpu_seconds) / seconds < SPINNING
+            assert after.memory_kib - before.memory_kib < MAX_IDLE_GROWTH_KIB
+        assert leader.status()["last_index"] == log_index, "an idle log does not grow"
 
 
 def test_a_question_needs_little_to_import(cluster: Cluster) -> None:

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import Internal, NefiaError
+from nefia.raft.timing import first_of_epoch
 from nefia.state.replacing import Step, encode_step
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.state.crafted import CRAFTED, SOUND
+from tests.waiting import until
 
 
 def use(daemon: Daemon) -> None:
@@ -41,6 +43,7 @@ def test_crafted_snapshots_end_no_node(place: Path) -> None:
             use(leader)
             assert cluster.running == cluster.daemons, what
         restore(leader, SOUND)
+        until(lambda: first_of_epoch(leader.status()["term"]) > 0, "the new epoch has begun")
         use(cluster.wait_healthy())
         all_run(cluster)
         for daemon in cluster.daemons:  # what the log holds is applied again
