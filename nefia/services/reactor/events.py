@@ -71,6 +71,7 @@ class _Named(Struct):
 
 
 _decode_event = msgspec.json.Decoder(HostEvent).decode
+_decode_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_id = msgspec.json.Decoder(_Named).decode
 _encode = msgspec.json.Encoder().encode
 
@@ -93,8 +94,10 @@ def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
             raise InvalidArgument(f'"{name}" must hold printable characters only')
     if nesting(text) > 1 + MAX_NESTING:
         raise InvalidArgument(f'"data" has more than {MAX_NESTING} levels of objects and arrays')
+    # Of two equal keys a reader may take the one that was not checked here (RFC 8259, 4).
+    once = _encode(_decode_members(text))
     # As payloads have to be, since answers of the admin API are lines.
-    return event, msgspec.json.format(text, indent=-1)
+    return event, msgspec.json.format(once, indent=-1)
 
 
 def authorize(event: HostEvent, hosts: Hosts) -> None:

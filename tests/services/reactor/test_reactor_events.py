@@ -90,6 +90,12 @@ def test_what_is_needed(missing: str) -> None:
         parse_event(json.dumps({key: value for key, value in EVENT.items() if key != missing}))
 
 
+def test_only_the_host_that_was_checked_is_passed_on() -> None:
+    event, text = parse_event('{"host":"db","id":"1","type":"t","host":"web","data":{"n":1.10}}')
+    assert event.host == "web"
+    assert text == b'{"host":"web","id":"1","type":"t","data":{"n":1.10}}'
+
+
 def test_what_is_no_json_at_all() -> None:
     for message in (
         "",
