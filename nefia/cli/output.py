@@ -7,6 +7,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -102,7 +103,9 @@ def show_error(error: NefiaError) -> None:
 
 
 def note(text: str) -> None:
-    """One line or more on stderr."""
+    """One line or more on stderr, behind what was printed, should both go to one pipe."""
+    with suppress(OSError):  # nobody reads stdout any more: that may be what is to be said
+        sys.stdout.flush()
     _write(text + "\n", sys.stderr)
 
 

@@ -398,6 +398,11 @@ class TestProcess:
         assert f"--request-id {daemon.requests[0].request_id}" in stderr
         assert "Traceback" not in stderr
 
+    def test_in_one_pipe_a_note_follows_what_was_printed(self) -> None:
+        code = "from nefia.cli.output import *; line('done'); note('next')"
+        said = subprocess.check_output([sys.executable, "-Ec", code], stderr=subprocess.STDOUT)
+        assert said == b"done\nnext\n"
+
     def test_a_closed_pipe_is_no_news(self, tmp_path: Path) -> None:
         many = {"tasks": [TASK] * 2000, "cursor": None}
         with FakeDaemon(tmp_path, queue_list=many):
