@@ -70,7 +70,7 @@ class Hub(Opened):
         except Exception:
             for machine in self.machines:
                 with suppress(AssertionError):  # it is off
-                    self.type(machine, "journalctl -u nefia -u nefia-guard -n 40 -o short-precise")
+                    self.type(machine, "journalctl -u nefia -u nefia-guard -n 200 -o short-unix")
             raise
 
     def say(self, text: str) -> None:
@@ -186,6 +186,10 @@ def kill(hub: Hub, leader: Machine) -> None:
     hub.type(leader, "systemctl kill --signal=KILL nefia")
 
 
+def kill_guard(hub: Hub, leader: Machine) -> None:
+    hub.type(leader, "kill -9 $(systemctl show --value --property=MainPID nefia-guard)")
+
+
 def reboot(hub: Hub, leader: Machine) -> None:
     hub.say(f"{leader.name}# systemctl reboot")
     leader.run("systemctl", "reboot", check=False)  # which may end the command itself
@@ -208,6 +212,7 @@ def cut_power(hub: Hub, leader: Machine) -> None:
 WOUNDS: dict[str, Callable[[Hub, Machine], None]] = {
     "transfer-leader": transfer,
     "kill -9 of the daemon": kill,
+    "kill -9 of the guard": kill_guard,
     "reboot": reboot,
     "power cut": cut_power,
 }
@@ -241,7 +246,7 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
     for name, text in scripts.items():
         (directory / name).write_text(text)
         (directory / name).chmod(0o755)
-    before, started = elections(hub), invocations(hub)
+    before, started, began = elections(hub), invocations(hub), int(time.time())
     names = [machine.name for machine in hub.machines]
     hub.say(f"upgrade.sh {package.name} {' '.join(names)}")
     environment = os.environ | {"PATH": f"{directory}:{os.environ['PATH']}"}
@@ -250,6 +255,10 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
     causes = [cause for term, cause in elections(hub).items() if term not in before]
     hub.say(f"elections meanwhile: {causes}")
     assert ["hands over" in cause for cause in causes] == [True]
+    for machine in hub.machines:
+        logged = machine.run("journalctl", "--unit=nefia", f"--since=@{began}").stdout
+        assert "reason=SIGTERM" in logged, logged
+        assert "guard_lost" not in logged, "a guard was stopped before its daemon"
 
 
 def elections(hub: Hub) -> dict[int, str]:
@@ -279,7 +288,8 @@ def changes_go_on(hub: Hub) -> Iterator[None]:
     acknowledged = {each.number for each in pusher.acknowledged}
 
     def same() -> bool:
-        return len({status["applied_index"] for way in ways if (status := way.status(1.0))}) == 1
+        applied = [status["applied_index"] for way in ways if (status := way.status(1.0))]
+        return len(applied) == len(ways) and len(set(applied)) == 1
 
     ways = hub.ways()
     until(same, "all nodes have applied the same")
