@@ -143,7 +143,8 @@ ACTIONS: dict[str, Action] = {
                 Parameter(
                     "force",
                     BOOLEAN,
-                    "Even if the cluster would not survive another failure then.",
+                    "Even if the cluster would not survive another failure then, or nobody could "
+                    "run the services.",
                     default=False,
                 ),
                 Parameter(

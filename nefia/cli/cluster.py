@@ -266,7 +266,9 @@ def _listed(value: object) -> object:
 
 @cluster.command()
 @_ID
-@click.option("--force", is_flag=True, help="Even if it would not survive another failure then.")
+@click.option(
+    "--force", is_flag=True, help="Even if no further node may fail then, or none can serve."
+)
 @click.option(
     "--revoke",
     is_flag=True,

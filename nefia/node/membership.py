@@ -215,8 +215,8 @@ class Membership:
         name that have begun by now: {..., "locked_keys", "shared_keys"} are how many of its keys
         those are, and how many still open the cluster.
 
-        Raises NotMember, WouldLoseQuorum, ChangeInProgress, OutcomeUnknown, and NotLeader if the
-        change was dropped; with `revoke` InvalidArgument without TLS.
+        Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, and
+        NotLeader if the change was dropped; with `revoke` InvalidArgument without TLS.
         """
         self.replica.require_leader()
         member = self._configuration.get(node_id)
@@ -239,12 +239,15 @@ class Membership:
             new = new.locking(keys, raft.log.last_index + 1, raft.term)
             return self._locking_name(new, node_id, self.utc_ms() // 1000)
 
+        if dry_run or node_id == raft.node_id:  # before services are stopped for it
+            self.check_quorum_without(node_id, self.clock.now(), force=force)
+        if self.services().is_serving and not force:
+            self.check_services_without(node_id)
         if dry_run:
             return self._preview(without(self.clock.now()))
         if node_id != self.replica.raft.node_id:
             await self._change(without)
         else:
-            self.check_quorum_without(node_id, self.clock.now(), force=force)
             async with self._stood_down("this node is removed"):
                 await self._change(without)
         shown = {"locked_keys": len(keys), "shared_keys": len(member.keys) - len(keys)}
@@ -292,6 +295,17 @@ class Membership:
                 f"without {node_id}, the cluster would stop at the next failure, "
                 f"since {', '.join(silent)} does not answer",
                 hint=f"remove or repair {silent[0]} first, or add --force",
+            )
+
+    def check_services_without(self, node_id: str) -> None:
+        """Raises CannotServe if that member can run the services, and no other could at once."""
+        raft = self.replica.raft
+        there = self.level(self.clock.now()) | {raft.node_id}
+        able = {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
+        if able == {node_id}:
+            raise CannotServe(
+                f"{node_id} is the last node that can run the services",
+                hint="see in nefia cluster members -o wide what the others lack, or add --force",
             )
 
     def answering(self, now: float) -> frozenset[str]:

@@ -15,7 +15,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.clock import sleep
-from nefia.base.errors import CannotServe, NefiaError, NotMember
+from nefia.base.errors import NefiaError, NotMember
 from nefia.node.leading import MAINTENANCE, SERVICE
 from nefia.node.membership import Membership
 from nefia.node.roster import Roster
@@ -278,7 +278,7 @@ class Steward:
             if node_id in self._roster.duty.drained:
                 return {"changed": False}
             if not force:
-                self._require_another(node_id)
+                self._membership.check_services_without(node_id)
             await self._order(Remember(DRAINED, node_id, YES), f"{node_id} is drained", reason)
         raft = self._replica.raft
         ends = self._membership.services().is_serving or successor(self._own, self._contenders())
@@ -330,15 +330,4 @@ class Steward:
         if node_id not in self._replica.raft.log.configuration.ids:
             raise NotMember(
                 f"{node_id} is no member of this cluster", hint="see nefia cluster members"
-            )
-
-    def _require_another(self, node_id: str) -> None:
-        """Without `node_id`, somebody can still serve, unless it could not either."""
-        raft = self._replica.raft
-        there = self._membership.level(self._clock.now()) | {raft.node_id}
-        able = {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
-        if able == {node_id}:
-            raise CannotServe(
-                f"{node_id} is the last node that can run the services",
-                hint="see in nefia cluster members -o wide what the others lack, or add --force",
             )

@@ -139,6 +139,18 @@ async def test_the_last_that_can_serve_is_not_drained(services: ServiceCluster) 
     await run_on(services, "n2")
 
 
+async def test_the_last_that_can_serve_is_not_removed(services: ServiceCluster) -> None:
+    cluster = services.cluster
+    for name in ("n2", "n3"):
+        await cluster.ask("n1", "drain", id=name)
+    running = services.lives.running()
+    for dry_run in (True, False):
+        with pytest.raises(CannotServe, match="n1 is the last node"):
+            await cluster.ask("n1", "remove_peer", id="n1", dry_run=dry_run)
+    assert services.lives.running() == running
+    assert await cluster.ask("n1", "remove_peer", id="n1", force=True) == {"changed": True}
+
+
 async def test_no_operator_hands_over_to_who_cannot_serve(services: ServiceCluster) -> None:
     before = [*services.lives.lives]
     services.links_down["n2"].set(True)
