@@ -1,4 +1,4 @@
-"""From when and until when a leader runs its services: one tenure in each term (SPEC 9).
+"""From when and until when a leader runs its services: its tenure (SPEC 9).
 
 A tenure begins when
 
@@ -10,8 +10,8 @@ A tenure begins when
 4. `acquired` of this term is committed, with the guard's pledge.
 
 It ends with a planned stop, which commits `released`, or with the lease: the guard's view of the
-lease counts, since only that is certain to be enforced. In one term there is one tenure: whoever
-has lost it while still leading hands over.
+lease counts, since only that is certain to be enforced. A guard has one tenure in a term: whoever
+has lost that while still leading hands over, unless it was lost with the guard.
 """
 
 from __future__ import annotations
@@ -257,7 +257,7 @@ class Leadership(LeaderServices):
                 machine = await self._replica.read()
             except NefiaError:
                 await sleep(self._clock, AGAIN_SECONDS)
-        if machine.succession.held and raft.leader is not None:
+        if not machine.succession.is_released_for(raft.term) and raft.leader is not None:
             before = machine.succession.term
             wait_seconds = max(0.0, raft.leader.clear_at - self._clock.now())
             _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))

@@ -44,6 +44,10 @@ class Succession:
         memory = self.table.records.get(_PLEDGE)
         return memory.time_ms if memory else 0
 
+    def is_released_for(self, term: int) -> bool:
+        """Whether the leader of `term` has nobody to wait for. Asked as `pledge_for` is."""
+        return not self.held and epoch_of(term) == epoch_of(self.term)
+
     def pledge_for(self, term: int) -> str:
         """Whose proof tells the leader of `term` that all tenures before its own are over.
 

@@ -94,6 +94,12 @@ PROOF_MUTANTS = (
         "if True else",
     ),
     _of_cluster(
+        "released counts across recover",
+        SUCCESSION,
+        "not self.held and epoch_of(term) == epoch_of(self.term)",
+        "not self.held",
+    ),
+    _of_cluster(
         "it goes out while services still end",
         PROOF,
         "        if self._is_over:\n",

@@ -10,6 +10,7 @@ all nodes every pledge, every secret that is out, and rubbish. Two nodes never r
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from functools import partial
 from random import Random
 
@@ -18,6 +19,7 @@ from attrs import define, evolve, field
 from structlog.testing import capture_logs
 
 from nefia.base.clock import NodeClock
+from nefia.base.errors import NefiaError
 from nefia.base.pledge import SECRET_BYTES
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, HardState
@@ -41,6 +43,8 @@ TROUBLE_WITHIN_SECONDS = (0.003, 0.01, 0.05, 0.4)
 """After a tenure has begun; small ones are in the middle of it."""
 UNHEARD = 0.25
 """Of the tenures: nobody hears of their `acquired`, or that it is committed."""
+HANDED_OVER = 0.3
+"""Of the seeds: what is recovered may end with a `released`."""
 MAX_ENTRIES_LOST = 12
 RECOVERED_SECONDS = 1.5
 """How long who was recovered is watched."""
@@ -233,6 +237,10 @@ class Successions:
         """All die, and an operator goes on with one whose log may lack the newest entries."""
         with trio.move_on_after(RECOVERED_SECONDS):
             await self._cluster.until(self.services.lives.running)
+            if self._random.random() < HANDED_OVER and self._leader in self._cluster.up:
+                with suppress(NefiaError):
+                    await self._cluster.ask(self._leader, "transfer_leader")
+                await self._cluster.until(self.services.lives.running)
         running = self.services.lives.running()
         chosen = self._random.choice([n for n in names if not running or n != running[-1].node])
         self._kept_down.update(names)

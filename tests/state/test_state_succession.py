@@ -49,6 +49,15 @@ def test_a_pledge_ends_with_its_epoch() -> None:
     assert driver.machine.succession.pledge_for(first_of_next_epoch(3)) == ""
 
 
+def test_so_does_a_release() -> None:
+    driver = Driver()
+    driver.do(PledgeTenure(3, "f" * 64))
+    assert not driver.machine.succession.is_released_for(4)
+    driver.do(ReleaseTenure(3))
+    assert driver.machine.succession.is_released_for(4)
+    assert not driver.machine.succession.is_released_for(first_of_next_epoch(3))
+
+
 def test_what_was_learned_is_remembered_replaced_and_forgotten() -> None:
     driver = Driver()
     driver.do(Remember("wg0", "b", "1"))
