@@ -70,8 +70,8 @@ def noted(hard_state: HardState, damage: Damage, last_term: int, generation: int
 
 @define
 class _Doubt:
-    """Of this node's own log. A leader gives cause all the time; a few messages may be old, or
-    lies, however far apart they are."""
+    """Of this node's own log. A leader gives cause all the time; a message or two may be old, or
+    lies. A liar that keeps it up is believed (SECURITY.md)."""
 
     cause: int = 0
     first_at: float = -math.inf
