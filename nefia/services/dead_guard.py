@@ -7,32 +7,34 @@ makes way for another after a second.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import structlog
 
 from nefia.config import ServiceConfig
 from nefia.config.services import AddressConfig
-from nefia.services.guard.children import MAX_KILL_PASSES, guard_mark, kill_marked, still_runs
+from nefia.services.guard.children import MAX_KILL_PASSES, guard_mark, kill_marked
 from nefia.services.guard.kinds import cleaning_of
 
 _log = structlog.get_logger("nefia.services.guard")
 
 
-def fence_after(guard_pid: int, state_dir: Path, services: Sequence[ServiceConfig]) -> None:
-    """Floating addresses and processes, unless that guard lives to end them. Blocks.
+def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
+    """Floating addresses and processes, each whatever becomes of the others. Blocks.
 
     A tunnel falls silent by its lease in the kernel; its link tells the next guard to run PostDown.
     """
-    try:
-        if still_runs(guard_pid):
+    steps = [cleaning_of(each).fence for each in services if isinstance(each, AddressConfig)]
+    for step in (*steps, partial(_kill_processes, state_dir)):
+        try:
+            step()
+        except OSError as error:
+            _log.warning("fence_failed", reason=str(error))
+
+
+def _kill_processes(state_dir: Path) -> None:
+    mark = guard_mark(state_dir)
+    for _ in range(MAX_KILL_PASSES):
+        if not kill_marked(mark):
             return
-        for service in services:
-            if isinstance(service, AddressConfig):
-                cleaning_of(service).fence()
-        mark = guard_mark(state_dir)
-        for _ in range(MAX_KILL_PASSES):
-            if not kill_marked(mark):
-                return
-    except OSError as error:
-        _log.warning("fence_failed", reason=str(error))

@@ -27,6 +27,7 @@ from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.services import AddressConfig, ProgramBase, WireguardConfig
 from nefia.config.wg_quick import read_hub
 from nefia.services.dead_guard import fence_after
+from nefia.services.guard.children import still_runs
 from nefia.services.guard.ipc import (
     Account,
     Ask,
@@ -36,6 +37,7 @@ from nefia.services.guard.ipc import (
     Ending,
     Failed,
     Fence,
+    Fenced,
     FromGuard,
     GuardMessageMalformed,
     HubFacts,
@@ -73,6 +75,8 @@ LOOK_SECONDS = 3.0
 """How often it is looked whether what a service has brought up is still there."""
 MAX_READS = 2
 """Threads that may wait for a tunnel's file on a hung disk, each left by an attempt to start."""
+FORCE_TAKES = 0.25
+"""Which part of the stop budget a guard has for its force. The rest is for this daemon's own."""
 HEARING_SECONDS = 0.02
 """What the daemon needs to hear what has been said to it."""
 
@@ -108,12 +112,16 @@ class GuardClient:
         self._over_seq = 0
         """Of the last message that only an `Over` completes; an earlier one is out of date."""
         self._services: dict[str, ExternalService] = {}
+        self.started: dict[str, ServiceConfig] = {}
+        """By name, what the guard was asked to run since it last said that nothing does."""
+        self._is_fenced = True
+        """Not so from the beginning of a tenure until the guard says that it is."""
         self._stop_budget = 0.0
         self._pledge = ""
         self._recipients: Sequence[tuple[str, int]] = ()
         self._silence: trio.CancelScope | None = None
         self._silent_until = math.inf
-        """When the guard must have said that the tenure ends, or it stands still itself."""
+        """When the guard must have said its next word, or it stands still itself."""
 
     # What leadership asks.
 
@@ -121,6 +129,7 @@ class GuardClient:
         connection = self._connected()
         if not math.isfinite(lease_end):
             raise GuardLost("there is no lease yet")
+        self._stop_budget = stop_budget
         try:
             error = await connection.ask(
                 lambda seq: Begin(self._until_over(seq), term, lease_end, stop_budget)
@@ -131,7 +140,6 @@ class GuardClient:
         if error:
             self.end("it was refused")
             raise GuardLost(f"the guard refuses term {term}: {error}")
-        self._stop_budget = stop_budget
         self._lease_held(lease_end)
         return self._pledge
 
@@ -204,18 +212,17 @@ class GuardClient:
                     hint = {"hint": error.hint} if error.hint else {}
                     _log.warning("guard_lost", error=error.message, **hint)
                 self._lose(error)
-                await self._fence_after_it()
+                self._silence, self._silent_until, self._is_fenced = None, math.inf, True
+                pid, self._pid = self._pid, None
+                if pid is not None and not still_runs(pid):
+                    await self._fence_after_it()
                 if not had_one:
                     await sleep(self._clock, RETRY_SECONDS)
 
     async def _fence_after_it(self) -> None:
         """Before there is a next one, whose services look the same."""
-        pid, self._pid = self._pid, None
-        if pid is not None:
-            ran = [each.started_with for each in self._services.values()]
-            await trio.to_thread.run_sync(
-                fence_after, pid, self._state_dir, ran, abandon_on_cancel=True
-            )
+        ran = list(self.started.values())
+        await trio.to_thread.run_sync(fence_after, self._state_dir, ran, abandon_on_cancel=True)
 
     async def _run_one(self) -> None:
         """Raises GuardLost, when it is."""
@@ -274,6 +281,7 @@ class GuardClient:
                 _log.error("guard_stands_still", pid=pid, then="it is killed")
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)
+                    await self._fence_after_it()  # one that hangs on a disk dies only afterwards
                 return
 
     def _expect_word_by(self, when: float) -> None:
@@ -299,8 +307,6 @@ class GuardClient:
 
     def _lose(self, error: GuardLost) -> None:
         self.lease_end = -math.inf
-        self._silence = None
-        self._silent_until = math.inf
         self._loss = error
         self._lost.set()
         self._set_available(False)
@@ -321,27 +327,36 @@ class GuardClient:
                 if self.lease_end > -math.inf:
                     self._lease_held(lease_end)
             case Pledged(pledge):
-                self._pledge = pledge
+                self._pledge, self._is_fenced = pledge, False
             case Over(seq):
                 if seq == self._over_seq and self._loss is None:
+                    self.started.clear()
                     self._over.set()
                     self._set_available(True)
             case Failed(name, detail):
                 if service := self._services.get(name):
                     service.has_failed(detail)
             case Ending(reason, leaving):
+                self._heed_ending(reason, leaving)
+            case Fenced():
+                self._is_fenced = True
                 self._expect_word_by(math.inf)
-                self.lease_end = -math.inf  # it says so once, and will not answer `end` with it
-                _log.info("guard_ends_services", reason=reason)
-                if leaving:
-                    self._lose(GuardLost(f"the guard ends: {reason}"))
             case Statuses(services):
                 self._heed_statuses(services)
             case _:
                 raise AssertionError(f"answers are not for here: {message}")
 
+    def _heed_ending(self, reason: str, leaving: bool) -> None:
+        now, budget = self._clock.now(), self._stop_budget
+        force_at = min(self._silent_until, now + FENCE_AT * budget)
+        self._expect_word_by(max(now, force_at) + FORCE_TAKES * budget)
+        self.lease_end = -math.inf  # it says so once, and will not answer `end` with it
+        _log.info("guard_ends_services", reason=reason)
+        if leaving:
+            self._lose(GuardLost(f"the guard ends: {reason}"))
+
     def _heed_statuses(self, services: Mapping[str, dict[str, Any]]) -> None:
-        if self.lease_end == -math.inf:
+        if self._is_fenced:
             self._expect_word_by(math.inf)  # else the end of the lease says by when
         for name in services.keys() & self._services.keys():
             self._services[name].shown = services[name]
@@ -367,7 +382,7 @@ class ExternalService:
     async def start(self, tenure: Tenure) -> None:
         self.shown = {}
         self._failed = trio.Event()
-        self.started_with = self.config
+        self.started_with = self._guard.started[self.config.name] = self.config
         section = to_section(self.config)
         environment = tenure.environment("leader")
         try:

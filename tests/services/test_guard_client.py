@@ -292,6 +292,43 @@ async def test_a_guard_that_stands_still_beyond_the_end_is_killed(tmp_path: Path
         assert guard_of(tmp_path) != stopped
 
 
+@pytest.mark.parametrize("leaving", [False, True])
+async def test_so_is_one_that_stands_still_before_it_has_used_force(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leaving: bool
+) -> None:
+    monkeypatch.setattr(guard_client, "IDLE_PATIENCE_SECONDS", 2 * LIMIT_SECONDS)
+    config = shell(
+        f"trap 'kill -STOP $PPID' TERM; echo $$ > {tmp_path}/pid; while :; do sleep 9 & wait; done"
+    )
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        await guard.service(config).start(TENURE)
+        pid = pid_in(tmp_path / "pid")
+        if leaving:
+            os.kill(guard_of(tmp_path), signal.SIGTERM)
+        else:
+            guard.end("the lease is over")
+        await eventually(lambda: not lives(pid))
+
+
+async def test_after_a_guard_only_what_it_still_ran_is_fenced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An address of an earlier configuration may be the machine's own by now."""
+    fenced: list[ServiceConfig] = []
+    monkeypatch.setattr(guard_client, "fence_after", lambda *args: fenced.extend(args[-1]))
+    earlier, later = hook("true", "true"), sleeper(tmp_path / "pid")
+    async with open_guard([earlier, later], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        await guard.service(earlier).start(TENURE)
+        guard.end("planned")
+        await begin(guard, 2)
+        await guard.service(later).start(TENURE)
+        os.kill(guard_of(tmp_path), signal.SIGKILL)
+        await eventually(lambda: bool(fenced))
+        assert fenced == [later]
+
+
 async def test_an_idle_guard_that_stands_still_is_killed(tmp_path: Path) -> None:
     async with open_guard([], tmp_path, CLOCK) as guard:
         await over(guard)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -53,6 +53,7 @@ class _Process:
 
     pid: int
     parent: int
+    group: int
     session: int
     started: int
     has_ended: bool
@@ -166,7 +167,10 @@ class Children:
     def _kill_all_of(self, find: Callable[[], Collection[_Process]]) -> None:
         killed: set[int] = set()
         for _ in range(MAX_KILL_PASSES):
-            new = {process.pid for process in find()} - killed
+            found = find()
+            # The kernel kills a group with whatever it is forking. A child has ours until `setsid`.
+            groups = {process.group for process in found} - {os.getpgrp()}
+            new = ({process.pid for process in found} | {-group for group in groups}) - killed
             if not new:
                 return
             for pid in new:
@@ -243,7 +247,7 @@ def kill_marked(mark: str) -> bool:
 
 def still_runs(pid: int) -> bool:
     """Not so from before it closes its files."""
-    return any(process.pid == pid and not process.exits for process in _processes())
+    return any(not process.exits for process in _read_processes([str(pid)]))
 
 
 def exiting() -> list[int]:
@@ -275,7 +279,11 @@ def has_children() -> bool:
 
 
 def _processes() -> Iterator[_Process]:
-    for name in os.listdir(_PROC):
+    return _read_processes(os.listdir(_PROC))
+
+
+def _read_processes(names: Iterable[str]) -> Iterator[_Process]:
+    for name in names:
         if name.isdecimal():
             with suppress(OSError):
                 text = _stat_of(name)
@@ -285,6 +293,7 @@ def _processes() -> Iterator[_Process]:
                 yield _Process(
                     pid=int(name),
                     parent=int(fields[1]),
+                    group=int(fields[2]),
                     session=int(fields[3]),
                     started=int(fields[19]),
                     # A first thread that has ended is a zombie too, while others may go on.

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from nefia.base.errors import NefiaError
 
-VERSION = 5
+VERSION = 6
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
 PATIENCE_SECONDS = 60.0
@@ -176,6 +176,10 @@ class Ending(_Message, frozen=True, tag="ending"):
     leaving: bool
 
 
+class Fenced(_Message, frozen=True, tag="fenced"):
+    """Its services are gone, or force has been used on them. What follows is clean-up."""
+
+
 class Over(_Message, frozen=True, tag="over"):
     """Nothing external runs any more. `seq` is that of the last `Configure`, `Begin` or `End` that
     the guard had heard then."""
@@ -190,7 +194,7 @@ class Statuses(_Message, frozen=True, tag="statuses"):
 
 
 FromGuard: TypeAlias = (
-    GuardHello | Answered | Pledged | LeaseHeld | Failed | Ending | Over | Statuses
+    GuardHello | Answered | Pledged | LeaseHeld | Failed | Ending | Fenced | Over | Statuses
 )
 
 _encoder = msgspec.json.Encoder(enc_hook=str)

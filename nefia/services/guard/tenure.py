@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 
 from attrs import define
 
-from nefia.services.guard.ipc import MAX_LEASE_SECONDS, Ending, LeaseHeld, Over, Pledged
+from nefia.services.guard.ipc import MAX_LEASE_SECONDS, Ending, Fenced, LeaseHeld, Over, Pledged
 from nefia.services.guard.lives import Lives, StartOrder
 from nefia.services.guard.plan import Census, Effect, KillAll, Look, Output, Plan
 from nefia.services.guard.proof import TenureProof
@@ -273,6 +273,7 @@ class TenureMachine:
         tenure.is_fenced = True
         self._out.add(KillAll())
         left = self._lives.fence_all()
+        self._out.tell(Fenced())
         if left:
             self._out.note("fenced", term=tenure.term, services=left)
 
@@ -282,6 +283,8 @@ class TenureMachine:
         if tenure is None or not tenure.has_ended:
             return
         if not tenure.is_cleaning and self._lives.all_fenced and census.is_empty:
+            if not tenure.is_fenced:
+                self._out.tell(Fenced())
             tenure.is_cleaning = tenure.is_fenced = True
             self._lives.clean_up_all()
             self._out.look_soon()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 
 import pytest
@@ -14,3 +15,14 @@ def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.Monk
     monkeypatch.setattr(children, "_processes", lambda: iter(()))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
         assert children.Children("mark").census() == (frozenset(), True)
+
+
+def test_and_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of a process that forks and ends again and again, the list has only those that have ended."""
+    forks = ["sh", "-c", "(sleep 10; echo survived) & exit"]
+    with subprocess.Popen(forks, stdout=subprocess.PIPE, start_new_session=True) as first:
+        os.waitid(os.P_PID, first.pid, os.WEXITED | os.WNOWAIT)
+        listed = [each for each in children._processes() if each.pid == first.pid]
+        monkeypatch.setattr(children, "_processes", lambda: iter(listed))
+        children.Children("mark").kill_all()
+        assert first.communicate()[0] == b""
