@@ -5,7 +5,8 @@
 As root. Each machine has a systemd of its own (`nspawn`). The hub is made of the package of an
 earlier commit, as README.md says, and upgraded to this one by the playbook of docs/operations.md.
 A remote host pings it through its tunnel all the while, and changes go on, of which no acknowledged
-one may be lost. What is typed on the machines is printed with the time since they had booted.
+one may be lost. No two machines may have the floating address at once. What is typed on the
+machines is printed with the time since they had booted.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from nefia.admin.why import degradations
 from nefia.cli.drill.gathering import Pusher, Watch, node_at
 from nefia.cli.processes import Way
 from tests.end_to_end.documents import blocks, program
+from tests.end_to_end.floating import on_one_host
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine, base_image
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
 from tests.hosts import Host, Switch
@@ -62,6 +64,7 @@ class Hub(Opened):
         switch.plug_in(self.remote, "10.99.0.100/24")
         self._began = time.monotonic()
         stack.enter_context(self._journals_on_failure())
+        stack.enter_context(on_one_host({m.name: m.host for m in self.machines}, FLOATING))
 
     @contextmanager
     def _journals_on_failure(self) -> Iterator[None]:

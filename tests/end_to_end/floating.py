@@ -1,0 +1,54 @@
+"""Watches that a floating address is on one host at a time, by the tables of the kernel."""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.hosts import Host
+
+SAMPLE_SECONDS = 0.01
+"""An overlap that is shorter may go unseen."""
+
+
+def has_address(host: Host, address: str) -> bool:
+    """Not if its eth0 is down, and so without routes: that is a machine without power."""
+    tables = Path(f"/proc/{host.pid}/net")
+    local = re.search(rf" {re.escape(address)}\s+/32 host LOCAL", (tables / "fib_trie").read_text())
+    return local is not None and "eth0" in (tables / "route").read_text()
+
+
+def holders(hosts: Mapping[str, Host], address: str) -> tuple[str, ...]:
+    """Who has it at one moment. One round could see it both before and after a move."""
+    first = [name for name, host in hosts.items() if has_address(host, address)]
+    return tuple(name for name in first if has_address(hosts[name], address))
+
+
+@contextmanager
+def on_one_host(hosts: Mapping[str, Host], address: str) -> Iterator[dict[tuple[str, ...], float]]:
+    """Yields the `holders` so far, with the Unix time at which they were first seen.
+
+    Raises AssertionError at the end if several hosts had the address at once, or none ever.
+    """
+    seen: dict[tuple[str, ...], float] = {}
+    ended = threading.Event()
+
+    def sample() -> None:
+        while not ended.wait(SAMPLE_SECONDS):
+            seen.setdefault(holders(hosts, address), time.time())
+
+    with ThreadPoolExecutor(1) as thread:
+        sampling = thread.submit(sample)
+        try:
+            yield seen
+        finally:
+            ended.set()
+    sampling.result()
+    overlaps = {names: at for names, at in seen.items() if len(names) > 1}
+    assert not overlaps, f"{address} was on several hosts at once: {overlaps}"
+    assert any(seen), f"{address} was never seen"

@@ -1,0 +1,32 @@
+"""The watch that `machines` keeps on the floating address tells a move from an overlap."""
+
+import pytest
+
+from tests.end_to_end.floating import on_one_host
+from tests.hosts import Hosts, needs_hosts
+from tests.waiting import until
+
+pytestmark = needs_hosts
+ADDRESS = "10.231.7.10"
+ADD = f"ip address add {ADDRESS}/24 dev eth0"
+
+
+def move(giving_up: str) -> None:
+    with Hosts(2) as hosts:
+        old, new = hosts.all
+        with on_one_host({"old": old, "new": new}, ADDRESS) as seen:
+            old.run(*ADD.split())
+            until(lambda: ("old",) in seen, "the old host is seen to have it")
+            old.run(*giving_up.split())
+            new.run(*ADD.split())
+            until(lambda: ("new",) in seen or ("old", "new") in seen, "the new one is")
+
+
+@pytest.mark.parametrize("how", [f"ip address del {ADDRESS}/24 dev eth0", "ip link set eth0 down"])
+def test_an_address_that_was_given_up_may_be_taken(how: str) -> None:
+    move(how)
+
+
+def test_an_overlap_is_seen() -> None:
+    with pytest.raises(AssertionError, match="on several hosts at once"):
+        move("true")
