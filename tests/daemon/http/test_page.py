@@ -35,9 +35,13 @@ const ears = new MutationObserver((news) => { told += news.length; });
 regions.forEach((region) => ears.observe(region, watched));
 show(SECOND);
 told += ears.takeRecords().length;
+const selected = getSelection().toString(), drawn = byId("members").textContent.includes("731 ms");
+const sentence = byId("why").firstChild.firstChild;
+getSelection().setBaseAndExtent(sentence, 0, sentence, sentence.length);
+show(FIRST);
 const card = byId("queues").parentElement;
-document.title = JSON.stringify({selected: getSelection().toString(), told,
-  drawn: byId("members").textContent.includes("731 ms"), regions: regions.length,
+document.title = JSON.stringify({selected, told, drawn,
+  sentence: getSelection().toString(), regions: regions.length,
   peer: byId("tunnels").innerText.includes("1.5 KiB"),
   hidden: card.scrollWidth - card.clientWidth});
 """
@@ -46,7 +50,7 @@ document.title = JSON.stringify({selected: getSelection().toString(), told,
 def overview(last_contact_ms: int) -> dict[str, Any]:
     return {
         "status": status(BOTH, **LEADING),
-        "why": ["node-1 leads."],
+        "why": [f"node-2 was heard {last_contact_ms}ms ago."],
         "degraded": [],
         "queues": {LONG: COUNTS},
         "members": [MEMBER | {"last_contact_ms": last_contact_ms}],
@@ -71,6 +75,7 @@ def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
     assert found
     assert json.loads(found[1]) == {
         "selected": "node-2",
+        "sentence": "node-2 was heard 12ms ago.",
         "told": 0,
         "drawn": True,
         "regions": 1,
