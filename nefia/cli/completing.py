@@ -51,11 +51,16 @@ def _tasks(result: dict[str, Any]) -> Names:
     return ((each["id"], f"{each['state']} in {each['queue']}") for each in result["tasks"])
 
 
+def _queues(result: dict[str, Any]) -> Names:
+    return ((name, f"{counts['pending']} pending") for name, counts in result["queues"].items())
+
+
 def _peers(result: dict[str, Any]) -> Names:
     return ((each["name"], " ".join(each["allowed_ips"])) for each in result["peers"])
 
 
 peer_names = _asking("tunnel_list", _peers, consistency="local")
+queue_names = _asking("queue_stats", _queues, consistency="local")
 node_ids = _asking("members", _members)
 service_names = _asking("service_list", _services, consistency="local")
 

@@ -144,6 +144,8 @@ pass_setup = click.make_pass_decorator(Setup, ensure=True)
 
 def _remember(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value is not None:
+        if context.resilient_parsing:  # a shell that completes passes words on as they were typed
+            value = os.path.expanduser(value)
         setattr(context.ensure_object(Setup), str(parameter.name), value)
 
 

@@ -14,7 +14,7 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import parse_duration
-from nefia.cli.completing import task_ids
+from nefia.cli.completing import queue_names, task_ids
 from nefia.cli.framework import (
     F,
     Group,
@@ -90,7 +90,7 @@ def _show_fields(task: dict[str, Any]) -> None:
     metavar="JSON",
     help="Several tasks: a list of objects with payload and the like; - for stdin.",
 )
-@click.option("--queue", help="Which queue.")
+@click.option("--queue", shell_complete=queue_names, help="Which queue.")
 @click.option("--host", help="The host that it is for.")
 @click.option("--priority", type=int, help="Higher goes first.")
 @click.option("--delay", metavar="DURATION", help="Not before so long from now.")
@@ -114,7 +114,9 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
 
 @queue.command()
 @click.option("--worker", help="Who will do it. Else this host and process.")
-@click.option("--queue", help="Only of this queue. Else of all in turn.")
+@click.option(
+    "--queue", shell_complete=queue_names, help="Only of this queue. Else of all in turn."
+)
 @click.option("--host", help="Only tasks for this host.")
 @click.option(
     "--or-no-host",
@@ -223,7 +225,9 @@ def _one_or_all(*states: str) -> Callable[[F], F]:
     parameters = (
         click.argument("id", required=False, shell_complete=task_ids(states[0])),
         click.option("--state", type=click.Choice(states), help="All tasks in this state."),
-        click.option("--queue", help="With --state: only this queue's."),
+        click.option(
+            "--queue", shell_complete=queue_names, help="With --state: only this queue's."
+        ),
         click.option("--host", help="With --state: only this host's."),
         click.option("--dry-run", is_flag=True, help="With --state: only count them."),
     )
@@ -307,7 +311,7 @@ def show(setup: Setup, /, form: str, **params: Any) -> None:
 
 
 @queue.command("list")
-@click.option("--queue", help="Only this queue's.")
+@click.option("--queue", shell_complete=queue_names, help="Only this queue's.")
 @click.option(
     "--state",
     type=click.Choice(STATES),
@@ -324,7 +328,7 @@ def list_tasks(setup: Setup, /, form: str, **params: Any) -> None:
 
 
 @queue.command()
-@click.option("--queue", help="Only this queue.")
+@click.option("--queue", shell_complete=queue_names, help="Only this queue.")
 @reading_state
 @pass_setup
 def stats(setup: Setup, /, form: str, **params: Any) -> None:

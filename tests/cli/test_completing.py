@@ -15,6 +15,7 @@ from tests.cli.fake_daemon import TASK, FakeDaemon
 
 MEMBERS = {"members": [{"id": "node-1", "state": "Leader"}, {"id": "node-2", "state": "Follower"}]}
 SERVICES = {"node_id": "node-1", "services": [{"name": "hub", "kind": "wireguard"}]}
+QUEUES = {"queues": {"default": {"pending": 0}, "mail": {"pending": 2}}, "cursor": None}
 
 
 def completed(place: Path, *words: str) -> list[str]:
@@ -39,6 +40,7 @@ def completed(place: Path, *words: str) -> list[str]:
         ({"members": MEMBERS}, ("cluster", "transfer-leader", "--to", "node-2"), ["node-2"]),
         ({"service_list": SERVICES}, ("service", "restart", "h"), ["hub"]),
         ({"queue_list": {"tasks": [TASK], "cursor": None}}, ("queue", "ack", "1"), ["12"]),
+        ({"queue_stats": QUEUES}, ("queue", "list", "--queue", "m"), ["mail"]),
         ({"members": None}, ("cluster", "remove-peer", "node-"), []),
     ],
 )
@@ -47,6 +49,13 @@ def test_names_of_the_cluster(
 ) -> None:
     with FakeDaemon(tmp_path, **answers):
         assert completed(tmp_path, *words) == expected
+
+
+def test_a_tilde_is_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    words = ("--state-dir", "~/", "service", "restart", "h")
+    with FakeDaemon(tmp_path, service_list=SERVICES):
+        assert completed(tmp_path / "elsewhere", *words) == ["hub"]
 
 
 def test_without_a_daemon_there_are_none(tmp_path: Path) -> None:
