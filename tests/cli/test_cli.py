@@ -491,3 +491,4 @@ def test_mcp_says_which_extra_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     result = run("mcp", "serve")
     assert result.exit_code == errors.EXIT_FAILED
     assert "nefia[mcp]" in result.stderr
+    assert "uv tool install" in result.stderr

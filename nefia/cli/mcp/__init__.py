@@ -32,7 +32,8 @@ def serve(setup: Setup, read_only: bool, names: Literal["dotted", "underscore"])
     if find_spec("mcp") is None:
         raise NotFound(
             "this nefia was installed without what MCP needs",
-            hint="install it again as nefia[mcp]: in its checkout, pipx install --force '.[mcp]'",
+            hint="install it again as nefia[mcp]: in its checkout, pipx install --force '.[mcp]' "
+            "or uv tool install '.[mcp]'",
         )
     from nefia.cli.mcp.toolbox import serve  # it takes a second to import
 
