@@ -18,7 +18,7 @@ import pytest
 
 from nefia.admin.client import AdminClient
 from nefia.base.errors import InvalidArgument, InvalidConfiguration, NefiaError
-from nefia.cli.dev import main, nodes
+from nefia.cli.dev import _nefia, main, nodes
 from nefia.config import load
 from tests.processes import lives
 from tests.waiting import LIMIT_SECONDS, until
@@ -215,3 +215,11 @@ def test_a_place_that_cannot_be_used(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(NefiaError, match="cannot be used: Not a directory"):
         main(1, str(tmp_path / "file" / "below"))
+
+
+def test_a_link_on_the_path_keeps_the_commands_short(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "nefia").symlink_to(Path(sys.executable).with_name("nefia"))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert _nefia() == "nefia"

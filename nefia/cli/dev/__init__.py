@@ -315,4 +315,5 @@ def _nefia() -> str:
     beside = Path(sys.executable).parent / "nefia"
     if not beside.exists():
         return f"{shlex.quote(sys.executable)} -m nefia"
-    return "nefia" if shutil.which("nefia") == str(beside) else shlex.quote(str(beside))
+    found = shutil.which("nefia")  # with a package, pipx or uv, a link
+    return "nefia" if found and beside.samefile(found) else shlex.quote(str(beside))
