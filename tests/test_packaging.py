@@ -121,6 +121,10 @@ def test_the_manual_page_is_of_these_commands() -> None:
     assert (PACKAGING / "nefia.1").read_text() == manual.render()
 
 
+def test_the_manual_page_names_defaults() -> None:
+    assert "Valid so long.\nDefault: 3650.\n" in manual.render()
+
+
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_completion_is_what_the_command_prints(shell: str) -> None:
     """But for what differs between versions of click: the names that both sides rely on."""

@@ -117,6 +117,8 @@ def _option(parameter: click.Parameter) -> Iterator[str]:
     value = "" if parameter.is_flag else f" {_metavar(parameter)}"
     yield f".B {_text(names + value)}"
     yield _text(parameter.help or "")
+    if parameter.show_default:
+        yield _text(f"Default: {parameter.default}.")
 
 
 def _metavar(parameter: click.Parameter) -> str:
