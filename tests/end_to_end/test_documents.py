@@ -66,6 +66,8 @@ NOT_RUN = {
     "cp packaging/": "would change this machine",
     "PIPX_BIN_DIR=": "the same",
     "UV_TOOL_BIN_DIR=": "the same",
+    'cd "$(dirname': "needs what those install",
+    "cp -rsf": "would change this machine",
     "claude mcp add": "another program",
     "npx ": "tests/cli/mcp/test_mcp_inspector.py does",
     "nefia cluster init --tls": "tests/end_to_end/test_joining.py does",
