@@ -103,7 +103,9 @@ def completion(context: click.Context, shell: str) -> None:
     assert kind is not None, shell
     source = kind(root, {}, "nefia", "_NEFIA_COMPLETE").source()
     # For fish, click's own would cut a description at its first comma.
-    line(source.replace('string split ","', 'string split --max 1 ","'))
+    source = source.replace('string split ","', 'string split --max 1 ","')
+    # For zsh, it would know only at the first Tab that it is autoloaded, and lose the second.
+    line(source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia"))
 
 
 @root.group()

@@ -31,7 +31,7 @@ _nefia_completion() {
     fi
 }
 
-if [[ $zsh_eval_context[-1] == loadautofunc ]]; then
+if [[ $funcstack[1] == _nefia ]]; then
     # autoload from fpath, call function directly
     _nefia_completion "$@"
 else

@@ -10,7 +10,9 @@ from shutil import which
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from nefia.cli.root import root
 from tests.cli.fake_daemon import TASK, FakeDaemon
 
 MEMBERS = {"members": [{"id": "node-1", "state": "Leader"}, {"id": "node-2", "state": "Follower"}]}
@@ -78,3 +80,14 @@ def test_fish_shows_whole_descriptions(tmp_path: Path) -> None:
         check=True,
     )
     assert shown.stdout.startswith("history\tElections, transfers, changes of members")
+
+
+@pytest.mark.skipif(which("zsh") is None, reason="needs zsh")
+def test_zsh_completes_at_the_second_tab_too(tmp_path: Path) -> None:
+    """With the script in `fpath`, where an installation puts it."""
+    (tmp_path / "_nefia").write_text(CliRunner().invoke(root, ["completion", "zsh"]).stdout)
+    (tmp_path / "nefia").write_text("#!/bin/sh\necho asked >&2\n")
+    (tmp_path / "nefia").chmod(0o755)
+    script = f"path=({tmp_path} $path); fpath=({tmp_path}); autoload _nefia; _nefia; _nefia"
+    shown = subprocess.run(["zsh", "-fc", script], capture_output=True, text=True)
+    assert shown.stderr.splitlines() == ["asked", "asked"]
