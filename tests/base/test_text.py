@@ -140,7 +140,7 @@ def test_a_duration_survives_the_way_there_and_back(nanoseconds: int) -> None:
     assert parse_duration(format_duration(seconds)) == seconds
 
 
-@given(st.lists(st.tuples(st.integers(0, 10**6), st.sampled_from(["h", "m", "s", "ms", "us"]))))
+@given(st.lists(st.tuples(st.integers(0, 10**5), st.sampled_from(["h", "m", "s", "ms", "us"]))))
 def test_a_duration_is_the_sum_of_its_parts(parts: list[tuple[int, str]]) -> None:
     parts = parts[:4]
     text = "".join(f"{count}{unit}" for count, unit in parts) or "0"

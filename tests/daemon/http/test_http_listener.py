@@ -236,12 +236,14 @@ async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_a_client_that_does_not_read_delays_no_end() -> None:
-    with trio.fail_after(5):
+    with trio.fail_after(60) as patience:
         async with listening(Canned(WELL)) as port:
             stream = await connect(port)
-            with trio.move_on_after(1):  # more than buffers take, on both sides
-                await stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 100_000)
-                pytest.fail("the client was never held up")
+            with trio.CancelScope() as held_up:
+                while True:  # until the buffers of both sides are full, which the kernel sizes
+                    held_up.deadline = trio.current_time() + 1
+                    await stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 100_000)
+            patience.deadline = trio.current_time() + 4
         await trio.aclose_forcefully(stream)
 
 
