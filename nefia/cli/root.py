@@ -58,13 +58,14 @@ def guard(setup: Setup) -> None:
     Without it, the daemon starts a guard by itself.
     """
     config = setup.load()
+    from nefia.base.linux import memfd_create
     from nefia.config import EXTERNAL_KINDS
     from nefia.services.guard import NODE_ID
     from nefia.services.guard.kinds import to_section
 
     config.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     sections = [to_section(each) for each in config.services if each.kind in EXTERNAL_KINDS]
-    services = os.memfd_create("services", 0)
+    services = memfd_create("services")
     os.write(services, json.dumps(sections).encode())
     os.lseek(services, 0, os.SEEK_SET)
     os.environ[NODE_ID] = config.node_id

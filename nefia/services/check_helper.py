@@ -27,6 +27,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypedDict
 
+from nefia.base.linux import pidfd_open
 from nefia.services.guard import INHERITED
 
 READY = 0
@@ -135,7 +136,7 @@ def _account(order: CheckOrder) -> dict[str, Any]:
 
 def _read_until_exit(pid: int, output: int) -> bytes:
     """The end of its output. What it leaves in the background may keep that open for ever."""
-    said, exited = b"", os.pidfd_open(pid)
+    said, exited = b"", pidfd_open(pid)
     awaited = [exited, output]
     try:
         while True:

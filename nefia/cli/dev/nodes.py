@@ -30,6 +30,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     Permission,
 )
+from nefia.base.linux import pidfd_open
 from nefia.base.system import own_program
 from nefia.cli.processes import Way
 from nefia.config import load
@@ -189,7 +190,7 @@ class DevNode:
                 process_group=0,
                 preexec_fn=_dying_with(os.getpid()),
             )
-        self.pidfd = os.pidfd_open(self.pid)
+        self.pidfd = pidfd_open(self.pid)
         self._silent_until = 0.0
 
     def ended(self) -> int | None:

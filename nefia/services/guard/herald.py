@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import select
 import socket
 import struct
 from collections.abc import Sequence
 
+from nefia.base.linux import pidfd_open
 from nefia.base.system import send_datagrams
 from nefia.services.guard.logger import GuardLog
 
@@ -37,7 +37,7 @@ def process_behind(connection: socket.socket) -> int | None:
     size = _UCRED.size
     pid, _, _ = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size))
     try:
-        return os.pidfd_open(pid)
+        return pidfd_open(pid)
     except OSError:
         return None
 

@@ -10,6 +10,8 @@ import struct
 import time
 from contextlib import suppress
 
+from nefia.base.linux import checked
+
 # linux/prctl.h, linux/timerfd.h, linux/time.h, sys/mman.h, linux/sched.h, asm-generic/siginfo.h
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -36,7 +38,7 @@ class BootTimer:
     """`fd` is readable from the time set on; also right after a suspend that it ran out in."""
 
     def __init__(self) -> None:
-        self.fd = _checked(_libc.timerfd_create(time.CLOCK_BOOTTIME, _TFD_FLAGS))
+        self.fd = checked(_libc.timerfd_create(time.CLOCK_BOOTTIME, _TFD_FLAGS))
         self._set_to = math.inf
 
     def set(self, when: float) -> None:
@@ -44,7 +46,7 @@ class BootTimer:
         if when == self._set_to:
             return
         self._set_to = when
-        _checked(_libc.timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
+        checked(_libc.timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
 
     def clear(self) -> None:
         """To be called once `fd` was readable."""
@@ -63,14 +65,14 @@ class KillTimer:
     def __init__(self) -> None:
         self._timer = ctypes.c_void_p()
         event = _SIGEVENT.pack(0, signal.SIGKILL, _SIGEV_SIGNAL)
-        _checked(_libc.timer_create(time.CLOCK_BOOTTIME, event, ctypes.byref(self._timer)))
+        checked(_libc.timer_create(time.CLOCK_BOOTTIME, event, ctypes.byref(self._timer)))
 
     def set(self, when: float) -> None:
         """Infinity: never."""
-        _checked(_libc.timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
+        checked(_libc.timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
 
     def close(self) -> None:
-        _checked(_libc.timer_delete(self._timer))
+        checked(_libc.timer_delete(self._timer))
 
 
 def _once_at(when: float) -> bytes:
@@ -81,19 +83,19 @@ def _once_at(when: float) -> bytes:
 
 def become_subreaper() -> None:
     """Orphaned descendants become children of this process and not of init."""
-    _checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+    checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 
 
 def die_with(parent: int) -> None:
     """In a child: be killed when the parent dies, however it dies."""
-    _checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+    checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
     if os.getppid() != parent:
         os._exit(1)  # it died before the kernel knew
 
 
 def lock_memory() -> None:
     """A page on a hung disk must not keep the guard from acting. Raises OSError."""
-    _checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
+    checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
 
 
 def become_urgent() -> None:
@@ -101,10 +103,3 @@ def become_urgent() -> None:
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, URGENT_NICENESS)
-
-
-def _checked(result: int) -> int:
-    if result < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-    return result
