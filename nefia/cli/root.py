@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import json
-import os
-import sys
-
 import click
 
 from nefia import __version__
-from nefia.base.system import own_program
 from nefia.cli.framework import Root, Setup, pass_setup
 from nefia.cli.output import line, note
 
@@ -57,21 +52,9 @@ def guard(setup: Setup) -> None:
 
     Without it, the daemon starts a guard by itself.
     """
-    config = setup.load()
-    from nefia.base.linux import memfd_create
-    from nefia.config import EXTERNAL_KINDS
-    from nefia.services.guard import NODE_ID
-    from nefia.services.guard.kinds import to_section
+    from nefia.cli.guard import become_guard
 
-    config.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    sections = [to_section(each) for each in config.services if each.kind in EXTERNAL_KINDS]
-    services = memfd_create("services")
-    os.write(services, json.dumps(sections).encode())
-    os.lseek(services, 0, os.SEEK_SET)
-    os.environ[NODE_ID] = config.node_id
-    # A program anew: what it took to read the configuration does not stay in its memory.
-    options = ["--state-dir", str(config.state_dir), "--services", str(services)]
-    os.execv(sys.executable, [*own_program("nefia.services.guard"), *options])
+    become_guard(setup)
 
 
 @root.command()

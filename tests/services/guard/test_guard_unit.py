@@ -18,7 +18,8 @@ from nefia.base.text import parse_duration
 from nefia.services.guard.ipc import PATIENCE_SECONDS, SOCKET_NAME
 from nefia.services.guard_client import UNIT_ONLY
 from tests import ROOT
-from tests.waiting import LIMIT_SECONDS
+from tests.hosts import Host, needs_hosts
+from tests.waiting import LIMIT_SECONDS, until
 
 PACKAGING = ROOT / "packaging"
 
@@ -62,6 +63,28 @@ def test_a_wrong_configuration_ends_with_the_status_that_is_not_restarted(tmp_pa
         == int(unit("nefia-guard.service")["RestartPreventExitStatus"])
     )
     assert "Traceback" not in done.stderr
+
+
+@needs_hosts
+def test_a_restart_cleans_up_though_the_file_has_got_a_mistake(tmp_path: Path) -> None:
+    """Else the address of a guard that was killed would stay, beside the next leader's."""
+    left = "10.99.0.10/24"
+    argv = command(tmp_path, [{"name": "a", "kind": "address", "address": left, "interface": "lo"}])
+
+    def clean_up_and_die(host: Host) -> None:
+        host.run("ip", "address", "add", left, "dev", "lo")
+        with host.start("env", f"RUNTIME_DIRECTORY={tmp_path}", *argv) as guard:
+            try:
+                until(lambda: guard.poll() or left not in host.run("ip", "address"), "it is gone")
+                assert guard.poll() is None
+            finally:
+                guard.kill()
+
+    with Host() as host:
+        clean_up_and_die(host)
+        (tmp_path / "nefia.yaml").write_text("half: [")
+        clean_up_and_die(host)
+    assert unit("nefia-guard.service")["RuntimeDirectoryPreserve"] == "restart"
 
 
 def test_the_units_fit_together() -> None:
