@@ -12,7 +12,7 @@ from collections import deque
 import structlog
 import trio
 
-from nefia.base.clock import NodeClock
+from nefia.base.clock import NodeClock, sleep
 from nefia.base.pledge import PLEDGE_CHARACTERS, SECRET_BYTES, pledge_of
 from nefia.base.text import format_duration
 from nefia.net.datagrams import hear
@@ -22,6 +22,7 @@ GREETING_SECONDS = 10.0
 """How often a leader greets the others with its pledge."""
 SILENCE_SECONDS = 3.5 * GREETING_SECONDS
 """After so long without a greeting no proof will arrive either."""
+BIND_AGAIN_SECONDS = 1.0
 MAX_EARLY = 16
 """Secrets that are kept though they fit no pledge: theirs may be in the log and not applied yet."""
 
@@ -41,15 +42,20 @@ class Proofs:
         self._came = trio.Event()
 
     async def hear(self, bind_addr: str) -> None:
-        """Until cancelled, unless the port cannot be had."""
-        try:
-            await hear(bind_addr, self._clock, self.take, max(PLEDGE_CHARACTERS, SECRET_BYTES))
-        except OSError as error:
-            self._trouble = f"UDP {bind_addr} cannot be had: {error.strerror or error}"
-            _log.warning("no_proofs", reason=self._trouble)
+        """Until cancelled. A port that cannot be had is waited for."""
+        while True:
+            try:
+                await hear(bind_addr, self._clock, self.take, max(PLEDGE_CHARACTERS, SECRET_BYTES))
+            except OSError as error:
+                trouble = f"UDP {bind_addr} cannot be had: {error.strerror or error}"
+                if trouble != self._trouble:
+                    _log.warning("no_proofs", reason=trouble)
+                self._trouble = trouble
+            await sleep(self._clock, BIND_AGAIN_SECONDS)
 
     def take(self, data: bytes) -> None:
         """A datagram, from anybody."""
+        self._trouble = ""
         pledge = self._replica.applier.machine.succession.pledge
         if pledge and data == pledge.encode():
             self._greeted_at = self._clock.now()

@@ -75,11 +75,20 @@ async def test_who_hears_no_greeting_says_so(proofs: Proofs) -> None:
     assert "UDP from n1" in proofs.warning
 
 
-async def test_a_port_that_is_taken_is_told(proofs: Proofs) -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
-        other.bind(("127.0.0.1", 0))
-        await proofs.hear(f"127.0.0.1:{other.getsockname()[1]}")
-    assert "in use" in proofs.warning
+async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: Proofs) -> None:
+    async with trio.open_nursery() as nursery:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+            other.bind(("127.0.0.1", 0))
+            address = other.getsockname()
+            nursery.start_soon(proofs.hear, f"127.0.0.1:{address[1]}")
+            await trio.sleep(GREETING_SECONDS / 4)
+            assert "in use" in proofs.warning
+        await trio.sleep(GREETING_SECONDS)
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as guard:
+            guard.sendto(SECRET, address)
+        assert await proves(proofs, PLEDGE)
+        assert proofs.warning == ""
+        nursery.cancel_scope.cancel()
 
 
 async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: Proofs) -> None:
