@@ -321,6 +321,14 @@ def try_units(hub: Hub) -> None:
     hub.type(machine, "sed -i '$d' /etc/nefia/nefia.yaml; systemctl reload nefia")
 
 
+def reinstall(hub: Hub, machine: Machine) -> None:
+    """The package that the playbook has left starts what ran before, whatever is enabled."""
+    again = "dpkg --install /var/cache/apt/nefia.deb"
+    hub.type(machine, f"systemctl stop nefia && {again} && ! systemctl is-active nefia")
+    hub.type(machine, "systemctl disable nefia && systemctl start nefia")
+    hub.type(machine, f"{again} && systemctl is-active nefia && systemctl enable nefia")
+
+
 def remove(hub: Hub) -> None:
     """Removal keeps data, keys and configuration; purge does not."""
     machine = hub.follower()
@@ -366,6 +374,7 @@ def main() -> int:
                     upgrade(hub, later, directory)
             hub.type(hub.settled(), "nefia drill --yes")
             try_units(hub)
+            reinstall(hub, hub.follower())
             remove(hub)
     print("\n| what | the tunnel was silent |", "|---|---|", sep="\n")
     for each in found:
