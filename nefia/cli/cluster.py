@@ -11,6 +11,7 @@ import click
 from nefia.admin.why import degradations
 from nefia.base.errors import (
     EXIT_DEGRADED,
+    AddressUnavailable,
     AlreadyInitialized,
     DataDamaged,
     DataInUse,
@@ -121,7 +122,7 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
     """How this node sees itself and its cluster."""
     try:
         result = setup.ask("status", timeout=timeout)
-    except (DataDamaged, DataInUse, DiskFailed) as error:  # until the node has begun anew
+    except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:  # no node runs yet
         if not check:
             raise
         note(f"degraded: {error.message}")

@@ -46,7 +46,8 @@ _NEXT_STEPS = {
         "make the call on the leader's machine",
     ),
     "no_daemon": (
-        "start it with `nefia daemon`, or name its directory with --state-dir",
+        "see `systemctl status nefia`; or start it with `nefia daemon`, or name its directory "
+        "with --state-dir",
         "start it there with `nefia daemon`; is it the right state directory?",
     ),
     "no_leader": (

@@ -166,7 +166,7 @@ class TestErrors:
         result = run("cluster", "status")
         assert result.exit_code == 8
         assert str(tmp_path / "admin.sock") in result.stderr
-        assert "Nothing was changed. Start it with `nefia daemon`" in result.stderr
+        assert "Nothing was changed. See `systemctl status nefia`" in result.stderr
 
     def test_an_unknown_outcome_gives_the_id_to_repeat_it_with(self, tmp_path: Path) -> None:
         result, request = ask(
@@ -478,6 +478,11 @@ class TestWhatWasRefused:
         assert result.stderr == (
             "error: overloaded: 512 clients.\nNothing was changed. Try again later.\n"
         )
+
+    def test_check_tells_an_address_that_is_waited_for(self, tmp_path: Path) -> None:
+        late = errors.AddressUnavailable("cannot listen on 10.0.0.1:9700")
+        result, _ = ask(tmp_path, "status", late, "cluster", "status", "--check")
+        assert result.exit_code == 3
 
     def test_check_tells_a_failed_disk(self, tmp_path: Path) -> None:
         failed = errors.DiskFailed("The disk of /var/lib/nefia failed", full=False)
