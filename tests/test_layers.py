@@ -115,7 +115,7 @@ TRIO_TIME = frozenset(
     {"current_time", "sleep", "sleep_until", "move_on_at", "move_on_after", "fail_at", "fail_after"}
 )
 
-LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.mcp.models", "nefia.cli.mcp.toolbox")
+LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.guard", "nefia.cli.mcp.models", "nefia.cli.mcp.toolbox")
 """Commands that are no question to a daemon import these when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
 SLOW_IMPORTS = frozenset(
