@@ -383,24 +383,29 @@ class Inviter:
             try:
                 members = self._node().replica.raft.log.configuration
                 if each.is_over or members.get(each.node_id) is not None:
-                    self._invitations = [e for e in self._invitations if e is not each]
-                    await self._save()
+                    await self._forget(each)
                 elif each.key:
                     now_asks(each.user)
-                    await self._add(each.node_id, each.address, each.began)
+                    if await self._add(each.node_id, each.address, each.began):
+                        await self._forget(each)  # by the next look it may have been removed
             except NefiaError as error:
                 _log.debug("not_added_yet", node_id=each.node_id, reason=error.message)
+
+    async def _forget(self, invitation: Invitation) -> None:
+        self._invitations = [each for each in self._invitations if each is not invitation]
+        await self._save()
 
     async def _rest(self) -> None:
         with trio.move_on_after(LOOK_SECONDS if self._invitations else math.inf):
             await self._changed.wait()
 
-    async def _add(self, node_id: str, address: str, began: int) -> None:
+    async def _add(self, node_id: str, address: str, began: int) -> bool:
+        """Whether it is a member now. Raises NefiaError."""
         node = self._node()
         welcome = await node.neighbourhood.look(address, node_id, LOOK_SECONDS)
         if welcome.cluster_id not in ("", node.cluster_id):  # one that was removed still has ours
             _log.warning("invited_node_has_a_cluster", node_id=node_id, cluster=welcome.cluster_id)
-            return
+            return False
         asked: dict[str, Any] = {"wait": False, "first_second": began, "reason": "it was invited"}
         try:
             await node.membership.add(node_id, address, **asked)
@@ -409,6 +414,7 @@ class Inviter:
             request = {"action": "add_peer", "id": node_id, "addr": address, "invitation": proof}
             await node.forward(request | asked)
         _log.info("invited_node_added", node_id=node_id, address=address)
+        return True
 
     def _vouch(self, cluster_id: str, node_id: str, address: str, began: int) -> str:
         return vouch_for(

@@ -147,6 +147,15 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(place: Place) -
     assert stored.stat().st_mode & 0o777 == 0o600
 
 
+async def test_who_is_removed_at_once_is_not_added_again(place: Place) -> None:
+    await join(*await place.invite())
+    place.member.runs.add("node-2")
+    await eventually(lambda: "node-2" in place.member.members)
+    place.member.members.remove("node-2")
+    await eventually(lambda: not place.inviter._address)
+    assert place.member.members == ["node-1"]
+
+
 def refuses(address: str) -> bool:
     try:
         socket.create_connection(parse_address(address), 1.0).close()
@@ -159,8 +168,8 @@ async def test_a_member_that_does_not_lead_passes_it_on_with_the_authoritys_word
     place: Place,
 ) -> None:
     place.member.leads = False
-    place.member.runs.add("node-2")
     await join(*await place.invite())
+    place.member.runs.add("node-2")
     await eventually(lambda: place.member.forwarded)
     [request] = place.member.forwarded
     authorities = in_pem((place.directory / CA).read_bytes())
