@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import socket
 from pathlib import Path
@@ -9,23 +10,21 @@ from random import SystemRandom
 
 from tests.waiting import until
 
-FIRST_PORT = 15_000
-PORT_COUNT = 15_000
-"""Below the ephemeral range, so that no outgoing connection takes one while a node is down."""
+FIRST_PORT = 10_000
+PORT_COUNT = 10_000
+"""Below the ephemeral range, so that no outgoing connection takes one while a node is down; and
+below those that `nefia dev` chooses."""
 
-_random = SystemRandom()
+_turns = itertools.count(SystemRandom().randrange(PORT_COUNT))
 
 
 def free_ports(count: int) -> list[int]:
-    """Neighbours. pytest's workers share none, so that they take none from each other either."""
+    """In turn, since those given before may not be bound yet. pytest's workers share none."""
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     share = PORT_COUNT // workers
-    while True:
-        first = FIRST_PORT + worker * share + _random.randrange(share - count)
-        ports = list(range(first, first + count))
-        if all(_is_free(port) for port in ports):
-            return ports
+    ports = (FIRST_PORT + worker * share + turn % share for turn in _turns)
+    return list(itertools.islice(filter(_is_free, ports), count))
 
 
 def _is_free(port: int) -> bool:
