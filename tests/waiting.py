@@ -25,18 +25,21 @@ def until(
     what: str,
     seconds: float = LIMIT_SECONDS,
     pause: float = POLL_SECONDS,
+    max_pause: float = MAX_POLL_SECONDS,
 ) -> Any:
     """The first true value of `condition()`."""
     began = time.monotonic()
     while (waited := time.monotonic() - began) < seconds:
         if value := condition():
             return value
-        time.sleep(max(pause, min(waited / 20, MAX_POLL_SECONDS)))
+        time.sleep(max(pause, min(waited / 20, max_pause)))
     raise AssertionError(f"not within {seconds:g} s: {what}")
 
 
 at_leisure = partial(until, pause=0.1)
 """Where to ask often would disturb what is measured."""
+as_soon_as = partial(until, max_pause=POLL_SECONDS)
+"""For what is true only for a moment."""
 
 
 async def eventually(condition: Callable[[], object], seconds: float = LIMIT_SECONDS) -> float:

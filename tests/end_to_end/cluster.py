@@ -206,11 +206,12 @@ class Cluster(Opened):
         until(leads, f"{daemon.node_id} leads")
 
     def wait_healthy(self) -> Daemon:
-        """Until a leader sees every voter answering; returns it."""
+        """Until a leader sees every voter answering, and has applied all of earlier terms."""
 
         def healthy() -> Daemon | None:
             leader = self.leader()
-            status = leader.ask("status") if leader else None
+            # Heartbeats wait for no disk. A linearizable read waits for the term's first entry.
+            status = leader.ask("status") if leader and leader.ask("queue_stats") else None
             return leader if status and status["healthy"] else None
 
         found: Daemon = until(healthy, "a leader with all voters answering")

@@ -118,7 +118,9 @@ class Scene(Opened):
         leader = self.cluster.leader()
         status = leader.ask("status") if leader else None
         answers = self.answers(boottime() - 2 * LOOK_SECONDS)
-        if leader and status and status["healthy"] and answers:
+        # Until all services run, a leader that has failed lately makes way for any that has not.
+        all_run = status and all(each["state"] == "running" for each in status["services"])
+        if leader and status and status["healthy"] and all_run and answers:
             return (leader, answers[-1]) if answers[-1].node_id == leader.node_id else None
         return None
 

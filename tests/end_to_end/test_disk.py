@@ -28,6 +28,7 @@ SLOW = ("io_submit:error=EAGAIN", "pwrite64,fdatasync,fsync:delay_enter=30000000
 LOST = ("io_submit:retval=1",)
 """What the kernel was asked to write never ends, until the daemon is started again."""
 
+ERROR_SECONDS = 4.0
 BACK_SECONDS = 15.0
 """Twice the longest pause that four seconds of errors lead to, and what a busy machine needs."""
 
@@ -176,7 +177,8 @@ def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> N
     """It tries again after 1, 2 and 4 s, whatever has failed before."""
     follower = next(each for each in cluster.daemons if each is not cluster.wait_leader())
     with hung_disk(follower, "io_submit,pwrite64,fdatasync,fsync:error=EIO"):
-        for _ in range(40):
+        end = time.monotonic() + ERROR_SECONDS
+        while time.monotonic() < end:
             cluster.wait_leader().call("queue_push", payload="meanwhile")
             time.sleep(0.1)
     began = time.monotonic()

@@ -57,7 +57,7 @@ def drill(daemon: Daemon, *arguments: str) -> dict[str, Any]:
     assert done.returncode == 0, done.stdout + done.stderr
     report: dict[str, Any] = json.loads(done.stdout)
     assert report["passed"]
-    assert report["acknowledged"] > 20
+    assert report["gap_ms"] is not None, "changes were acknowledged before and after"
     assert report["before"]["term"] < report["after"]["term"]
     assert report["services"] == ["app"]
     return report

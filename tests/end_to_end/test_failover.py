@@ -164,7 +164,9 @@ def test_what_only_the_leader_does(cluster: Cluster) -> None:
 
 
 def test_without_a_quorum(place: Path) -> None:
-    with new_cluster(place, raft={"apply_timeout": "2s"}) as cluster:
+    # The command line has to start within the lease.
+    slow = {"leader_lease": "3s", "heartbeat_timeout": "4s", "election_timeout": "4s"}
+    with new_cluster(place, raft=slow | {"apply_timeout": "2s"}) as cluster:
         leader = cluster.form().wait_leader()
         others = [daemon for daemon in cluster.daemons if daemon is not leader]
         for daemon in others:
@@ -173,6 +175,7 @@ def test_without_a_quorum(place: Path) -> None:
         unknown = leader.cli("queue", "push", "1", "--request-id", "r-1")
         assert unknown.returncode == 7, unknown.stderr
         assert "r-1" in unknown.stderr
+        until(lambda: not leader.status()["is_leader"], "its lease is over")
         refused = leader.cli("queue", "push", "2")
         assert refused.returncode == 4, refused.stderr
         for daemon in others:

@@ -1,5 +1,6 @@
 """Who leads can serve: the trials of `fitness_trials`, once each (issue 21).
 
+Each fails unless the right node serves the client; how soon, `fitness_trials` itself measures.
 What takes long by its nature, priorities and flapping interfaces, is in simulated time here:
 `tests/node/test_node_fitness.py`.
 """
@@ -15,8 +16,6 @@ from attrs import evolve
 from tests.end_to_end.fitness_trials import KINDS, Scene, attempt, kill_others
 from tests.hosts import TOOLS, needs
 
-PATIENCE = 4.0
-"""So much longer than allowed it may take on a busy machine; it is the trials that measure."""
 TURNS = {
     "clients": KINDS["clients"],
     "frozen": KINDS["frozen"],
@@ -31,8 +30,8 @@ pytestmark = [pytest.mark.netns, needs(*TOOLS, "curl")]
 def test_a_client_is_served_again_whatever_the_leader_lacks(place: Path) -> None:
     """One trouble after the other, on one cluster."""
     with Scene(place, {}, {}, {}) as scene:
-        for name, kind in TURNS.items():
-            assert kind.trial(scene) <= kind.limit * PATIENCE, name
+        for kind in TURNS.values():
+            kind.trial(scene)
             scene.mend()
         assert scene.overlaps() == ()
 
@@ -40,4 +39,3 @@ def test_a_client_is_served_again_whatever_the_leader_lacks(place: Path) -> None
 def test_the_only_node_that_can_serve_does() -> None:
     outcome = attempt(KINDS["one"])
     assert outcome.error == ""
-    assert outcome.value <= KINDS["one"].limit * PATIENCE

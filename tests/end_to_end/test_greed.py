@@ -160,7 +160,7 @@ def test_beacons_that_send_endless_messages_of_nothing_hold_up_nobody(cluster: C
                 with suppress(OSError):  # full, or cut
                     beacon.send(CONTINUATION * 10_000)
             began = time.monotonic()
-            leader.call("queue_push", payload=1)
+            leader.call("queue_stats")  # takes a majority as a change does, but no disk
             longest = max(longest, time.monotonic() - began)
     assert longest < GREEDY_SECONDS / 4
     assert leader.status()["term"] == term

@@ -19,7 +19,7 @@ from nefia.net.handshake import ASK, Hello, Rejection
 from nefia.tls.certificates import KeyPair
 from nefia.tls.credentials import TlsFiles
 from nefia.tls.invitation import vouch_for
-from tests.end_to_end.cluster import Daemon, certified, new_cluster
+from tests.end_to_end.cluster import PATIENT, Daemon, certified, new_cluster
 from tests.end_to_end.tls_table import SECONDS, one_handshake, send
 from tests.tls.certificates import Recipe, signer
 from tests.waiting import until
@@ -88,7 +88,7 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
 
 
 def test_who_may_speak(place: Path) -> None:
-    with new_cluster(place, tls=True) as cluster:
+    with new_cluster(place, raft=PATIENT, tls=True) as cluster:
         lenient = cluster.daemons[2]
         config = json.loads(lenient.config.read_text())
         config["cluster"]["tls_require_names"] = False

@@ -244,7 +244,7 @@ def test_the_beacon_of_the_document(place: Path) -> None:
             leader.start()
             assert beacon.wait(60) == 0
             assert beacon.stderr.read() == ""
-        leader.wait_ready()
+        cluster.wait_healthy()
         used = [task["payload"]["used"] for task in all_tasks(leader)]
         assert sorted(used) == list(range(90, 90 + count))
 

@@ -154,7 +154,7 @@ def test_a_systemd_unit(place: Path) -> None:
                 lambda: invocation() not in ("", first) and invocation(), "it runs again"
             )
             assert daemon.cli("service", "restart", "app").returncode == 0
-            until(lambda: invocation() not in {"", first, *second}, "it was stopped and started")
+            until(lambda: invocation() not in {"", first, second}, "it was stopped and started")
             os.kill(only_child(daemon.pid), signal.SIGKILL)
             until(lambda: not invocation(), "it ends with the daemon")
         machine.systemctl("start", "app")

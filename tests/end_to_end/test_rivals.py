@@ -17,7 +17,7 @@ import pytest
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import Claim, encode, speaks_tls
 from nefia.node.rivals import ASK_SECONDS
-from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon
 from tests.end_to_end.test_joining import Machine, votes
 from tests.processes import free_ports
 from tests.waiting import until
@@ -61,9 +61,11 @@ def liar(address: str) -> Iterator[None]:
     with Server((host, int(port)), Lie) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
-        yield
-        server.shutdown()
-        thread.join()
+        try:
+            yield
+        finally:
+            server.shutdown()
+            thread.join()
 
 
 def found(machine: Machine) -> None:
@@ -136,7 +138,10 @@ def test_a_liar_does_not_stop_who_has_had_another_member(machines: list[Machine]
     second.start()
     until(lambda: votes(second), "it has another member")
     first.cli("cluster", "transfer-leader", "--to", first.node_id)
-    until(lambda: first.ask("remove_peer", id=second.node_id, force=True), "it goes on alone")
+    until(
+        lambda: first.ask("remove_peer", CALL_SECONDS, id=second.node_id, force=True),
+        "it goes on alone",
+    )
     second.kill()
     with liar(second.address):
         until(lambda: "and cannot prove it" in warning(first), "it hears the liar")

@@ -5,11 +5,21 @@ from __future__ import annotations
 import json
 import os
 import signal
+from collections.abc import Iterator
 from pathlib import Path
 
-from tests.end_to_end.cluster import Cluster, new_cluster
+import pytest
+
+from tests.end_to_end.cluster import PATIENT, Cluster, new_cluster
 from tests.processes import free_ports
 from tests.waiting import until
+
+
+@pytest.fixture
+def cluster(place: Path) -> Iterator[Cluster]:
+    """In which the first node goes on leading."""
+    with new_cluster(place, raft=PATIENT) as three:
+        yield three.form()
 
 
 def test_three_nodes_are_set_up_as_the_guide_says(cluster: Cluster) -> None:

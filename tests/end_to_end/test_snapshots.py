@@ -10,8 +10,8 @@ from pathlib import Path
 from random import Random
 
 from nefia.base.errors import NefiaError
-from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster, paused
-from tests.waiting import until
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster, paused
+from tests.waiting import as_soon_as, until
 
 OFTEN = {"snapshot_threshold": 50, "snapshot_interval": "500ms", "trailing_logs": 20}
 BY_HAND = {
@@ -69,7 +69,7 @@ def pushing(cluster: Cluster, pushed: list[str]) -> Iterator[None]:
 
 def test_a_follower_far_behind_catches_up_under_load(place: Path) -> None:
     pushed: list[str] = []
-    with new_cluster(place, raft=OFTEN) as cluster:
+    with new_cluster(place, raft=PATIENT | OFTEN) as cluster:
         cluster.form()
         leader, (last, *_) = cluster.wait_leader(), cluster.daemons[::-1]
         last.kill()
@@ -82,7 +82,7 @@ def test_a_follower_far_behind_catches_up_under_load(place: Path) -> None:
             until(lambda: newest(leader) > taken + 100, "the load goes on")
         cluster.wait_equal()
         assert [task["id"] for task in all_tasks(last)] == pushed
-        assert len(list(snapshots(leader).iterdir())) == 2
+        until(lambda: len(list(snapshots(leader).iterdir())) == 2, "only two are kept")
         cluster.wait_healthy()
 
 
@@ -118,7 +118,7 @@ def killed_while_saving(cluster: Cluster, daemon: Daemon) -> None:
         before = newest(daemon)
         asking = threading.Thread(target=daemon.ask, args=("snapshot", 10.0))
         asking.start()
-        until(lambda: list(snapshots(daemon).glob(".new-*")), "it writes a snapshot")
+        as_soon_as(lambda: list(snapshots(daemon).glob(".new-*")), "it writes a snapshot")
         daemon.kill()
         asking.join()
         after = newest(daemon)
@@ -135,7 +135,7 @@ def leader_killed_while_sending(cluster: Cluster, follower: Daemon) -> Daemon:
     """The one that was killed. Whoever leads next brings the follower what it lacks."""
     leader = cluster.wait_leader()
     follower.start()
-    until((snapshots(follower) / ".incoming" / "data").exists, "some of it is there")
+    as_soon_as((snapshots(follower) / ".incoming" / "data").exists, "some of it is there")
     with paused(follower):
         leader.kill()
         assert newest(follower) == 0

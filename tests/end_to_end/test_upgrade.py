@@ -101,11 +101,11 @@ def changes_go_on(cluster: Cluster) -> Iterator[Pusher]:
     pusher.start()
     try:
         yield pusher
+        until(lambda: len(pusher.acknowledged) >= MIN_CHANGES, "enough changes")
     finally:
         pusher.stop()
     cluster.wait_equal()
     acknowledged = {each.number for each in pusher.acknowledged}
-    assert len(acknowledged) >= MIN_CHANGES
     for daemon in cluster.daemons:
         held = Counter(task["payload"] for task in all_tasks(daemon))
         assert acknowledged <= held.keys()

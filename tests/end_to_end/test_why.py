@@ -31,8 +31,8 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
         assert f"degraded: {one.node_id}" in checked.stderr
     cluster.wait_healthy()
 
-    leader.kill()
     other.kill()
+    leader.kill()  # last, so that nobody elects the survivor
     until(
         lambda: (
             f"is in contact with 1 of 3 voters ({one.node_id})"

@@ -7,6 +7,7 @@ import time
 
 import pytest
 import trio
+import trio.testing
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.system import send_datagrams
@@ -32,7 +33,7 @@ def test_what_is_wanted_arrives(host: str) -> None:
         async with trio.open_nursery() as nursery:
             address = format_address(host, port)
             nursery.start_soon(hear, address, TrioNodeClock(), heard.append, MOST)
-            await trio.sleep(0.05)
+            await trio.testing.wait_all_tasks_blocked()
             assert send_datagrams(b"x" * (MOST + 1), [(host, port)]) == ""
             assert send_datagrams(b"x" * MOST, [(host, port), (host, port)]) == ""
             await eventually(lambda: len(heard) == 2)
@@ -48,7 +49,7 @@ def test_a_flood_has_few_turns() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hear, f"127.0.0.1:{port}", TrioNodeClock(), heard.append, MOST)
-            await trio.sleep(0.05)
+            await trio.testing.wait_all_tasks_blocked()
             began = time.monotonic()
             for _ in range(200):
                 send_datagrams(b"flood", [("127.0.0.1", port)])
