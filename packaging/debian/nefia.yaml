@@ -25,3 +25,4 @@
 #  - name: wg0
 #    kind: wireguard
 #    config: /etc/wireguard/wg0.conf
+#    source: "10.99.0.10"              # the tunnel sends from the floating address
