@@ -16,6 +16,8 @@ from nefia.raft.quorum import majority
 MAX_MET = 16
 LOOK_SECONDS = 2.0
 """How long the peers have to answer, all of them together."""
+UNLESS_JOINED = "after nefia cluster join this node is added by itself; otherwise"
+"""Only the member that has invited a node knows whether it still looks for it."""
 
 Look: TypeAlias = Callable[[str, str, float], Awaitable[Welcome]]
 """(address, expected node id, timeout in seconds); see `Mesh.look`."""
@@ -120,13 +122,18 @@ class Neighbourhood:
             if view := found[0].view:
                 members = ", ".join(each.id for each in view.members)
                 leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
-                return f"{belongs} ({members}; {leads}): {way_in(me, found[0])}"
+                way = way_in(me, found[0])
+                if all(each.id != me.node_id for each in view.members):
+                    way = f"{UNLESS_JOINED}, {way}"
+                return f"{belongs} ({members}; {leads}): {way}"
             [why] = [a.said for a in answers if a.peer.id == found[0].id]
             return f"{belongs} and does not accept this node ({why}): {way_in(me, found[0])}"
         for answer in answers:
             if isinstance(answer.said, TLSFailed):
                 return f"{answer.peer.id} does not accept this node: {answer.said.message}"
-        waits = f"this node waits to be added to a cluster: on its leader, run {add_command(me)}"
+        waits = (
+            f"this node waits for a cluster: {UNLESS_JOINED}, on the leader, run {add_command(me)}"
+        )
         answered = {answer.peer.id for answer in answers if isinstance(answer.said, Welcome)}
         if silent := [peer.id for peer in self.others if peer.id not in answered]:
             return f"{waits}; whether {', '.join(silent)} has one is not known yet"
