@@ -2,7 +2,7 @@
 
 A change is one task pushed to a queue of the benchmark's own, synced on a majority and applied, as
 every push is. The tasks are not to be had by any worker, not even by one that claims from any
-queue, since they are delayed by a year; at the end they are cancelled and removed, which is not
+queue, since they are delayed by a year; at the end they are removed, which is not
 measured. Until then they are in the state, so there is a limit to how much one run may make.
 
 Behind the command is a closed loop of requests over one connection: so many in flight, each answer
@@ -23,7 +23,7 @@ import sys
 import time
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Protocol
 
 import click
@@ -36,7 +36,6 @@ from nefia.base.errors import (
     EXIT_INTERRUPTED,
     InvalidArgument,
     NefiaError,
-    NoDaemon,
     OutcomeUnknown,
     TooLarge,
 )
@@ -50,20 +49,17 @@ from nefia.cli.framework import (
     timeout_option,
 )
 from nefia.cli.output import STRUCTURED, note, show_fields
-from nefia.cli.processes import cpu_seconds, listeners_at, server_of
+from nefia.cli.processes import Way, cpu_seconds, listeners_at, server_of
+from nefia.cli.trial_tasks import DELAY, note_leftovers, remove
 
 DEFAULT_QUEUE = "nefia-bench"
 DEFAULT_COUNT = 10_000
-DELAY = "8760h"
-"""The longest that a task may be delayed."""
 
 MAX_IN_FLIGHT = 4096
 """What the daemon reads of one connection before it answers; more would only wait in the socket."""
 MAX_BATCH = 1000
 MAX_PAYLOAD_BYTES = 256 * 1024 - 2
 """What a task may carry, without the quotes of a string."""
-MAX_REMOVED_BYTES = 4 << 20
-"""Of the payloads of tasks that one request removes: half of what a daemon takes."""
 TASK_OVERHEAD_BYTES = 1024
 """About what a task takes in a daemon's memory besides its payload."""
 MAX_LEFT_BYTES = 256 << 20
@@ -72,9 +68,6 @@ MAX_LEFT_BYTES = 256 << 20
 IN_FLIGHT = 64
 FORWARDED_IN_FLIGHT = 8
 """A leader answers few requests of another node at a time, and refuses more."""
-CANCEL_ATTEMPTS = 5
-"""The first one here, the others by whoever leads by then."""
-CANCEL_PAUSE_SECONDS = 1.0
 
 RECEIVE_BYTES = 256 << 10
 LOOK_SECONDS = 0.2
@@ -213,7 +206,7 @@ def bench(
     seconds: float | None,
     **params: Any,
 ) -> int:
-    """Measure this cluster: push tasks, show changes a second and latencies, cancel the tasks.
+    """Measure this cluster: push tasks, show changes a second and latencies, remove the tasks.
 
     On a follower the way to the leader is measured too.
     Ctrl-C ends it early and shows what was measured until then.
@@ -246,7 +239,7 @@ def bench(
     if load.latencies:
         result = _result(load, pushes, plan.in_flight, cpu) | {"interrupted": bool(interrupted)}
         STRUCTURED.get(form, _show)(result)
-    _cancel(path, made, pushes, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
+    _clean_up(path, made, pushes, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
     if load.error:
         if load.latencies:
             note("The run ended early, by a request that failed:")
@@ -358,56 +351,16 @@ def _show(result: dict[str, Any]) -> None:
     show_fields(fields)
 
 
-def _cancel(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, lost: int) -> None:
-    """Cancel the tasks that were made. `lost`: how many more there may be, never answered for.
-
-    Should this node not lead by now, it is tried again after a pause, by whoever leads then.
-    """
-    remaining = dict.fromkeys(task.decode() for task in made)
-    for attempt in range(CANCEL_ATTEMPTS):
-        if not remaining:
-            break
-        if attempt:
-            time.sleep(CANCEL_PAUSE_SECONDS)
-        if _cancel_once(path, remaining, timeout, forward=attempt > 0):
-            break
-    if _remove(path, made, pushes.payload_bytes, timeout):
-        remaining = {}
-    if left := len(remaining) + lost:
-        note(
-            f"note: up to {left} tasks are left in the queue {pushes.queue}. No worker gets them; "
-            f"`nefia queue list --queue {pushes.queue} --state pending` shows them."
-        )
-
-
-def _remove(path: str, made: list[bytes], payload_bytes: int, timeout: float) -> bool:
-    """So that no listing shows them; else those that are cancelled go after `task_retention`."""
-    count = min(MAX_BATCH, MAX_REMOVED_BYTES // (payload_bytes + 1))
-    with suppress(NefiaError), AdminClient(path) as client:
-        for start in range(0, len(made), count):
-            ids = [task.decode() for task in made[start : start + count]]
-            client.call("queue_remove", ids=ids, forward=True, timeout=timeout)
-        return True
-    return False
-
-
-def _cancel_once(path: str, remaining: dict[str, None], timeout: float, *, forward: bool) -> bool:
-    """Take those that are cancelled out of `remaining`; whether Ctrl-C ended it."""
-    lines = [_line_of("queue_cancel", {"id": task}, forward) for task in remaining]
-
-    def done(answer: bytes) -> None:
-        for task in _TASK_ID.findall(answer):
-            remaining.pop(task.decode(), None)
-
-    calls = Calls(lambda number: lines[number](number), done)
-    in_flight = FORWARDED_IN_FLIGHT if forward else IN_FLIGHT
-    plan = LoadPlan(in_flight, len(lines), timeout_seconds=timeout)
-    with suppress(NoDaemon), connect(path) as connection, _bar("cancelling them") as progress:
-        load = Load(connection, calls, plan, progress)
-        with _ending_at_ctrl_c(load) as interrupted:
-            load.run()
-        return bool(interrupted)
-    return False
+def _clean_up(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, lost: int) -> None:
+    """Remove the tasks that were made. `lost`: how many more there may be, never answered for."""
+    ids, gone = [task.decode() for task in made], 0
+    try:
+        with closing(Way("", path, None)) as way, _bar("removing them") as progress:
+            for count in remove([way], ids, timeout, pushes.payload_bytes):
+                gone += count
+                progress(gone / len(ids))
+    finally:  # at Ctrl-C too
+        note_leftovers(len(ids) - gone + lost, pushes.queue)
 
 
 # The loop.

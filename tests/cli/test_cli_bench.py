@@ -24,12 +24,11 @@ from nefia.admin import server
 from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import NotLeader, Overloaded
 from nefia.base.text import parse_duration
-from nefia.cli import bench
+from nefia.cli import bench, trial_tasks
 from nefia.cli.bench import Calls, Load, LoadPlan, percentile
 from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.net import acceptor
 from nefia.state import limits
-from nefia.state.commands import CancelTask
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import TASK, Answer, FakeDaemon, run
 from tests.end_to_end.cluster import Daemon
@@ -97,6 +96,10 @@ class TestOnARealDaemon:
         assert measured["changes"] == 100
         assert counts(daemon, "c") == {}
 
+    def test_more_than_one_request_can_remove(self, daemon: Daemon) -> None:
+        bench_of(daemon, "h", "--count", "40", "--payload", "250000", "--in-flight", "2")
+        assert counts(daemon, "h") == {}
+
     def test_a_duration_ends_it(self, daemon: Daemon) -> None:
         measured = bench_of(daemon, "d", "--duration", "1s")
         assert measured["seconds"] > 0.5  # until the last answer, which may come before the end
@@ -137,7 +140,7 @@ class TestOnARealDaemon:
         os.close(ours)
         assert child.wait() == 0
         assert re.search(r"pushing tasks +\[#+\] +100%", shown)
-        assert re.search(r"cancelling them +\[#+\] +100%", shown)
+        assert re.search(r"removing them +\[#+\] +100%", shown)
 
     def test_nothing_heavy_is_imported(self, daemon: Daemon) -> None:
         command = daemon.argv("bench", "--count", "1", "--queue", "g")
@@ -151,20 +154,19 @@ class TestWhatIsPushed:
     def test_is_out_of_every_workers_reach(self, tmp_path: Path) -> None:
         answers: dict[str, Answer] = {
             "queue_push": {"task": TASK, "changed": True},
-            "queue_cancel": {"task": TASK},
             "queue_remove": {},
         }
         with FakeDaemon(tmp_path, members=MEMBERS, **answers) as daemon:
             result = run("bench", "--count", "1", "--payload", "3")
         assert "CPU of node-1:       not known" in result.stdout
-        _, push, cancel, remove = daemon.requests
+        _, push, remove = daemon.requests
         assert remove.params.ids == ("12",)
         assert push.params.payload == b'"xxx"'
         assert push.params.queue == "nefia-bench"
         assert push.params.delay_ms == limits.MAX_DELAY_MS
         assert push.forward, "it was asked on a follower"
         assert push.request_id == ""
-        assert (cancel.action, cancel.params) == ("queue_cancel", CancelTask("12"))
+        assert remove.forward
 
     def test_a_leader_has_nothing_to_pass_on(self, tmp_path: Path) -> None:
         members = {"members": [LEADER | {"local": True}]}
@@ -174,9 +176,9 @@ class TestWhatIsPushed:
 
     def test_limits_are_those_of_the_daemon(self) -> None:
         assert bench.MAX_IN_FLIGHT == server.MAX_IN_FLIGHT_PER_CONNECTION
-        assert bench.MAX_BATCH == limits.MAX_PUSH_TASKS
+        assert bench.MAX_BATCH == trial_tasks.MAX_REMOVED_TASKS == limits.MAX_PUSH_TASKS
         assert bench.MAX_PAYLOAD_BYTES + len('""') == limits.MAX_PAYLOAD_BYTES
-        assert parse_duration(bench.DELAY) * 1000 == limits.MAX_DELAY_MS
+        assert parse_duration(trial_tasks.DELAY) * 1000 == limits.MAX_DELAY_MS
         assert bench.FORWARDED_IN_FLIGHT < acceptor.MAX_ASKS_PER_PEER
 
 
@@ -198,18 +200,13 @@ class TestErrors:
                 return Overloaded("too much")
             return {"task": TASK | {"id": str(pushed)}, "changed": True}
 
-        with FakeDaemon(
-            tmp_path, members=MEMBERS, queue_push=push,
-            queue_cancel=lambda request: {"task": TASK | {"id": request.params.id}},
-            queue_remove={},
-        ) as daemon:  # fmt: skip
+        with FakeDaemon(tmp_path, members=MEMBERS, queue_push=push, queue_remove={}) as daemon:
             result = run("bench", "--in-flight", "2", "-o", "json")
         assert result.exit_code == 1
         assert json.loads(result.stdout)["changes"] == 3
         assert pushed <= 5, "none is sent after a refusal"
         assert "error: overloaded: too much." in result.stderr
-        cancelled = [r.params.id for r in daemon.requests if r.action == "queue_cancel"]
-        assert cancelled == ["1", "2", "3"]
+        assert daemon.requests[-1].params.ids == ("1", "2", "3")
 
     def test_silence(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, members=MEMBERS, queue_push=None):
@@ -218,20 +215,27 @@ class TestErrors:
         assert "note: up to 6 tasks are left in the queue nefia-bench." in result.stderr
         assert "error: timeout: no answer within 0.05 s; 3 requests" in result.stderr
 
-    def test_tasks_that_cannot_be_cancelled_are_told(
+    def test_tasks_that_cannot_be_removed_are_told(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(bench, "CANCEL_PAUSE_SECONDS", 0.0)
+        monkeypatch.setattr(trial_tasks, "PATIENCE_SECONDS", 0.0)
         answers: dict[str, Answer] = {
             "queue_push": {"task": TASK, "changed": True},
-            "queue_cancel": Overloaded("no"),
             "queue_remove": Overloaded("no"),
         }
-        with FakeDaemon(tmp_path, members=MEMBERS, **answers) as daemon:
+        with FakeDaemon(tmp_path, members=MEMBERS, **answers):
             result = run("bench", "--count", "1")
         assert "up to 1 tasks are left" in result.stderr
-        cancels = [request for request in daemon.requests if request.action == "queue_cancel"]
-        assert [request.forward for request in cancels] == [False, True, True, True, True]
+
+    def test_removing_is_tried_again(self, tmp_path: Path) -> None:
+        removals = [Overloaded("not now"), {}]
+        answers: dict[str, Answer] = {
+            "queue_push": {"task": TASK, "changed": True},
+            "queue_remove": lambda _: removals.pop(0),
+        }
+        with FakeDaemon(tmp_path, members=MEMBERS, **answers):
+            result = run("bench", "--count", "1")
+        assert (result.exit_code, result.stderr, removals) == (0, "", [])
 
     @pytest.mark.parametrize(
         "args",

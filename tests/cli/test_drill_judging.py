@@ -33,7 +33,7 @@ SEEN = Evidence(
 def broken(**changes: Any) -> dict[str, str]:
     """The promises that are judged to be broken, and why."""
     report = judge(evolve(SEEN, **changes))
-    found = {each.promise: each.detail for each in report.findings if not each.holds}
+    found = {each.promise: each.detail for each in report.findings if each.holds is False}
     assert report.passed == (not found)
     return found
 
@@ -96,6 +96,11 @@ def test_a_change_that_nobody_acknowledged_may_be_there() -> None:
     [
         ({"after": None}, "another leader takes changes", "none was seen in time"),
         (
+            {"after": TermLeader("node-1", 5)},
+            "another leader takes changes",
+            "node-1 itself was elected again, in term 5",
+        ),
+        (
             {"nodes": {"node-2": HOLDS, "node-3": evolve(HOLDS, changes=(0, 1, 4))}},
             "every acknowledged change is there once",
             "node-3 lacks 2, 3",
@@ -125,6 +130,13 @@ def test_a_change_that_nobody_acknowledged_may_be_there() -> None:
 )
 def test_a_broken_promise(changes: dict[str, Any], promise: str, detail: str) -> None:
     assert broken(**changes) == {promise: detail}
+
+
+def test_one_node_is_compared_with_nothing() -> None:
+    report = judge(evolve(SEEN, nodes={"node-2": HOLDS}))
+    unknown = [each.promise for each in report.findings if each.holds is None]
+    assert unknown == ["all nodes hold the same"]
+    assert report.passed
 
 
 def test_nobody_to_ask_is_no_proof() -> None:

@@ -17,6 +17,7 @@ import pytest
 from nefia.cli.drill import course
 from nefia.cli.drill.course import DrillCourse, DrillKind, prepare
 from nefia.cli.drill.judging import judge
+from tests.cli.fake_daemon import run
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.processes import state_of
 from tests.waiting import until
@@ -26,13 +27,17 @@ TIMEOUT_SECONDS = 60
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """Three nodes with a service, for all tests here: each leaves it whole."""
+    """Three nodes for all tests here: each leaves them whole. One service runs, one is stopped."""
     with tempfile.TemporaryDirectory(prefix="nefia-") as name, new_cluster(Path(name)) as three:
         for daemon in three.daemons:
             config = json.loads(daemon.config.read_text())
-            config["services"] = [{"name": "app", "kind": "command", "run": ["sleep", "600"]}]
+            config["services"] = [
+                {"name": name, "kind": "command", "run": ["sleep", "600"]}
+                for name in ("app", "spare")
+            ]
             daemon.config.write_text(json.dumps(config))
-        yield three.form()
+        three.form().wait_healthy().call("service_stop", name="spare")
+        yield three
 
 
 @pytest.fixture
@@ -42,7 +47,7 @@ def leader(cluster: Cluster) -> Daemon:
     def ready() -> Daemon | None:
         found = cluster.wait_healthy()
         services = (found.ask("service_list") or {"services": []})["services"]
-        return found if [each["state"] for each in services] == ["running"] else None
+        return found if [each["state"] for each in services] == ["running", "stopped"] else None
 
     found: Daemon = until(ready, "a leader with its service")
     return found
@@ -80,9 +85,9 @@ def test_handing_over(cluster: Cluster, leader: Daemon) -> None:
 def test_on_the_leaders_own_machine(leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     """As in every real cluster, no other daemon is there to ask."""
     monkeypatch.setattr(course, "find_ways", lambda own, *_: [own])
-    plan = prepare(DrillKind.TRANSFER, str(leader.socket), leader.pid)
-    evidence, _ = DrillCourse(plan, 30.0, print).run()
-    assert judge(evidence).passed, judge(evidence)
+    done = run("drill", "--yes", "--state-dir", str(leader.state_dir))
+    assert done.exit_code == 0, done.output
+    assert f"unknown  all nodes hold the same (only {leader.node_id} " in done.stdout
 
 
 def test_freezing(cluster: Cluster, leader: Daemon) -> None:

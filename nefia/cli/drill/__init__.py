@@ -16,6 +16,7 @@ from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
 from nefia.cli.framework import NefiaCommand, Setup, duration, output_option, pass_setup
 from nefia.cli.output import STRUCTURED, cell, line, note, show_fields
 from nefia.cli.processes import server_of
+from nefia.cli.trial_tasks import note_leftovers
 
 if TYPE_CHECKING:
     from nefia.cli.drill.course import Drill
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
+VERDICTS = {True: "holds", False: "BROKEN", None: "unknown"}
 WILL = {
     "transfer": "The leader {leader} is asked to hand over to another node.",
     "kill": "The daemon of the leader {leader} (pid {pid}) gets SIGKILL; "
@@ -58,7 +60,7 @@ WILL_BY_HAND = (
 def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> int:
     """A fire drill: take the leader away, measure the gap, and check that nothing was lost.
 
-    Meanwhile it makes changes of its own, tasks that no worker gets, and cancels them afterwards.
+    Meanwhile it makes changes of its own, tasks that no worker gets, and removes them afterwards.
     Exits with 1 if a promise was broken, and with 5 if it was refused and nothing was done.
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
@@ -74,11 +76,7 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> 
     course = DrillCourse(plan, patience, note)
     evidence, left = course.run()
     report = judge(evidence)
-    if left:
-        note(
-            f"note: {left} tasks are left in the queue {course.queue}. No worker gets them; "
-            f"`nefia queue list --queue {course.queue} --state pending` shows them."
-        )
+    note_leftovers(left, course.queue)
     if form in STRUCTURED:
         STRUCTURED[form](report.to_json())
     else:
@@ -111,14 +109,13 @@ def _show(report: DrillReport) -> None:
     }
     if report.services:
         fields["Gap of services"] = _ms(report.services_gap_ms)
-    fields["Nodes compared"] = ", ".join(report.compared) or None
+    fields["Nodes asked"] = ", ".join(report.compared) or None
     if report.missing:
         fields["Not back yet"] = ", ".join(report.missing)
     show_fields(fields)
     line("")
     for finding in report.findings:
-        verdict = "holds " if finding.holds else "BROKEN"
-        line(f"{verdict}  {finding.promise} ({finding.detail})")
+        line(f"{VERDICTS[finding.holds]:7}  {finding.promise} ({finding.detail})")
 
 
 def _ms(value: Any) -> str:

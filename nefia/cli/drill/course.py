@@ -77,7 +77,7 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
         before=before,
         address=status["leader_addr"],
         local=local,
-        services=tuple(service["name"] for service in view.get("services", [])),
+        services=tuple(service["name"] for service in _wanted(view)),
     )
 
 
@@ -101,7 +101,7 @@ def _check_health(kind: DrillKind, status: dict[str, Any], view: dict[str, Any])
             "nobody could take over",
             hint="add nodes with nefia cluster add-peer",
         )
-    down = [service["name"] for service in view.get("services", []) if not _runs(service)]
+    down = [service["name"] for service in _wanted(view) if not _runs(service)]
     if down:
         raise DrillRefused(
             f"not running on the leader: {', '.join(down)}",
@@ -128,6 +128,11 @@ def _check_signals(local: Way | None, others: tuple[Way, ...]) -> None:
         ) from None
 
 
+def _wanted(view: dict[str, Any]) -> list[dict[str, Any]]:
+    """The leader's services, without those that an operator has stopped."""
+    return [service for service in view.get("services", []) if service["wanted"]]
+
+
 def _runs(service: dict[str, Any]) -> bool:
     return bool(service["state"] == "running")
 
@@ -147,9 +152,9 @@ class DrillCourse:
         self._acted_at: float | None = None
 
     def run(self) -> tuple[Evidence, int]:
-        """What was seen, and how many tasks could not be cancelled. Raises NefiaError.
+        """What was seen, and how many tasks could not be removed. Raises NefiaError.
 
-        However it ends, a leader that was frozen goes on, and the tasks are cancelled.
+        However it ends, a leader that was frozen goes on, and the tasks are removed.
         """
         try:
             with self._pushing():
@@ -239,7 +244,7 @@ class DrillCourse:
                 view = way.ask("members", LOOK_SECONDS)
             except NefiaError:
                 continue
-            services = view.get("services", [])
+            services = _wanted(view)
             names = {service["name"] for service in services if _runs(service)}
             if view["note"] is None and names >= set(self._drill.services):
                 newest_ms = min(service["since_ms"] for service in services)

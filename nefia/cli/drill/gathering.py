@@ -5,12 +5,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from nefia.base.errors import NefiaError
 from nefia.cli.drill.judging import Acknowledged, Holdings, TermLeader
 from nefia.cli.processes import Way
+from nefia.cli.trial_tasks import DELAY, patiently, remove
 
 PACE_SECONDS = 0.02
 """Between one acknowledgement and the next change: no gap is known more closely."""
@@ -20,11 +21,7 @@ PAUSE_SECONDS = 0.005
 """After every node has refused."""
 MAX_CHANGES = 30_000
 """Of one drill, which goes on without them then."""
-DELAY = "8760h"
-"""Of the tasks, so that no worker gets one."""
-CANCEL_SECONDS = 2.0
-CLEAN_UP_SECONDS = 20.0
-"""For a leader to be there again that cancels the tasks; one that is busy at it is let finish."""
+REMOVE_SECONDS = 2.0
 
 ANSWER_SECONDS = 0.5
 """What a daemon may take to answer; one that is frozen is not asked."""
@@ -89,36 +86,13 @@ class Pusher(threading.Thread):
         return False
 
     def clean_up(self) -> int:
-        """After `stop`: cancel all tasks. How many may be left, where no leader does it."""
-        made = list(self.tasks)
-        deadline = time.monotonic() + CLEAN_UP_SECONDS
-        while time.monotonic() < deadline and not self._cancel(made):
-            time.sleep(PAUSE_SECONDS)
-        self._remove(made)
+        """After `stop`: remove all tasks. How many may be left, where no leader does it."""
+        # A change that was given up may be there too; making it again tells its id.
+        settled = self._unsettled is None or patiently(partial(self._push, self._unsettled))
+        gone = sum(remove(self._ways, self.tasks, REMOVE_SECONDS))
         for way in self._ways:
             way.close()
-        return len(self.tasks) + (self._unsettled is not None)
-
-    def _remove(self, made: Sequence[str]) -> None:
-        """So that no listing shows them; where it fails, they go after `task_retention`."""
-        for start in range(0, len(made), PAGE_RECORDS):
-            ids = made[start : start + PAGE_RECORDS]
-            for way in self._ways:
-                with suppress(NefiaError):
-                    way.ask("queue_remove", CANCEL_SECONDS, ids=ids, forward=True)
-                    break
-
-    def _cancel(self, made: list[str]) -> bool:
-        """Whether all are. A change that was given up may be there too: that has to be known."""
-        if self._unsettled is not None and self._push(self._unsettled):
-            self._unsettled = None
-            made.append(self.tasks[-1])
-        for way in self._ways:
-            with suppress(NefiaError):
-                while self.tasks:
-                    way.ask("queue_cancel", CANCEL_SECONDS, id=self.tasks[-1], forward=True)
-                    self.tasks.pop()
-        return not self.tasks and self._unsettled is None
+        return len(self.tasks) - gone + (not settled)
 
 
 class Watch:

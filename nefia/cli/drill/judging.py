@@ -82,10 +82,13 @@ class Evidence:
 
 @frozen
 class DrillFinding:
-    """`promise` is what should hold, `detail` what it was judged by or what broke it."""
+    """`promise` is what should hold, `detail` what it was judged by or what broke it.
+
+    `holds` is None where that cannot be seen from this machine, which fails no drill.
+    """
 
     promise: str
-    holds: bool
+    holds: bool | None
     detail: str
 
 
@@ -108,7 +111,7 @@ class DrillReport:
 
     @property
     def passed(self) -> bool:
-        return all(finding.holds for finding in self.findings)
+        return all(finding.holds is not False for finding in self.findings)
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self) | {"passed": self.passed}
@@ -182,9 +185,13 @@ def _taken_away(seen: Evidence) -> DrillFinding:
 
 
 def _taken_over(seen: Evidence) -> DrillFinding:
-    after = seen.after
-    detail = f"{after.node_id} leads in term {after.term}" if after else "none was seen in time"
-    return DrillFinding("another leader takes changes", after is not None, detail)
+    promise, after = "another leader takes changes", seen.after
+    if after is None:
+        return DrillFinding(promise, False, "none was seen in time")
+    if after.node_id == seen.before.node_id:
+        again = f"{after.node_id} itself was elected again, in term {after.term}"
+        return DrillFinding(promise, False, again)
+    return DrillFinding(promise, True, f"{after.node_id} leads in term {after.term}")
 
 
 def _once(seen: Evidence) -> DrillFinding:
@@ -228,6 +235,8 @@ def _equal(seen: Evidence) -> DrillFinding:
     ]
     if behind or not seen.nodes:
         return DrillFinding(promise, False, "; ".join(behind) or "no node could be asked")
+    if len(seen.nodes) == 1:
+        return DrillFinding(promise, None, f"only {_listed(seen.nodes)} can be asked from here")
     return DrillFinding(promise, True, _listed(seen.nodes))
 
 
