@@ -26,7 +26,8 @@ def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
     A tunnel falls silent by its lease in the kernel; its link tells the next guard to run PostDown.
     """
     steps = [cleaning_of(each).fence for each in services if isinstance(each, AddressConfig)]
-    for step in (*steps, partial(_kill_processes, state_dir)):
+    steps.append(partial(_kill_processes, state_dir))
+    for step in steps:
         try:
             step()
         except OSError as error:

@@ -39,6 +39,7 @@ EXIT_NOT_RUN = 127
 
 _MAX_STAT_BYTES = 4096
 _PROC = Path("/proc")
+_LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
 _PF_EXITING = 0x4  # linux/sched.h
 _RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGCHLD)
 
@@ -182,16 +183,15 @@ class Children:
 
     def _descendants(self) -> Iterator[_Process]:
         """All that live, parents before their children."""
-        if not has_children():
-            return  # to read all of /proc takes milliseconds, in which an address is nobody's
-        below: dict[int, list[_Process]] = {}
-        for process in _processes():
-            below.setdefault(process.parent, []).append(process)
-        parents = [self._pid]
+        children_of = _children_of if _LISTS_CHILDREN else _children_by_scan()
+        seen: set[int] = set()
+        parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
         while parents:
-            for process in below.get(parents.pop(), ()):
-                parents.append(process.pid)
-                yield process
+            for process in children_of(parents.pop()):
+                if process.pid not in seen:
+                    seen.add(process.pid)
+                    parents.append(process.pid)
+                    yield process
 
     def _attributed(self) -> dict[_Process, int | None]:
         """The run of every descendant that lives."""
@@ -276,6 +276,24 @@ def has_children() -> bool:
     except ChildProcessError:
         return False
     return True
+
+
+def _children_of(pid: int) -> Iterable[_Process]:
+    """Of all its threads. While it reaps one, the next may be missed (proc_tid_children(5))."""
+    names = []
+    with suppress(OSError):
+        for thread in os.listdir(f"{_PROC}/{pid}/task"):
+            with suppress(OSError), open(f"{_PROC}/{pid}/task/{thread}/children", "rb") as file:
+                names += file.read().decode().split()
+    return _read_processes(names)
+
+
+def _children_by_scan() -> Callable[[int], Iterable[_Process]]:
+    """It takes some 30 ms of the stop budget for each thousand processes of the machine."""
+    below: dict[int, list[_Process]] = {}
+    for process in _processes() if has_children() else ():
+        below.setdefault(process.parent, []).append(process)
+    return lambda pid: below.get(pid, ())
 
 
 def _processes() -> Iterator[_Process]:

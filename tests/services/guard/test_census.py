@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -12,7 +13,7 @@ from nefia.services.guard import children
 
 def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """As one does that is forked after the list was made, by a parent that has ended since."""
-    monkeypatch.setattr(children, "_processes", lambda: iter(()))
+    monkeypatch.setattr(children, "_read_processes", lambda names: ())
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
         assert children.Children("mark").census() == (frozenset(), True)
 
@@ -23,6 +24,18 @@ def test_and_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
     with subprocess.Popen(forks, stdout=subprocess.PIPE, start_new_session=True) as first:
         os.waitid(os.P_PID, first.pid, os.WEXITED | os.WNOWAIT)
         listed = [each for each in children._processes() if each.pid == first.pid]
-        monkeypatch.setattr(children, "_processes", lambda: iter(listed))
+        monkeypatch.setattr(children, "_read_processes", lambda names: listed)
         children.Children("mark").kill_all()
         assert first.communicate()[0] == b""
+
+
+@pytest.mark.parametrize("lists", {False, children._LISTS_CHILDREN})
+def test_the_child_of_any_thread_is_found(monkeypatch: pytest.MonkeyPatch, lists: bool) -> None:
+    monkeypatch.setattr(children, "_LISTS_CHILDREN", lists)
+    code = "import os, threading; threading.Thread(target=os.system, args=['echo $$; cat']).start()"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", code], stdin=pipe, stdout=pipe) as child:
+        assert child.stdout is not None
+        grandchild = int(child.stdout.readline())
+        found = [each.pid for each in children.Children("mark")._descendants()]
+        assert found.index(child.pid) < found.index(grandchild)
