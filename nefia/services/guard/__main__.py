@@ -141,7 +141,7 @@ def _wait_until(
             has_warned = True
         if waited >= PATIENCE_SECONDS:
             raise NotAlone(trouble)
-        if connection and _has_ended(connection):
+        if has_warned and connection and _has_ended(connection):
             raise NotAlone(f"{trouble}, and the daemon has gone meanwhile")
         time.sleep(LOOK_SECONDS)
 
