@@ -485,8 +485,10 @@ class Membership:
     async def _hand_over(self, to: str | None, seconds: float) -> dict[str, int]:
         """The durations of its phases in milliseconds; together they have `seconds`."""
         raft = self.replica.raft
+        began = self.clock.now()
+        await self.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
         self.replica.require_leader()
-        began, term = self.clock.now(), raft.term
+        term = raft.term
         target = await self.replica.ask(lambda now: raft.transfer(now, to))
 
         def decided() -> bool:

@@ -391,3 +391,19 @@ async def test_a_leader_may_lose_its_lease_while_it_records_an_instance(nodes: C
     caretaker.record_met(process.clock.now() + 10)
     assert process.raft.leader is None
     assert process.raft.log.configuration.members[-1].instance == ""
+
+
+async def test_a_hand_over_waits_for_a_change_that_has_come_between(cluster: Cluster) -> None:
+    """Its services have stopped by then, so that to give up would cost an election."""
+    await cluster.start("n4")
+    for name in ("n1", "n2", "n3"):
+        cluster.disks[name].write_latency = lambda: 0.1
+
+    async def add() -> None:
+        await trio.sleep(0.15)
+        await cluster.ask("n1", "add_peer", id="n4", addr="n4:9700", preflight=False, wait=False)
+
+    await trio.sleep(2)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(add)
+        assert (await cluster.ask("n1", "transfer_leader", to="n2"))["leader_id"] == "n2"
