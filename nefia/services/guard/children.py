@@ -184,11 +184,12 @@ class Children:
     def _descendants(self) -> Iterator[_Process]:
         """All that live, parents before their children."""
         children_of = _children_of if _LISTS_CHILDREN else _children_by_scan()
-        seen: set[int] = set()
+        seen = {self._pid}
         parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
         while parents:
             for process in children_of(parents.pop()):
-                if process.pid not in seen:
+                # Reaped since it was listed, it has no parent and no group, or is a stranger.
+                if process.parent in seen and process.pid not in seen:
                     seen.add(process.pid)
                     parents.append(process.pid)
                     yield process

@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 import pytest
+from attrs import evolve
 
 from nefia.services.guard import children
 
@@ -39,3 +40,17 @@ def test_the_child_of_any_thread_is_found(monkeypatch: pytest.MonkeyPatch, lists
         grandchild = int(child.stdout.readline())
         found = [each.pid for each in children.Children("mark")._descendants()]
         assert found.index(child.pid) < found.index(grandchild)
+
+
+@pytest.mark.parametrize(("parent", "group"), [(0, -1), (4711, 4711)], ids=["reaped", "reused"])
+def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
+    monkeypatch: pytest.MonkeyPatch, parent: int, group: int
+) -> None:
+    """/proc gives one that is being reaped the group -1: to kill that is to kill process 1."""
+    signalled: list[int] = []
+    (own,) = children._read_processes([str(os.getpid())])
+    listed = evolve(own, pid=4712, parent=parent, group=group)
+    monkeypatch.setattr(children, "_read_processes", lambda names: [listed])
+    monkeypatch.setattr(children, "_signal", lambda pid, number: signalled.append(pid))
+    children.Children("mark").kill_all()
+    assert signalled == []
