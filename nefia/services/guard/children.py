@@ -103,6 +103,8 @@ class Children:
         """The run of each process found so far, by its number and start."""
         self._sessions: dict[int, int] = {}
         """The run of each command begun, by its session, which has its number."""
+        self._targets: dict[_Process, int | None] | None = None
+        """Whom `send` and `kill` find, and their runs; None if they have to look."""
 
     def begin(self, spawn: Spawn) -> Child:
         """Fork, and execute unless it is too late. Raises OSError without a process."""
@@ -127,6 +129,7 @@ class Children:
         os.set_blocking(output_read, False)
         os.set_blocking(exec_read, False)
         child = Child(pid, spawn, output_read, exec_read)
+        self.look_anew()
         self.by_pid[pid] = child
         self._sessions[pid] = spawn.run
         if len(self._sessions) > MAX_SESSIONS:
@@ -144,19 +147,33 @@ class Children:
                 return
             yield self.by_pid.pop(pid, None), os.waitstatus_to_exitcode(status)
 
+    def look_anew(self) -> None:
+        """Before each burst of signals. They share one look: one for each service would take
+        longer than the stop budget."""
+        self._targets = None
+
     def send(self, number: signal.Signals, run: int) -> None:
         """To all processes of a run, once."""
         for process in self._of_run(run):
             _signal(process.pid, number)
 
     def kill(self, run: int) -> None:
-        self._kill_all_of(lambda: self._of_run(run))
+        for pid in _with_groups(self._of_run(run)):
+            _signal(pid, signal.SIGKILL)
 
     def kill_all(self) -> None:
         # What they belong to does not matter here, and to find it out might take long.
-        for pid in list(self.by_pid):
+        killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
+        for pid in killed:
             _signal(pid, signal.SIGKILL)
-        self._kill_all_of(lambda: list(self._descendants()))
+        for _ in range(MAX_KILL_PASSES):
+            new = _with_groups(list(self._descendants())) - killed
+            if not new:
+                break
+            for pid in new:
+                _signal(pid, signal.SIGKILL)
+            killed |= new
+        self._targets = {}
 
     def census(self) -> tuple[frozenset[int], bool]:
         """The runs that have a process, and whether there is one of none."""
@@ -165,21 +182,10 @@ class Children:
         strangers = None in runs if runs else has_children()
         return frozenset(run for run in runs if run is not None), strangers
 
-    def _kill_all_of(self, find: Callable[[], Collection[_Process]]) -> None:
-        killed: set[int] = set()
-        for _ in range(MAX_KILL_PASSES):
-            found = find()
-            # The kernel kills a group with whatever it is forking. A child has ours until `setsid`.
-            groups = {process.group for process in found} - {os.getpgrp()}
-            new = ({process.pid for process in found} | {-group for group in groups}) - killed
-            if not new:
-                return
-            for pid in new:
-                _signal(pid, signal.SIGKILL)
-            killed |= new
-
     def _of_run(self, run: int) -> list[_Process]:
-        return [process for process, of in self._attributed().items() if of == run]
+        if self._targets is None:
+            self._targets = self._attributed()
+        return [process for process, of in self._targets.items() if of == run]
 
     def _descendants(self) -> Iterator[_Process]:
         """All that live, parents before their children."""
@@ -336,6 +342,13 @@ def _read(fd: int, count: int) -> bytes | None:
         return os.read(fd, count)
     except BlockingIOError:
         return None
+
+
+def _with_groups(processes: Collection[_Process]) -> set[int]:
+    """Their numbers and their groups' as kill(2) takes them, which ends a group with whatever it is
+    forking. Not the guard's own, which a child has until `setsid`."""
+    groups = {process.group for process in processes} - {os.getpgrp()}
+    return {process.pid for process in processes} | {-group for group in groups}
 
 
 def _signal(pid: int, number: signal.Signals) -> None:

@@ -280,6 +280,7 @@ class GuardLoop:
             effects = self._machine.take()
             if not effects:
                 return True
+            self._children.look_anew()
             for effect in effects:
                 self._perform(effect)
         return False

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 from attrs import evolve
@@ -54,3 +56,19 @@ def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
     monkeypatch.setattr(children, "_signal", lambda pid, number: signalled.append(pid))
     children.Children("mark").kill_all()
     assert signalled == []
+
+
+def test_one_look_does_for_the_signals_to_all_services(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one for each, 30 services of nine processes outlive the stop budget four times over."""
+    below = children.Children("mark")
+    look = Mock(wraps=below._descendants)
+    monkeypatch.setattr(below, "_descendants", look)
+    pipe, marked = subprocess.PIPE, os.environ | {children.MARK: "mark/29"}
+    stubborn = ["sh", "-c", "trap '' TERM; echo; read line"]
+    with subprocess.Popen(stubborn, stdin=pipe, stdout=pipe, env=marked) as last:
+        assert last.stdout is not None
+        last.stdout.readline()
+        for run in range(30):
+            below.send(signal.SIGTERM, run)
+            below.kill(run)
+    assert (last.returncode, look.call_count) == (-signal.SIGKILL, 1)
