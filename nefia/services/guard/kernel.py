@@ -103,3 +103,8 @@ def become_urgent() -> None:
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, URGENT_NICENESS)
+    # Where sessions share the CPU evenly, that counts only within its own, and each service has
+    # another: sched(7), "The autogroup feature".
+    if os.getsid(0) == os.getpid():
+        with suppress(OSError), open("/proc/self/autogroup", "wb") as session:
+            session.write(b"%d" % URGENT_NICENESS)

@@ -218,6 +218,14 @@ def test_what_a_killed_guard_leaves_is_gone_before_the_next_one_is_there(tmp_pat
         assert not lives(orphan)
 
 
+def test_its_session_comes_before_those_of_its_services(running: GuardProcess) -> None:
+    session = Path(f"/proc/{running.process.pid}/autogroup")
+    if not session.exists() or os.getpriority(os.PRIO_PROCESS, running.process.pid) != -20:
+        pytest.skip("needs CONFIG_SCHED_AUTOGROUP and CAP_SYS_NICE")
+    assert running.start(hook("grep 'nice 0' /proc/self/autogroup")) == ""
+    assert "nice -20" in session.read_text()
+
+
 def test_guards_of_other_directories_leave_each_other_alone(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
     for path in (here, there):
