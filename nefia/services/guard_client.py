@@ -137,6 +137,8 @@ class GuardClient:
         except trio.Cancelled:
             self.end("its beginning was broken off")
             raise
+        if not error and self._is_fenced:
+            error = "its lease has ended meanwhile"
         if error:
             self.end("it was refused")
             raise GuardLost(f"the guard refuses term {term}: {error}")
@@ -244,7 +246,7 @@ class GuardClient:
             self._configure(connection)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._poll_status, connection)
-                nursery.start_soon(self._kill_if_it_stands_still, hello.pid)
+                nursery.start_soon(self._kill_if_it_stands_still, connection, hello.pid)
                 await connection.run(self._heed)
                 nursery.cancel_scope.cancel()
             raise GuardLost(connection.lost_because)
@@ -268,7 +270,7 @@ class GuardClient:
             if self.lease_end == -math.inf and self._silent_until == math.inf:
                 self._expect_word_by(self._clock.now() + IDLE_PATIENCE_SECONDS)
 
-    async def _kill_if_it_stands_still(self, pid: int) -> None:
+    async def _kill_if_it_stands_still(self, connection: GuardConnection, pid: int) -> None:
         """A guard that is stopped ends nothing. Its death does: its children die with it, and the
         next guard removes what is left."""
         while True:
@@ -277,7 +279,10 @@ class GuardClient:
                 await trio.sleep_forever()
             # It may have spoken while this daemon stood still itself.
             await sleep(self._clock, HEARING_SECONDS)
-            if self._clock.now() >= self._silent_until:
+            if self._clock.now() >= self._silent_until + (1 - FENCE_AT) * self._stop_budget:
+                # That has cost the whole budget. If both stood still, it only begins now.
+                await sleep(self._clock, FORCE_TAKES * self._stop_budget)
+            if self._clock.now() >= self._silent_until and not connection.has_unread():
                 _log.error("guard_stands_still", pid=pid, then="it is killed")
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)

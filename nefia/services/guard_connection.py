@@ -137,6 +137,13 @@ class GuardConnection:
         finally:
             self.close("it is not needed any more")
 
+    def has_unread(self) -> bool:
+        """Whether the guard has said something that `run` has not come to yet."""
+        try:
+            return bool(self._socket.recv(1, socket.MSG_PEEK))
+        except OSError:
+            return False
+
     async def _send_later(self) -> None:
         while True:
             await self._can_send.wait()
