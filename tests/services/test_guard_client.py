@@ -250,7 +250,7 @@ async def test_a_guard_that_is_killed_is_followed_by_one_that_has_cleaned_up(
 async def test_what_a_killed_guard_leaves_ends_though_no_other_comes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = shell(f"sleep 100 & echo $! > {tmp_path}/orphan; wait")
+    config = shell(f"setsid sh -c 'echo $$ > {tmp_path}/orphan; exec sleep 100' & wait")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard)
         await guard.service(config).start(TENURE)

@@ -20,7 +20,7 @@ from attrs import define, field, frozen
 from nefia.base.system import signal_name
 from nefia.services.guard import INHERITED
 from nefia.services.guard.ipc import Account
-from nefia.services.guard.kernel import boottime, die_with
+from nefia.services.guard.kernel import Tether, boottime, die_with
 from nefia.services.guard.plan import Spawn
 
 MARK = "NEFIA_SERVICE_RUN"
@@ -103,13 +103,19 @@ class Children:
         """The run of each process found so far, by its number and start."""
         self._sessions: dict[int, int] = {}
         """The run of each command begun, by its session, which has its number."""
+        self._tethers: dict[int, Tether] = {}
+        """Of each command begun, by its group, until the first `begin` that finds that empty."""
         self._targets: dict[_Process, int | None] | None = None
         """Whom `send` and `kill` find, and their runs; None if they have to look."""
 
     def begin(self, spawn: Spawn) -> Child:
         """Fork, and execute unless it is too late. Raises OSError without a process."""
+        for group in self._tethers.keys() - self.by_pid.keys():
+            if _is_empty(group):
+                self._tethers.pop(group).close()
         output_read, output_write = os.pipe()
         exec_read, exec_write = os.pipe()
+        tether = Tether()
         environment = {
             **_environment_for(spawn.account),
             **spawn.environment,
@@ -118,8 +124,11 @@ class Children:
         try:
             pid = os.fork()
             if pid == 0:
-                _execute(spawn, environment, self._pid, output_write, exec_write)
+                _execute(
+                    spawn, environment, self._pid, tether, output=output_write, execed=exec_write
+                )
         except OSError:
+            tether.close()
             os.close(output_read)
             os.close(exec_read)
             raise
@@ -131,6 +140,7 @@ class Children:
         child = Child(pid, spawn, output_read, exec_read)
         self.look_anew()
         self.by_pid[pid] = child
+        self._tethers[pid] = tether
         self._sessions[pid] = spawn.run
         if len(self._sessions) > MAX_SESSIONS:
             self._attributed()
@@ -351,6 +361,14 @@ def _with_groups(processes: Collection[_Process]) -> set[int]:
     return {process.pid for process in processes} | {-group for group in groups}
 
 
+def _is_empty(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False
+
+
 def _signal(pid: int, number: signal.Signals) -> None:
     with suppress(ProcessLookupError, PermissionError):
         os.kill(pid, number)
@@ -373,11 +391,18 @@ def _become(account: Account) -> None:
 
 
 def _execute(
-    spawn: Spawn, environment: Mapping[str, str], parent: int, output: int, execed: int
+    spawn: Spawn,
+    environment: Mapping[str, str],
+    parent: int,
+    tether: Tether,
+    *,
+    output: int,
+    execed: int,
 ) -> NoReturn:
     """In the child. What cannot be run says so where its output would be."""
     try:
         os.setsid()
+        tether.tie()
         if spawn.account is not None:
             os.fchown(output, spawn.account.uid, -1)  # so that it may open /dev/stdout
             _become(spawn.account)

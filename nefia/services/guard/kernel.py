@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import math
 import os
 import signal
@@ -91,6 +92,29 @@ def die_with(parent: int) -> None:
     checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
     if os.getppid() != parent:
         os._exit(1)  # it died before the kernel knew
+
+
+class Tether:
+    """As `die_with`, for a whole process group. The parent makes it before it forks.
+
+    It is a pipe of which only the parent keeps the ends. When one closes, the kernel signals the
+    owner of the other: fcntl(2), F_SETSIG. That is the group itself, not its number.
+    """
+
+    def __init__(self) -> None:
+        self._ends = os.pipe()
+
+    def tie(self) -> None:
+        """In a child that leads a group, before it gives up the right to signal all of that."""
+        for end in self._ends:
+            fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+
+    def close(self) -> None:
+        """Kills whoever is still in the group."""
+        for end in self._ends:
+            os.close(end)
 
 
 def lock_memory() -> None:

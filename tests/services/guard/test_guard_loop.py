@@ -218,6 +218,20 @@ def test_what_a_killed_guard_leaves_is_gone_before_the_next_one_is_there(tmp_pat
         assert not lives(orphan)
 
 
+@pytest.mark.parametrize("kind", ["command", "hook"])
+def test_a_killed_guard_takes_the_groups_of_its_commands_along(
+    running: GuardProcess, tmp_path: Path, kind: str
+) -> None:
+    """Nobody could find a worker that has written its title over its environment, as nginx's do."""
+    script = f"env -i sh -c 'echo $$ > {tmp_path}/pid; exec sleep 100' &"
+    assert running.start(hook(script) if kind == "hook" else shell(f"{script} wait")) == ""
+    worker = pid_in(tmp_path / "pid")
+    assert running.start(hook("true", name="other")) == running.stop("other") == ""
+    assert lives(worker)
+    running.kill()
+    until(lambda: not lives(worker), "the end of the worker")
+
+
 def test_its_session_comes_before_those_of_its_services(running: GuardProcess) -> None:
     session = Path(f"/proc/{running.process.pid}/autogroup")
     if not session.exists() or os.getpriority(os.PRIO_PROCESS, running.process.pid) != -20:
@@ -457,7 +471,7 @@ class TestTheseTestsNotice:
     def test_that_children_die_with_a_killed_guard(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "children.die_with = lambda parent: None")
+        without(monkeypatch, "children.die_with = children.Tether.tie = lambda _: None")
         orphan, child = left_by_a_killed_guard(tmp_path)
         time.sleep(0.2)
         assert lives(child)
