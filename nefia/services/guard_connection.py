@@ -7,6 +7,7 @@ import socket
 import subprocess
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 
 import trio
@@ -213,7 +214,8 @@ async def start_guard(
     Raises GuardLost.
     """
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with theirs:
+    with theirs, ExitStack() as unless_started:
+        unless_started.enter_context(ours)
         command = [*own_program("nefia.services.guard"), "--state-dir", os.fspath(state_dir)]
         try:
             process = await trio.lowlevel.open_process(
@@ -225,6 +227,6 @@ async def start_guard(
                 env={**os.environ, **environment},
             )
         except OSError as error:
-            ours.close()
             raise GuardLost(f"cannot start a guard: {error.strerror}") from error
+        unless_started.pop_all()
     return GuardConnection(ours), process
