@@ -115,6 +115,9 @@ class GuardLoop:
             if self._first_connection is not None:
                 self._welcome(self._first_connection)
             while True:
+                # Once a turn: a slow census is due again when it is done, and would starve events.
+                if (now := boottime()) >= self._machine.deadline:
+                    self._machine.tick(now)
                 is_settled = self._settle()
                 if self._machine.may_go:
                     return
@@ -142,6 +145,9 @@ class GuardLoop:
         with suppress(BlockingIOError):
             if signal.SIGTERM in os.read(self._signals, MAX_SIGNALS_AT_ONCE):
                 self._machine.shut_down(boottime(), "the guard was told to end")
+        self._reap()
+
+    def _reap(self) -> None:
         for child, code in self._children.reap():
             if child is None:
                 self._machine.reaped(boottime())
@@ -274,9 +280,8 @@ class GuardLoop:
     def _settle(self) -> bool:
         """Whether nothing is left to be done."""
         for _ in range(MAX_ROUNDS):
-            now = boottime()
-            if now >= self._machine.deadline:
-                self._machine.tick(now)
+            if boottime() >= self._machine.lease_end:
+                self._reap()  # else force spends its time on those who died while it stood still
             effects = self._machine.take()
             if not effects:
                 return True

@@ -443,6 +443,19 @@ def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
     monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", program))
 
 
+def test_a_slow_census_does_not_keep_it_from_reaping(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Among hundreds of zombies the next is due when one is done, and finds them again."""
+    slow = "print('CENSUS', file=sys.stderr) or launch.time.sleep(0.11) or census(self)"
+    census = "children.Children.census"
+    without(monkeypatch, f"census = {census}; {census} = lambda self: {slow}")
+    with guard(tmp_path) as process:
+        assert process.begin() == process.start(shell("exec sleep 100")) == ""
+        process.end()
+    assert process.log.read_text().count("CENSUS") < 20
+
+
 class TestTheseTestsNotice:
     """Each mechanism, taken away."""
 
