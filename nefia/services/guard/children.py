@@ -207,7 +207,8 @@ class Children:
                 # Reaped since it was listed, it has no parent and no group, or is a stranger.
                 if process.parent in seen and process.pid not in seen:
                     seen.add(process.pid)
-                    parents.append(process.pid)
+                    if not process.has_ended:
+                        parents.append(process.pid)
                     yield process
 
     def _attributed(self) -> dict[_Process, int | None]:
