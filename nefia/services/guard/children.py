@@ -358,7 +358,8 @@ def _read(fd: int, count: int) -> bytes | None:
 def _with_groups(processes: Collection[_Process]) -> set[int]:
     """Their numbers and their groups' as kill(2) takes them, which ends a group with whatever it is
     forking. Not the guard's own, which a child has until `setsid`."""
-    groups = {process.group for process in processes} - {os.getpgrp()}
+    # To kill(2), 0 and -1 are no groups: they are the guard itself, and the whole machine.
+    groups = {process.group for process in processes if process.group > 1} - {os.getpgrp()}
     return {process.pid for process in processes} | {-group for group in groups}
 
 
