@@ -47,8 +47,8 @@ MUTANTS = {
     ),
     "the guard uses no force": Mutant(
         "nefia/services/guard/children.py",
-        "        killed: set[int] = set()\n",
-        "        return\n",
+        "os.kill(pid, number)",
+        "os.kill(pid, 0 if number == signal.SIGKILL else number)",
         "kill_stubborn",
     ),
     "nobody sweeps behind a killed guard": Mutant(
