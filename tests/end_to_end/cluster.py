@@ -209,6 +209,9 @@ class Cluster(Opened):
         """Until a leader sees every voter answering, and has applied all of earlier terms."""
 
         def healthy() -> Daemon | None:
+            # Who has just been restarted still counts as heard for a heartbeat timeout.
+            if not all(daemon.ask("status") for daemon in self.running):
+                return None
             leader = self.leader()
             # Heartbeats wait for no disk. A linearizable read waits for the term's first entry.
             status = leader.ask("status") if leader and leader.ask("queue_stats") else None

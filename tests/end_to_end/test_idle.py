@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import time
 from pathlib import Path
 
 from attrs import frozen
 
+from nefia.cli.processes import cpu_seconds
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib
 
@@ -29,10 +29,10 @@ class Spent:
 
 def spent(daemon: Daemon) -> Spent:
     process = Path(f"/proc/{daemon.pid}")
-    fields = (process / "stat").read_text().rsplit(")", 1)[1].split()
-    cpu_seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    worked = cpu_seconds(daemon.pid)
+    assert worked is not None
     wakings = (process / "status").read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0]
-    return Spent(time.monotonic(), cpu_seconds, int(wakings), memory_kib(daemon.pid))
+    return Spent(time.monotonic(), worked, int(wakings), memory_kib(daemon.pid))
 
 
 def test_an_idle_cluster_rests(place: Path) -> None:

@@ -96,6 +96,8 @@ class Choices:
             return self.of(SENSIBLE[name])
         if name in ("allowed_ips", "networks", "reserved"):
             return self.of(NETWORKS)
+        if name == "ids":
+            return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name == "peers":
             return (self.part(TunnelPeer),)
         text = str(kind)

@@ -89,11 +89,14 @@ async def test_a_snapshot_message_does_no_harm(cluster: Cluster) -> None:
     assert len(cluster.digests()) == 1
 
 
-async def test_wall_clocks_that_differ_are_told(cluster: Cluster) -> None:
+async def test_wall_clocks_that_differ_are_told(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """WireGuard's peers refuse a handshake that is older than the last they have seen (SPEC 9)."""
     node = cluster.up["n1"].node
     welcome = node.membership.met("n2")
     assert welcome
+    monkeypatch.setattr("nefia.node.node._utc_ms", lambda: welcome.utc_ms)
     structlog.reset_defaults()
     with capture_logs() as logs:
         node.peer_met("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50))
@@ -103,7 +106,7 @@ async def test_wall_clocks_that_differ_are_told(cluster: Cluster) -> None:
             node.peer_seen(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
     (warning,) = [each for each in logs if each["event"] == "clocks_differ"]
     assert warning["peer"] == "n2"
-    assert warning["by_ms"] == pytest.approx(-3_600_000, abs=60_000)
+    assert warning["by_ms"] == -3_600_000
 
 
 async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
