@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
@@ -70,11 +71,15 @@ class Ping:
 
     def __init__(self, host: Host) -> None:
         self._process = host.start("ping", "-n", "-D", "-i", str(PING_SECONDS), HUB_IN_TUNNEL)
+        # Read all the while: at a full pipe it would stop, and miss whatever happens then.
+        self._reader = ThreadPoolExecutor(1)
+        self._said = self._reader.submit(self._process.communicate)
 
     def end(self) -> list[float]:
         """The wall-clock times at which replies came, in seconds."""
         self._process.send_signal(signal.SIGINT)
-        output, _ = self._process.communicate()
+        self._reader.shutdown()
+        output, _ = self._said.result()
         return [float(at) for at in re.findall(r"\n\[([0-9.]+)\] .* icmp_seq=", output)]
 
 
