@@ -6,7 +6,7 @@ deliberate change of a format calls for.
 
 from __future__ import annotations
 
-import time
+import tracemalloc
 from random import Random
 from typing import Any, get_args
 
@@ -418,10 +418,14 @@ def append(*entries: object) -> bytes:
     ],
 )
 def test_what_no_node_sends_is_refused_before_it_is_decoded(message: bytes) -> None:
-    began = time.process_time()
-    with pytest.raises(Malformed):
-        wire.decode_message(message)
-    assert time.process_time() - began < 0.1  # decoding them takes 1 to 5 s
+    tracemalloc.start()
+    try:
+        with pytest.raises(Malformed):
+            wire.decode_message(message)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 4 * MAX_APPEND_BYTES  # the long ones have half a million objects and more
 
 
 def test_the_largest_messages_of_a_leader_decode() -> None:
