@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -166,3 +167,13 @@ def _leads_to(way: Way, node_id: str, cluster_id: str) -> bool:
     status = way.status(LOOK_SECONDS)
     found = status is not None and (status["node_id"], status["cluster_id"])
     return found == (node_id, cluster_id)
+
+
+def poll_until(condition: Callable[[], bool], seconds: float, pause_seconds: float) -> bool:
+    """Whether it comes true within `seconds`."""
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(pause_seconds)
+    return True

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
 from nefia.base.errors import NefiaError
 from nefia.cli.output import note
-from nefia.cli.processes import Way
+from nefia.cli.processes import Way, poll_until
 
 DELAY = "8760h"
 """The longest that a task may be delayed."""
@@ -46,12 +45,7 @@ def remove(
 
 def patiently(attempt: Callable[[], bool]) -> bool:
     """Whether it succeeds, tried again and again for PATIENCE_SECONDS."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not attempt():
-        if time.monotonic() >= deadline:
-            return False
-        time.sleep(PAUSE_SECONDS)
-    return True
+    return poll_until(attempt, PATIENCE_SECONDS, PAUSE_SECONDS)
 
 
 def note_leftovers(left: int, queue: str) -> None:

@@ -299,10 +299,7 @@ class Membership:
 
     def check_services_without(self, node_id: str) -> None:
         """Raises CannotServe if that member can run the services, and no other could at once."""
-        raft = self.replica.raft
-        there = self.level(self.clock.now()) | {raft.node_id}
-        able = {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
-        if able == {node_id}:
+        if self._able() == {node_id}:
             raise CannotServe(
                 f"{node_id} is the last node that can run the services",
                 hint="see in nefia cluster members -o wide what the others lack, or add --force",
@@ -418,8 +415,7 @@ class Membership:
                 f"{self._why_not_level(to)}, so that this node goes on leading",
                 hint="see nefia cluster members -o wide",
             )
-        there = self.level(self.clock.now(), enough) | {raft.node_id}
-        fit = [voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve]
+        fit = self._able(enough)
         if able and fit and target not in fit:
             raise CannotServe(
                 f"{target} could not run the services: {raft.fitness[target].reason}",
@@ -460,6 +456,12 @@ class Membership:
             and progress.heard_at >= since
             and progress.match_index >= enough
         )
+
+    def _able(self, enough: int | None = None) -> set[str]:
+        """Who can run the services, of those that are `level` and this node."""
+        raft = self.replica.raft
+        there = self.level(self.clock.now(), enough) | {raft.node_id}
+        return {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
 
     def _successor(self, enough: int) -> str | None:
         """The best of them (`raft.preference`)."""

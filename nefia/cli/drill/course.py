@@ -15,7 +15,7 @@ from attrs import frozen
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
 from nefia.cli.drill.gathering import Pusher, Watch, leader_of, node_at
 from nefia.cli.drill.judging import Acknowledged, Evidence, Holdings, TermLeader
-from nefia.cli.processes import LOOK_SECONDS, Way, find_ways
+from nefia.cli.processes import LOOK_SECONDS, Way, find_ways, poll_until
 
 QUEUE_PREFIX = "nefia-drill-"
 ID_BYTES = 4
@@ -309,12 +309,7 @@ class DrillCourse:
         return self._pusher.clean_up()
 
     def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() >= deadline:
-                return False
-            time.sleep(POLL_SECONDS)
-        return True
+        return poll_until(condition, seconds, POLL_SECONDS)
 
     @property
     def queue(self) -> str:
