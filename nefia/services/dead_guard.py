@@ -25,13 +25,17 @@ def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
 
     A tunnel falls silent by its lease in the kernel; its link tells the next guard to run PostDown.
     """
-    steps = [cleaning_of(each).fence for each in services if isinstance(each, AddressConfig)]
+    steps = [partial(_remove, each) for each in services if isinstance(each, AddressConfig)]
     steps.append(partial(_kill_processes, state_dir))
     for step in steps:
         try:
             step()
         except OSError as error:
             _log.warning("fence_failed", reason=str(error))
+
+
+def _remove(address: AddressConfig) -> None:
+    cleaning_of(address).fence()
 
 
 def _kill_processes(state_dir: Path) -> None:
