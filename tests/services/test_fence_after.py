@@ -1,0 +1,34 @@
+"""What a daemon ends by itself when its guard has died."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+from structlog.testing import capture_logs
+
+from nefia.config.services import AddressConfig
+from nefia.services import dead_guard
+from nefia.services.guard import address
+from nefia.services.guard.children import guard_mark
+
+
+def test_without_a_netlink_socket_all_else_is_still_tried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_socket(protocol: int) -> NoReturn:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    killed: list[object] = []
+    monkeypatch.setattr(address, "Netlink", no_socket)
+    monkeypatch.setattr(dead_guard, "kill_marked", killed.append)
+    floating = [
+        AddressConfig(name=f"ip{host}", address=f"192.0.2.{host}/32", interface="lo")
+        for host in (1, 2)
+    ]
+    with capture_logs() as logged:
+        dead_guard.fence_after(tmp_path, floating)
+    assert [each["event"] for each in logged] == ["fence_failed", "fence_failed"]
+    assert killed == [guard_mark(tmp_path)]
