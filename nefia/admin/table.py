@@ -162,7 +162,7 @@ ACTIONS: dict[str, Action] = {
         Action(
             "transfer_leader",
             Access.CHANGE,
-            "Hand leadership over.",
+            "Hand leadership over. If `to` leads already, nothing changes and `phases` is empty.",
             '`{"leader_id", "term", "phases"}`',
             (
                 Parameter(

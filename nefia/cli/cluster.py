@@ -354,7 +354,12 @@ def transfer_leader(
         f"{name.removesuffix('_ms').replace('_', ' ')} {ms} ms"
         for name, ms in result["phases"].items()
     )
-    line(f"{result['leader_id']} leads in term {result['term']} ({phases}).")
+    leader, term = result["leader_id"], result["term"]
+    line(
+        f"{leader} leads in term {term} ({phases})."
+        if phases
+        else f"{leader} leads already, in term {term}; nothing was changed."
+    )
 
 
 @cluster.command()

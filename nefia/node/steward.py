@@ -252,7 +252,13 @@ class Steward:
     # What operators want.
 
     async def transfer(self, to: str | None, reason: str) -> dict[str, Any]:
-        """As `Membership.transfer`; the priority of who leads now does not bring it back."""
+        """As `Membership.transfer`; the priority of who leads now does not bring it back.
+
+        To who leads already: nothing happens, and there are no phases.
+        """
+        self._replica.require_leader()
+        if to == self._replica.raft.node_id:
+            return {"leader_id": to, "term": self._replica.raft.term, "phases": {}}
         target, _ = await self._membership.require_successor(to, able=True)
         node_id, passed_over = self._replica.raft.node_id, self._roster.duty.passed_over
         await self._write(Remember(PASSED_OVER, node_id, YES))

@@ -83,6 +83,13 @@ def test_a_transfer_tells_how_long_its_phases_took(tmp_path: Path) -> None:
     assert vars(request.params) == {"to": "node-2", "reason": "upgrade"}
 
 
+def test_a_transfer_to_who_leads_says_so(tmp_path: Path) -> None:
+    answer = {"leader_id": "node-2", "term": 5, "phases": {}}
+    arguments = ("cluster", "transfer-leader", "--to", "node-2")
+    result, _ = ask(tmp_path, "transfer_leader", answer, *arguments)
+    assert result.stdout == "node-2 leads already, in term 5; nothing was changed.\n"
+
+
 # Recovering.
 
 

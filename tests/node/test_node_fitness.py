@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from nefia.base.errors import CannotServe, NotMember, PeerUnreachable
+from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
 from nefia.daemon.http.app import not_serving
 from nefia.state.commands import Remember
 from nefia.state.duty import FAULTS
@@ -158,6 +158,18 @@ async def test_no_operator_hands_over_to_who_cannot_serve(services: ServiceClust
     with pytest.raises(CannotServe, match="the interface eth0 is down"):
         await services.cluster.ask("n1", "transfer_leader", to="n2")
     assert services.lives.running() == before
+
+
+async def test_a_transfer_to_who_leads_changes_nothing(services: ServiceCluster) -> None:
+    cluster, running = services.cluster, services.lives.running()
+    raft = cluster.up["n1"].raft
+    unchanged = {"leader_id": "n1", "term": raft.term, "phases": {}}
+    for asked in ("n1", "n2"):
+        assert await cluster.ask(asked, "transfer_leader", to="n1", forward=True) == unchanged
+    assert services.lives.running() == running
+    assert not cluster.up["n1"].node.roster.duty.passed_over
+    with pytest.raises(NotLeader):
+        await cluster.ask("n2", "transfer_leader", to="n2")
 
 
 async def test_nothing_stops_for_a_successor_that_lags(services: ServiceCluster) -> None:
