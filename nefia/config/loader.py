@@ -122,10 +122,18 @@ def state_dir_for_client(
     if state_dir or environ.get("NEFIA_STATE_DIR"):
         return resolve_state_dir(state_dir, None, environ, is_root=is_root)
     is_named = bool(config or environ.get("NEFIA_CONFIG"))
-    if path and (configured := _configured_state_dir(path, is_named=is_named)):
-        return configured
     own = resolve_state_dir(None, None, environ, is_root=is_root)
-    return own if os.path.isdir(own) or not os.path.isdir(SYSTEM_STATE_DIR) else SYSTEM_STATE_DIR
+    default = own if os.path.isdir(own) or not os.path.isdir(SYSTEM_STATE_DIR) else SYSTEM_STATE_DIR
+    try:
+        configured = _configured_state_dir(path, is_named=is_named) if path else None
+    except InvalidConfiguration as error:
+        # No guess: in the default directory there may be another daemon than the file's.
+        error.hint = (
+            f"mend the file; to ask a running daemon meanwhile, add --state-dir {default}, "
+            "or the file's state_dir if it has one"
+        )
+        raise
+    return configured or default
 
 
 def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
