@@ -314,11 +314,27 @@ def services_down(status: Status) -> list[str]:
     if status["state"] != "Leader":
         return []
     return [
-        f"the service {service['name']} is {service['state']}"
-        + (f" ({service['error']})" if service.get("error") else "")
+        _condition(service)
         for service in status["services"]
         if service["wanted"] and service["state"] != "running"
     ]
+
+
+def services_failing(listed: Mapping[str, Any]) -> list[str]:
+    """Those of a leader's `service_list` that it tries to run and cannot; none that only moves.
+
+    The error of one that stops, or is stopped, may be long past.
+    """
+    return [
+        f"on {listed['node_id']}, {_condition(service)}"
+        for service in listed["services"]
+        if service["wanted"] and service["error"] and service["state"] in ("waiting", "starting")
+    ]
+
+
+def _condition(service: Mapping[str, Any]) -> str:
+    because = f" ({service['error']})" if service.get("error") else ""
+    return f"the service {service['name']} is {service['state']}{because}"
 
 
 def _tolerance(status: Status) -> Iterator[str]:

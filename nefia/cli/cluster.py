@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from nefia.admin.why import degradations
+from nefia.admin.why import degradations, services_failing
 from nefia.base.errors import (
     EXIT_DEGRADED,
     AddressUnavailable,
@@ -16,6 +16,7 @@ from nefia.base.errors import (
     DataDamaged,
     DataInUse,
     DiskFailed,
+    NefiaError,
     Permission,
 )
 from nefia.cli.completing import node_ids
@@ -53,6 +54,8 @@ if TYPE_CHECKING:
 
 MEMBERSHIP_TIMEOUT_SECONDS = 150.0
 """Longer than the leader itself takes at most to add a node and have it catch up."""
+CHECK_LEADER_SECONDS = 1.0
+"""How long a follower's `status --check` waits to hear of the leader's services."""
 
 STATUS_FIELDS = ("node_id", "state", "is_leader", "leader_id")
 STATUS_LABEL_WIDTH = 12
@@ -135,7 +138,7 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
         fields = {label_of(key): shown.get(key) for key in keys}
         show_fields(fields, STATUS_LABEL_WIDTH)
         _remark(result)
-    found = degradations(result) if check else []
+    found = degradations(result) + _failing_on_leader(setup, result) if check else []
     for each in found:
         note(f"degraded: {each}")
     return EXIT_DEGRADED if found else 0
@@ -155,6 +158,17 @@ def members(setup: Setup, form: str, timeout: float | None) -> None:
     headers = [header_of(key) for key in keys]
     show_table(headers, ([_member_cell(row, key) for key in keys] for row in rows), MEMBER_WIDTHS)
     _remark(result)
+
+
+def _failing_on_leader(setup: Setup, status: dict[str, Any]) -> list[str]:
+    """A clause for each service that fails there, if another node leads."""
+    if status["leader_id"] in (None, status["node_id"]):
+        return []
+    try:
+        listed = setup.read("service_list", consistency=None, timeout=CHECK_LEADER_SECONDS)
+    except NefiaError:
+        return []  # it may be handing over; if it is gone, the status says so within moments
+    return services_failing(listed)
 
 
 def _services(status: dict[str, Any]) -> str | None:

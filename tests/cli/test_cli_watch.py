@@ -17,11 +17,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import Result
 
 from nefia.admin.why import explain
 from nefia.base.errors import NoLeader
-from tests.admin.statuses import BOTH, NONE, gone, peer, status
-from tests.cli.fake_daemon import EVENT, FakeDaemon, ask, run
+from tests.admin.statuses import BOTH, FAILED, NONE, gone, peer, status
+from tests.cli.fake_daemon import EVENT, Answer, FakeDaemon, ask, run
 
 MEMBERS = {
     "members": [
@@ -60,15 +61,46 @@ def test_why_of_an_earlier_daemon(tmp_path: Path) -> None:
     assert "newer_format" in result.stderr
 
 
+def on_leader(*services: dict[str, Any]) -> dict[str, Any]:
+    return {"node_id": "node-2", "services": services}
+
+
+def checked(tmp_path: Path, shown: Answer, services: Answer, *options: str) -> Result:
+    with FakeDaemon(tmp_path, status=shown, service_list=services):
+        return run("cluster", "status", "--check", *options)
+
+
 def test_check_of_a_sound_cluster(tmp_path: Path) -> None:
-    result, _ = ask(tmp_path, "status", status(BOTH), "cluster", "status", "--check")
+    result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": "running"}))
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("state", ["waiting", "starting"])
+def test_check_of_a_follower_tells_what_fails_on_the_leader(tmp_path: Path, state: str) -> None:
+    result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": state}))
+    assert result.exit_code == 3
+    assert result.stderr == (
+        f"degraded: on node-2, the service vpn is {state} (wg-quick ended with 1)\n"
+    )
+
+
+@pytest.mark.parametrize(
+    "services",
+    [
+        on_leader(FAILED | {"state": "stopping"}),
+        NoLeader("it has just handed over"),
+        on_leader(FAILED | {"state": "stopped"}),
+        on_leader(FAILED | {"state": "starting", "error": None}),
+    ],
+)
+def test_check_of_a_follower_lets_services_move(tmp_path: Path, services: Answer) -> None:
+    result = checked(tmp_path, status(BOTH), services)
     assert (result.exit_code, result.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("form", ["table", "wide", "json"])
 def test_check_of_a_degraded_one(tmp_path: Path, form: str) -> None:
-    arguments = ("cluster", "status", "--check", "-o", form)
-    result, _ = ask(tmp_path, "status", SICK, *arguments)
+    result = checked(tmp_path, SICK, on_leader(), "-o", form)
     assert result.exit_code == 3
     assert result.stderr == (
         "degraded: node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there)\n"
