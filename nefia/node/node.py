@@ -30,6 +30,7 @@ from nefia.node.gaps import Gaps
 from nefia.node.installer import Installer
 from nefia.node.joining import Joining, join_own_cluster
 from nefia.node.leading import Chronicle, Housekeeping, LeaderServices
+from nefia.node.left_out import LeftOut
 from nefia.node.likeness import Likeness
 from nefia.node.lookout import Lookout
 from nefia.node.membership import Membership
@@ -176,6 +177,7 @@ class Node:
         around = self.neighbourhood = Neighbourhood(settings.peers, self._identity, self._mesh.look)
         self.joining = Joining(self.replica, store, clock, settings, around, _utc_ms)
         self.rivals = Rivals(self.replica, clock, around, lambda: self.services)
+        self._left_out = LeftOut(raft, clock, around)
         self.watching = Watching(self.replica)
         self.waiters = Waiters(self.replica, clock)
         self.snapshotter = Snapshotter(
@@ -242,6 +244,8 @@ class Node:
             nursery.start_soon(self.lookout.examine)
             nursery.start_soon(Mender(self.replica, self._store, self.snapshotter).run)
             nursery.start_soon(self.joining.look_around)
+            if self._store.identity.lineage:
+                nursery.start_soon(self._left_out.run)
 
     async def _lead(self, term: int) -> None:
         """What runs while this node may act as the leader, in the leadership scope."""
@@ -320,24 +324,11 @@ class Node:
             shown["locked_out"] = True
         if self.joining.is_waiting:
             shown["hint"] = self.joining.hint
-        warnings = list(report.voters_are_slow(self._raft))
-        if too_short := self.replica.close_calls.warning(now):
-            warnings.append(too_short)
-        if self.likeness.warning:
-            warnings.append(self.likeness.warning)
         shown["disk"] = asdict(self._store.room)
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
-        if rival := self.rivals.warning:
-            warnings.append(rival)
-        if self._store.room.is_low:
-            warnings.append(report.room_is_low(self._store.room))
-        if unheard := self.proofs.warning:
-            warnings.append(unheard)
-        if self._comparing.doubts:
-            warnings.append(self._comparing.doubts)
-        if warnings:
-            shown["warning"] = "; ".join(warnings)
+        if warning := self._warning(now):
+            shown["warning"] = warning
         if services := self.services.status():
             shown["services"] = services
             report.pass_on_remarks(services, shown)
@@ -345,6 +336,21 @@ class Node:
             shown["services_left_out"] = sorted(left_out)
         self.annotate(shown)
         return shown
+
+    def _warning(self, now: float) -> str:
+        """All that its parts warn of; empty if nothing."""
+        room = self._store.room
+        clauses = (
+            *report.voters_are_slow(self._raft),
+            self.replica.close_calls.warning(now),
+            self.likeness.warning,
+            self.rivals.warning,
+            self._left_out.warning,
+            report.room_is_low(room) if room.is_low else None,
+            self.proofs.warning,
+            self._comparing.doubts,
+        )
+        return "; ".join(filter(None, clauses))
 
     async def members(self) -> dict[str, Any]:
         """{"members": [...], "source": id, "services": [...], ...}: the leader's view, or one's own
