@@ -121,6 +121,8 @@ class Children:
             **spawn.environment,
             MARK: f"{self._mark}/{spawn.run}",
         }
+        # Until the child has reset its handlers, they would report its signals as the guard's.
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _RESET_SIGNALS)
         try:
             pid = os.fork()
             if pid == 0:
@@ -133,6 +135,7 @@ class Children:
             os.close(exec_read)
             raise
         finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
             os.close(output_write)
             os.close(exec_write)
         os.set_blocking(output_read, False)

@@ -368,7 +368,7 @@ class Lives:
     def _give_up(self, life: Life, detail: str) -> None:
         """It has failed, or takes too long: what is left of it has no time any more."""
         self._out.note("service_failed", service=life.name, phase=life.phase.value, detail=detail)
-        life.environment[REASON] = detail
+        life.environment[REASON] = detail.replace("\0", "")  # which no variable can hold
         if life.phase is Phase.RUNNING:
             self._out.tell(Failed(life.name, detail))
         self._out.answer(life.start_seq, detail)
