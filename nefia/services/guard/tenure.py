@@ -4,7 +4,7 @@ The driver calls an input with the present time, then `take()`s the effects and 
 their order; `deadline` says when `tick` is due. What must hold, whatever the order of events:
 
 * A step that starts something begins only before the end of the lease.
-* A term that has begun here never begins again, nor does an older one.
+* A daemon never begins a term again, nor an older one.
 * At half of the stop budget after the tenure's end, whatever is left is ended by force. The end is
   that of the lease, or an earlier word of the daemon, or the end of its connection.
 * The tenure is over, and another may begin, only when a census finds nothing.
@@ -52,7 +52,7 @@ class _Tenure:
 
 
 class TenureMachine:
-    """`newest_term` is the newest that has begun here. `leaving`: the guard was told to end.
+    """`newest_term` is the newest that this daemon has begun. `leaving`: the guard is to end.
 
     `new_secret`: see `TenureProof`.
     """
@@ -114,6 +114,7 @@ class TenureMachine:
             return "another daemon has this guard"
         self._out.connected = True
         self._heard_seq = 0
+        self.newest_term = -1  # its data directory may be another cluster's by now
         self._proof.daemon_comes()
         return ""
 

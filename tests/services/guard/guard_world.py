@@ -68,6 +68,7 @@ class Daemon:
     seq: int = 0
     asked: dict[int, Callable[[str], None]] = field(factory=dict)
     done_begins: list[int] = field(factory=list)
+    newest_term: int = -1
     lease_end: float = -math.inf
     """That the guard has acknowledged, or has been told and may go by."""
     ended_at: float = math.inf
@@ -280,6 +281,7 @@ class World:
         if not self.machine.connect(self.now):
             raise Violation("two daemons at once")
         self.daemon.connected = True
+        self.daemon.newest_term = -1
         self.daemon.asked.clear()
         self.program = Program()
 
@@ -320,11 +322,12 @@ class World:
             self.say(f"term {term} begins")
             if has_left:
                 raise Violation("a tenure begins while something is left of another")
-            if term <= max(daemon.done_begins, default=-1):
+            if term <= daemon.newest_term:
                 raise Violation(f"term {term} begins again")
             if self.now >= lease_end and not self.late:
                 raise Violation("a tenure begins without a lease")
             daemon.done_begins.append(term)
+            daemon.newest_term = term
             daemon.lease_end, daemon.ended_at, daemon.budget = lease_end, math.inf, budget
 
         seq = self.ask(answered)
