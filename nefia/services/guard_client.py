@@ -11,7 +11,6 @@ import grp
 import math
 import os
 import pwd
-import signal
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -240,13 +239,13 @@ class GuardClient:
         try:
             hello = await connection.hello(self._clock)
             _log.info("guard_found" if process is None else "guard_started", pid=hello.pid)
-            self._connection, self._pid = connection, hello.pid
+            self._connection, self._pid = connection, connection.pid
             self._loss, self._lost = None, trio.Event()
             connection.send(Recipients(list(self._recipients)))
             self._configure(connection)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._poll_status, connection)
-                nursery.start_soon(self._kill_if_it_stands_still, connection, hello.pid)
+                nursery.start_soon(self._kill_if_it_stands_still, connection)
                 await connection.run(self._heed)
                 nursery.cancel_scope.cancel()
             raise GuardLost(connection.lost_because)
@@ -270,7 +269,7 @@ class GuardClient:
             if self.lease_end == -math.inf and self._silent_until == math.inf:
                 self._expect_word_by(self._clock.now() + IDLE_PATIENCE_SECONDS)
 
-    async def _kill_if_it_stands_still(self, connection: GuardConnection, pid: int) -> None:
+    async def _kill_if_it_stands_still(self, connection: GuardConnection) -> None:
         """A guard that is stopped ends nothing. Its death does: its children die with it, and the
         next guard removes what is left."""
         while True:
@@ -283,10 +282,9 @@ class GuardClient:
                 # That has cost the whole budget. If both stood still, it only begins now.
                 await sleep(self._clock, FORCE_TAKES * self._stop_budget)
             if self._clock.now() >= self._silent_until and not connection.has_unread():
-                _log.error("guard_stands_still", pid=pid, then="it is killed")
-                with suppress(ProcessLookupError, PermissionError):
-                    os.kill(pid, signal.SIGKILL)
-                    await self._fence_after_it()  # one that hangs on a disk dies only afterwards
+                _log.error("guard_stands_still", pid=connection.pid, then="it is killed")
+                connection.kill_guard()
+                await self._fence_after_it()  # one that hangs on a disk dies only afterwards
                 return
 
     def _expect_word_by(self, when: float) -> None:

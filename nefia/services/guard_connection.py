@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import trio
@@ -15,6 +16,7 @@ import trio
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
 from nefia.base.system import own_program
+from nefia.services.guard.herald import pid_behind
 from nefia.services.guard.ipc import (
     MAX_MESSAGE_BYTES,
     PATIENCE_SECONDS,
@@ -40,10 +42,12 @@ class GuardConnection:
     """Made by `connect_guard` or `start_guard`; `hello` is heard first, then it is `run`.
 
     `lost_because`: why it has ended, empty if it has not.
+    `pid`: the guard's in this PID namespace, which need not be its own; 0 if it has none here.
     """
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: socket.socket, pid: int) -> None:
         connection.setblocking(False)
+        self.pid = pid
         self._socket = connection
         self._waiting: deque[bytes] = deque()
         self._lease: Renew | None = None
@@ -71,10 +75,17 @@ class GuardConnection:
                     hint="restart the guard: systemctl restart nefia-guard",
                 )
             return message
+        if not self.has_unread():
+            self.kill_guard()  # it stands still, maybe with the lock that the next one needs
         raise GuardLost(
             f"the guard has not become ready within {HELLO_SECONDS:g} s",
             hint="its log says what it waits for",
         )
+
+    def kill_guard(self) -> None:
+        if self.pid:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(self.pid, signal.SIGKILL)
 
     # Sending.
 
@@ -139,11 +150,12 @@ class GuardConnection:
             self.close("it is not needed any more")
 
     def has_unread(self) -> bool:
-        """Whether the guard has said something that `run` has not come to yet."""
+        """Whether the guard has said something, or ended, and that has not been read yet."""
         try:
-            return bool(self._socket.recv(1, socket.MSG_PEEK))
-        except OSError:
-            return False
+            self._socket.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
 
     async def _send_later(self) -> None:
         while True:
@@ -203,7 +215,7 @@ def connect_guard(state_dir: Path) -> GuardConnection | None:
     except OSError as error:
         connection.close()
         raise GuardLost(f"cannot connect to the guard: {error.strerror or error}") from error
-    return GuardConnection(connection)
+    return GuardConnection(connection, pid_behind(connection))
 
 
 async def start_guard(
@@ -229,4 +241,4 @@ async def start_guard(
         except OSError as error:
             raise GuardLost(f"cannot start a guard: {error.strerror}") from error
         unless_started.pop_all()
-    return GuardConnection(ours), process
+    return GuardConnection(ours, process.pid), process

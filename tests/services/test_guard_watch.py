@@ -1,23 +1,31 @@
-"""A daemon that has stood still itself does not take its healthy guard for one that does."""
+"""A daemon kills a guard that stands still: no healthy one after its own pause, and nobody else."""
 
 from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 import trio
 
+from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.services.guard.ipc import FromGuard
+from nefia.services import guard_connection
+from nefia.services.guard.ipc import FromGuard, GuardHello
 from nefia.services.guard.kernel import boottime
-from nefia.services.guard_client import HEARING_SECONDS, open_guard
+from nefia.services.guard_client import HEARING_SECONDS, UNIT_ONLY, open_guard
 from nefia.services.guard_connection import GuardConnection
+from tests.processes import lives
+from tests.services.guard import guard_driver
 from tests.services.guard.guard_driver import hook
+from tests.services.guard.test_guard_loop import without
 from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
+from tests.waiting import eventually
 
 
 def stand_still(seconds: float) -> None:
@@ -74,3 +82,53 @@ async def test_a_tenure_may_be_over_before_its_beginning_is_heard_of(tmp_path: P
         guard.end("the lease is over")
         await trio.sleep(STOP_BUDGET)
         assert guard_of(tmp_path) == pid
+
+
+@pytest.mark.parametrize("listens", [False, True])
+async def test_one_that_stands_still_before_its_hello_is_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listens: bool
+) -> None:
+    """It has the lock that every later one would wait for."""
+    monkeypatch.setattr(guard_connection, "HELLO_SECONDS", 0.1)
+    hello, stopped = GuardConnection.hello, list[int]()
+
+    async def of_a_stopped_one(connection: GuardConnection, clock: NodeClock) -> GuardHello:
+        await connection._receive()
+        stopped.append(guard_of(tmp_path))
+        os.kill(stopped[0], signal.SIGSTOP)
+        monkeypatch.setenv(UNIT_ONLY, "unit")  # no other is needed
+        return await hello(connection, clock)
+
+    monkeypatch.setattr(GuardConnection, "hello", of_a_stopped_one)
+    with ExitStack() as stack:
+        if listens:
+            stack.enter_context(guard_driver.guard(tmp_path, listens=True)).connection.close()
+        async with open_guard([], tmp_path, CLOCK):
+            await eventually(lambda: bool(stopped) and not lives(stopped[0]))
+
+
+@pytest.fixture
+def stranger() -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        yield process
+
+
+async def test_the_number_that_it_says_may_be_a_strangers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stranger: subprocess.Popen[bytes]
+) -> None:
+    """As that of a guard in a PID namespace of its own is."""
+    monkeypatch.setenv(UNIT_ONLY, "unit")
+    with ExitStack() as stack:
+        says = f"lambda version, _, refused: ipc.GuardHello(version, {stranger.pid}, refused)"
+        without(
+            monkeypatch, f"from nefia.services.guard import ipc, loop; loop.GuardHello = {says}"
+        )
+        unit = stack.enter_context(guard_driver.guard(tmp_path, listens=True))
+        stack.callback(unit.kill)
+        unit.connection.close()
+        async with open_guard([], tmp_path, CLOCK) as guard:
+            await begin(guard)
+            unit.process.send_signal(signal.SIGSTOP)
+            guard.end("the lease is over")
+            await eventually(lambda: not (lives(unit.process.pid) and lives(stranger.pid)))
+            assert lives(stranger.pid)

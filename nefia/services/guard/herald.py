@@ -31,13 +31,18 @@ class Herald:
             self._log.warning("proof_not_sent", reason=trouble)
 
 
+def pid_behind(connection: socket.socket) -> int:
+    """Of the process that has made the other end; 0 if it has none in this PID namespace."""
+    size = _UCRED.size
+    pid, _, _ = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size))
+    return int(pid)
+
+
 def process_behind(connection: socket.socket) -> int | None:
     """A pidfd of the process that has made the other end: readable once it has ended, with all its
     threads. None if there is no telling; a number that is another's by now only ends later."""
-    size = _UCRED.size
-    pid, _, _ = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size))
     try:
-        return pidfd_open(pid)
+        return pidfd_open(pid_behind(connection))
     except OSError:
         return None
 
