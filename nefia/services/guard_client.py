@@ -304,8 +304,8 @@ class GuardClient:
 
     def _connected(self) -> GuardConnection:
         if self._connection is None:
-            assert self._loss is not None
-            raise GuardLost(f"there is no guard: {self._loss.message}", hint=self._loss.hint)
+            loss = self._loss or GuardLost("it is ending")  # during `_see_out`
+            raise GuardLost(f"there is no guard: {loss.message}", hint=loss.hint)
         return self._connection
 
     def _lose(self, error: GuardLost) -> None:

@@ -247,6 +247,26 @@ async def test_a_guard_that_is_killed_is_followed_by_one_that_has_cleaned_up(
         await begin(guard, 1)
 
 
+async def test_a_start_fails_while_the_guard_is_seen_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its connection has ended then, and it does not count as lost yet."""
+    tried = trio.Event()
+
+    async def see_out(guard: GuardClient, process: trio.Process) -> None:
+        await process.wait()
+        with pytest.raises(ServiceFailed, match="there is no guard"):
+            await guard.service(shell("true")).start(TENURE)
+        tried.set()
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(GuardClient, "_see_out", see_out)
+    async with open_guard([], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        os.kill(guard_of(tmp_path), signal.SIGKILL)
+        await eventually(tried.is_set)
+
+
 async def test_what_a_killed_guard_leaves_ends_though_no_other_comes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
