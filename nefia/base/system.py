@@ -76,3 +76,9 @@ def own_program(module: str) -> list[str]:
         if Path(__file__).parents[2].samefile("."):
             return [sys.executable, "-m", module]
     return [sys.executable, "-P", "-m", module]
+
+
+def pid_behind(connection: socket.socket) -> int:
+    """Of the process that has made the other end; 0 if it has none in this PID namespace."""
+    # The first int of `struct ucred`: unix(7).
+    return connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)

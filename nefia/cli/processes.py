@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import socket
-import struct
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -21,6 +20,7 @@ from attrs import define
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
+from nefia.base.system import pid_behind
 
 LOOK_SECONDS = 1.0
 """What a daemon may take to answer about itself before anything has happened to it."""
@@ -31,7 +31,6 @@ _UNIX_TABLE = _PROC / "net/unix"
 _UNIX_FIELDS = 8
 _ACCEPTS = 0x10000  # __SO_ACCEPTCON, linux/net.h
 _LISTENS = "0A"
-_CREDENTIALS = struct.Struct("3i")
 
 
 def cpu_seconds(pid: int | None) -> float | None:
@@ -45,10 +44,7 @@ def cpu_seconds(pid: int | None) -> float | None:
 
 def server_of(connection: socket.socket) -> int | None:
     """The process that listens at the other end of a connected Unix socket."""
-    size = _CREDENTIALS.size
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-    pid: int = _CREDENTIALS.unpack(credentials)[0]
-    return pid or None
+    return pid_behind(connection) or None
 
 
 def listeners_at(addresses: Mapping[str, str]) -> dict[str, int | None]:

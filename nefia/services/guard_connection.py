@@ -15,8 +15,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.base.system import own_program
-from nefia.services.guard.herald import pid_behind
+from nefia.base.system import own_program, pid_behind
 from nefia.services.guard.ipc import (
     MAX_MESSAGE_BYTES,
     PATIENCE_SECONDS,

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import select
 import socket
-import struct
 from collections.abc import Sequence
 
 from nefia.base.linux import pidfd_open
-from nefia.base.system import send_datagrams
+from nefia.base.system import pid_behind, send_datagrams
 from nefia.services.guard.logger import GuardLog
 
 MAX_RECIPIENTS = 64
-_UCRED = struct.Struct("3i")  # socket(7), SO_PEERCRED: pid, uid, gid
 
 
 class Herald:
@@ -29,13 +27,6 @@ class Herald:
     def tell(self, secret: bytes) -> None:
         if trouble := send_datagrams(secret, self._recipients):
             self._log.warning("proof_not_sent", reason=trouble)
-
-
-def pid_behind(connection: socket.socket) -> int:
-    """Of the process that has made the other end; 0 if it has none in this PID namespace."""
-    size = _UCRED.size
-    pid, _, _ = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size))
-    return int(pid)
 
 
 def process_behind(connection: socket.socket) -> int | None:

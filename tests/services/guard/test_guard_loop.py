@@ -422,6 +422,7 @@ class TestOneThatListens:
             assert process.begin(1) == "", "of another cluster, if its data directory was emptied"
             process.end()
             assert "has begun since" in process.begin(1)
+            assert process.begin(2) == ""
 
     def test_a_daemon_that_comes_while_services_end_is_told_when_they_have(
         self, tmp_path: Path
