@@ -49,7 +49,7 @@ make values of so many bytes takes up to 0.1 s, and a node does nothing else mea
 MAX_REASON_CHARACTERS = 200
 """Of what was wrong, in `Malformed`: some errors quote what they choked on."""
 
-FEATURES = 2
+FEATURES = 3
 """The feature level: what of the log this program understands, levels 1 to this (SPEC 6).
 
 Raised with every release that adds commands. Nodes of the versions N and N+1 run together, so a
