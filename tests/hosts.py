@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.opened import Opened
+from tests.waiting import SLOWDOWN
 
 TOOLS = ("ip", "nft", "ping", "nsenter", "unshare")
 DROPPING = {
@@ -23,7 +24,7 @@ DROPPING = {
     "outgoing": "type filter hook output priority 0; oif eth0 drop;",
 }
 PRIVATE_RUN = "mount -t tmpfs tmpfs /run && ip link set lo up && echo ready && exec sleep infinity"
-ADD_SECONDS = 20.0
+ADD_SECONDS = 20.0 * SLOWDOWN
 
 
 def needs(*tools: str) -> pytest.MarkDecorator:

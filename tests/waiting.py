@@ -6,6 +6,7 @@ is generous, since a busy machine is no failure.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from functools import partial
@@ -13,8 +14,12 @@ from typing import Any
 
 import trio
 
-LIMIT_SECONDS = 60.0
-POLL_SECONDS, MAX_POLL_SECONDS = 0.005, 0.05
+IN_GUEST = "NEFIA_TEST_GUEST" in os.environ
+"""Whether the tests run on the emulated machine of tests/kernel."""
+SLOWDOWN = 4 if IN_GUEST else 1
+"""The factor for limits that only end a failed test."""
+LIMIT_SECONDS = 60.0 * SLOWDOWN
+POLL_SECONDS, MAX_POLL_SECONDS = 0.005, 0.5 if IN_GUEST else 0.05
 """It grows with the wait: to ask daemons takes the processor that they need."""
 TRIO_POLL_SECONDS = 0.001
 """Less, since tests in simulated time measure with it."""

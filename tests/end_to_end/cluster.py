@@ -18,12 +18,14 @@ from nefia.tls.credentials import TlsFiles
 from tests.opened import Opened
 from tests.processes import free_ports
 from tests.tls.certificates import Recipe, bake, write
-from tests.waiting import until
+from tests.waiting import IN_GUEST, SLOWDOWN, until
 
 PATIENT = {"heartbeat_timeout": "3s", "election_timeout": "3s", "leader_lease": "1500ms"}
 """So that a busy machine does not cost a leader its lease: only what a test does to it might."""
-STOP_SECONDS = 15.0
-CALL_SECONDS = 15.0
+EMULATED = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "3s"}
+"""Every daemon has these in the guest of tests/kernel, whatever its test asks for."""
+STOP_SECONDS = 15.0 * SLOWDOWN
+CALL_SECONDS = 15.0 * SLOWDOWN
 
 
 class Daemon:
@@ -57,7 +59,7 @@ class Daemon:
             "bind_addr": address,
             "advertise_addr": address,
             "peers": [{"id": peer, "address": at} for peer, at in (peers or {}).items()],
-            "raft": raft or {},
+            "raft": (raft or {}) | (EMULATED if IN_GUEST else {}),
         }
         if tls is not None:
             paths = {"cert": tls.cert, "key": tls.key, "ca": tls.ca}
@@ -123,7 +125,7 @@ class Daemon:
         with AdminClient(self.socket) as client:
             return client.call(action, timeout=timeout, **params)
 
-    def ask(self, action: str, timeout: float = 1.0, **params: Any) -> dict[str, Any] | None:
+    def ask(self, action: str, timeout: float = SLOWDOWN, **params: Any) -> dict[str, Any] | None:
         """As `call`, but None where it fails."""
         try:
             return self.call(action, timeout=timeout, **params)

@@ -1,0 +1,79 @@
+"""Runs a shell script on Debian's own kernel, in qemu: software emulation, no network device."""
+
+from __future__ import annotations
+
+import fcntl
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.kernel.image import code_disk, debian, system_disk
+
+STATUS_LINE = "guest-exit-status "
+"""init.sh prints it after the job."""
+NO_STATUS = 99
+MACHINE = (
+    "-accel tcg,thread=multi -cpu qemu64 -smp 2 -m 3072 -device virtio-rng-pci "
+    "-nic none -display none -monitor none -no-reboot"
+)
+KERNEL_OPTIONS = (
+    "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=job.service "
+    "tsc=reliable clocksource=tsc"  # The kernel would otherwise choose the slow, emulated HPET.
+)
+
+
+def run_in_guest(job: str, seconds: float) -> int:
+    """Print the script's output and return its exit status. The guest's disks forget everything."""
+    with tempfile.TemporaryDirectory(prefix="nefia-guest-") as name:
+        code, console = code_disk(Path(name), job), Path(name) / "console"
+        with _only_guest():
+            qemu = _qemu((system_disk(), code), console)
+            status = _follow(["timeout", "--foreground", str(seconds), *qemu])
+        if status is not None:
+            return status
+        if console.exists():
+            print(console.read_text(errors="replace")[-4000:], file=sys.stderr)
+        print(f"The guest crashed, or took more than {seconds:g} s.", file=sys.stderr)
+        return NO_STATUS
+
+
+def _follow(argv: list[str]) -> int | None:
+    """Run qemu and print what it says, until the job's status comes."""
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(argv, text=True, errors="replace", **pipes) as qemu:
+        try:
+            for line in qemu.stdout:
+                if line.startswith(STATUS_LINE):
+                    return int(line.removeprefix(STATUS_LINE))
+                print(line, end="", flush=True)
+        finally:
+            qemu.terminate()
+    return None
+
+
+def _qemu(disks: tuple[Path, ...], console: Path) -> list[str]:
+    boot = debian() / "boot"
+    return [
+        "qemu-system-x86_64",
+        *MACHINE.split(),
+        *("-kernel", str(next(boot.glob("vmlinuz-*")))),
+        *("-initrd", str(next(boot.glob("initrd.img-*")))),
+        *("-append", KERNEL_OPTIONS),
+        *("-serial", f"file:{console}", "-serial", "stdio"),
+        *(w for disk in disks for w in ("-drive", f"file={disk},format=raw,if=virtio,snapshot=on")),
+    ]
+
+
+@contextmanager
+def _only_guest() -> Iterator[None]:
+    """Two guests would slow each other down until their leases run out."""
+    with (debian().parent / "guest.lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print("Waiting for another guest to end.", file=sys.stderr)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -1,0 +1,123 @@
+"""The guest's disks: a cached Debian system with nefia's dependencies, and the checkout's code."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from tests import ROOT
+from tools.debian_system import layer, system
+
+RELEASE, PYTHON = "bookworm", "3.11"
+PACKAGES = (
+    "linux-image-amd64 kmod systemd systemd-sysv udev dbus apparmor procps python3 python3-venv "
+    "wireguard-tools nftables iptables iproute2 conntrack conntrackd ethtool "
+    "iputils-ping iputils-arping tcpdump curl nginx-light"
+)
+UNUSED_MODULES = (
+    "sound",
+    "drivers/gpu",
+    "drivers/media",
+    "drivers/net/ethernet",
+    "drivers/net/wireless",
+)
+SMALL_INITRD = """
+mkdir -p "$1/etc/initramfs-tools/conf.d" "$1/usr/share/initramfs-tools/modules.d"
+echo MODULES=list > "$1/etc/initramfs-tools/conf.d/small"
+printf "virtio_pci\\nvirtio_blk\\next4\\ncrc32c_generic\\n" \
+> "$1/usr/share/initramfs-tools/modules.d/guest"
+"""
+TEST_PACKAGES = ("pytest", "pytest-timeout", "pytest-trio", "hypothesis")
+SITE_PACKAGES = f"opt/venv/lib/python{PYTHON}/site-packages"
+CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "fixtures")
+
+FILES = {
+    f"{SITE_PACKAGES}/checkout.pth": "/opt/src\n",
+    "etc/hostname": "guest\n",
+    "etc/hosts": "127.0.0.1 localhost guest\n::1 localhost\n",
+    "etc/resolv.conf": "",
+    "etc/systemd/system/job.service": """\
+[Unit]
+Wants=dbus.service
+After=dbus.service
+FailureAction=poweroff-immediate
+
+[Service]
+ExecStart=sh -ec 'mount --mkdir /dev/vdb /opt/src; exec sh /opt/src/tests/kernel/init.sh'
+Delegate=yes
+TasksMax=infinity
+""",
+}
+"""The guest boots into job.service. The rest is in init.sh, which needs no new disk."""
+SETUP = """
+python3 -m venv --without-pip /opt/venv
+python3 -m compileall -q -j0 /opt/venv
+printf '#!/opt/venv/bin/python\\nfrom nefia.cli import main\\nmain()\\n' > /usr/local/bin/nefia
+printf '#!/bin/sh\\nexec /opt/venv/bin/python -m pytest "$@"\\n' > /usr/local/bin/pytest
+chmod +x /usr/local/bin/nefia /usr/local/bin/pytest
+systemd-machine-id-setup
+systemctl --quiet disable nginx conntrackd
+"""
+
+
+def debian() -> Path:
+    """The root directory of Debian with its own kernel."""
+    return system(
+        RELEASE,
+        f"--include={','.join(PACKAGES.split())}",
+        *(f"--dpkgopt=path-exclude=/lib/modules/*/kernel/{each}/*" for each in UNUSED_MODULES),
+        f"--essential-hook={SMALL_INITRD}",
+    )
+
+
+def system_disk() -> Path:
+    """Debian with nefia's dependencies. The disk is built again only when those change."""
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    packages = (*dependencies, *TEST_PACKAGES)
+    base, recipe = debian(), repr((packages, FILES, SETUP))
+    disk = base.with_name(f"{base.name}-{hashlib.sha256(recipe.encode()).hexdigest()[:8]}.img")
+    if not disk.exists():
+        with tempfile.TemporaryDirectory(dir=base.parent) as name:
+            root, unfinished = Path(name) / "root", Path(name) / "disk"
+            with layer(base, root):
+                _install(root, packages)
+                _make_disk(root, unfinished, "3G")
+            unfinished.rename(disk)
+    return disk
+
+
+def _install(root: Path, packages: tuple[str, ...]) -> None:
+    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile")
+    for_guest = (f"--python-version={PYTHON}", "--only-binary=:all:", "--root-user-action=ignore")
+    subprocess.run([*pip, *for_guest, "--target", root / SITE_PACKAGES, *packages], check=True)
+    for name, text in FILES.items():
+        (root / name).unlink(missing_ok=True)  # It may be a link that leads out of `root`.
+        (root / name).write_text(text)
+    subprocess.run(["chroot", root, "sh", "-ec", SETUP], check=True)
+
+
+def code_disk(directory: Path, job: str) -> Path:
+    """A new disk in `directory` with the checkout as it is, and `job` as the script to run."""
+    root, disk = directory / "root", directory / "code.img"
+    with layer(debian(), root):
+        code = root / "opt/src"
+        for name in CODE:
+            shutil.copytree(ROOT / name, code / name, ignore=shutil.ignore_patterns("__pycache__"))
+        for name in ("pyproject.toml", "README.md"):
+            shutil.copy(ROOT / name, code)
+        (code / "job").write_text(job)
+        # The guest would take ten times as long. pytest compiles the test files by itself.
+        compile_all = ("python3", "-m", "compileall", "-q", "-x", "/test_", "/opt/src")
+        subprocess.run(["chroot", root, *compile_all], check=True)
+        _make_disk(code, disk, "256M")
+    return disk
+
+
+def _make_disk(content: Path, disk: Path, size: str) -> None:
+    argv = ["mke2fs", "-q", "-t", "ext4", "-d", content, disk, size]
+    subprocess.run(argv, check=True, stdout=subprocess.DEVNULL)
