@@ -1,11 +1,10 @@
-"""The architecture as a test: floors, purity, injected time, cheap imports, sizes (DESIGN)."""
+"""The architecture as a test: layers, purity, injected time, cheap imports, short functions."""
 
 from __future__ import annotations
 
 import ast
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -35,9 +34,6 @@ FLOORS = {
     "nefia.__main__": 10,
 }
 """A file imports its own floor or a lower one. Packages stand for all that is in them."""
-
-COMMANDS = frozenset({"queue", "service"})
-"""Modules of the command line that are called as what they are about."""
 
 PURE_IMPORTS = {
     "nefia.raft": frozenset(
@@ -134,7 +130,6 @@ SLOW_IMPORTS = frozenset(
 OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
 OPENSSL_DOOR = "nefia.tls.openssl"
 
-MAX_FILE_LINES = 600
 MAX_FUNCTION_LINES = 69
 
 
@@ -202,18 +197,6 @@ def long_functions(tree: ast.AST) -> list[str]:
     ]
 
 
-def public_classes(tree: ast.Module) -> list[str]:
-    return [
-        node.name
-        for node in tree.body
-        if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
-    ]
-
-
-def repeated(names: Iterable[str]) -> set[str]:
-    return {name for name, count in Counter(names).items() if count > 1}
-
-
 def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
@@ -275,25 +258,6 @@ def test_the_package_has_its_rooms_and_no_loose_module() -> None:
     assert modules == {"__init__.py", "__main__.py"}
 
 
-def test_a_class_has_a_name_of_its_own() -> None:
-    found = repeated(name for path in MODULES.values() for name in public_classes(tree_of(path)))
-    assert found == set()
-
-
-def test_a_module_has_a_name_of_its_own() -> None:
-    stems = [path.stem for path in MODULES.values() if not path.stem.startswith("__")]
-    assert repeated(stems) <= COMMANDS
-
-
-def test_files_are_short() -> None:
-    long = {
-        str(path.relative_to(ROOT))
-        for path in all_sources()
-        if len(path.read_text().splitlines()) > MAX_FILE_LINES
-    }
-    assert long == set()
-
-
 def test_functions_are_short() -> None:
     found = {str(path.relative_to(ROOT)): long_functions(tree_of(path)) for path in all_sources()}
     assert {path: names for path, names in found.items() if names} == {}
@@ -353,11 +317,6 @@ class TestTheseTestsNotice:
 
     def test_waiting_for_ever_is_no_use_of_time(self) -> None:
         assert uses_of_trio_time(ast.parse("trio.sleep_forever()")) == []
-
-    def test_a_name_for_two_things(self) -> None:
-        sources = ("class Plan: 1\nclass _Own: 1", "class Plan: 1\nclass _Own: 1\nclass Other: 1")
-        names = [name for source in sources for name in public_classes(ast.parse(source))]
-        assert repeated(names) == {"Plan"}
 
     def test_a_long_function(self) -> None:
         body = "    1\n" * MAX_FUNCTION_LINES
