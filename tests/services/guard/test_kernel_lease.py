@@ -74,6 +74,13 @@ table inet nefia_wg0 {
 	}
 }
 """
+SOURCE_RULES = """
+		udp sport 51820 %(ip)s saddr set %(source)s
+	}
+
+	chain source {
+		type nat hook postrouting priority -199; policy accept;
+		udp sport 51820 %(ip)s saddr %(source)s snat %(ip)s to %(source)s"""
 
 
 @needs_hosts
@@ -81,8 +88,8 @@ table inet nefia_wg0 {
     ("source", "rule"),
     [
         (None, ""),
-        ("192.0.2.10", "\n\t\tudp sport 51820 ip saddr set 192.0.2.10"),
-        ("2001:db8::10", "\n\t\tudp sport 51820 ip6 saddr set 2001:db8::10"),
+        ("192.0.2.10", SOURCE_RULES % {"ip": "ip", "source": "192.0.2.10"}),
+        ("2001:db8::10", SOURCE_RULES % {"ip": "ip6", "source": "2001:db8::10"}),
     ],
 )
 def test_nft_reads_back_what_was_meant(host: Host, source: str | None, rule: str) -> None:
@@ -144,8 +151,8 @@ def test_a_stop_between_the_look_at_the_clock_and_the_message_gains_nothing(host
     late = """
 end = now() + 5
 times = iter([end - 5, end + 1])
-from nefia.services.guard import kernel_lease
-kernel_lease.boottime = lambda: next(times)
+from nefia.services.guard import nftables
+nftables.boottime = lambda: next(times)
 lease.renew(end)
 """
     perform(host, late)

@@ -15,7 +15,7 @@ import pytest
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import read_hub
 from nefia.services.guard import wireguard
-from nefia.services.guard.kernel_lease import KernelLease, removal
+from nefia.services.guard.kernel_lease import KernelLease, LeaseMessages
 from nefia.services.guard.kinds import cleaning_of
 from nefia.services.guard.netlink import Netlink, delete_link
 from nefia.services.guard.plan import Do, Plan, Run, Step
@@ -330,7 +330,7 @@ def test_without_its_file_a_link_goes_all_the_same(
     for step in cleaning_of(config).leftovers:
         assert isinstance(step, Do)
         step.action()
-    assert removed == [delete_link("wg0"), removal("wg0")]
+    assert removed == [delete_link("wg0"), LeaseMessages("wg0", PORT, None).remove]
 
 
 class NoNetfilter:
