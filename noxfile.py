@@ -160,6 +160,14 @@ def machines(session: nox.Session) -> None:
 
 
 @nox.session
+def kernel(session: nox.Session) -> None:
+    """The tunnel, address, lease and conntrack tests on Debian's own kernel, in qemu. As root, with
+    mmdebstrap; the arguments are pytest's, or `--shell COMMAND` (docs/kernel-tests.md)."""
+    session.install("-e", ".")
+    session.run("python", "-m", "tests.kernel", *session.posargs)
+
+
+@nox.session
 def build(session: nox.Session) -> None:
     """The sdist and the wheel, in dist/."""
     session.install("build")
