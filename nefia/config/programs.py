@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
-from nefia.config.keys import Texts, settings_of
+from nefia.config.keys import TEXT, Texts, settings_of
 from nefia.config.reactor import ExecConfig, ReactorConfig
 from nefia.config.schema import Config, ServiceConfig
 from nefia.config.services import FLOWS_NEED, WireguardConfig, with_flows
@@ -59,7 +59,7 @@ def run_by(service: ServiceConfig) -> Iterator[tuple[str, str]]:
 
 def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
     for name, each in settings_of(type(service)).items():
-        if isinstance(each.kind, Texts):
+        if isinstance(each.kind, Texts) and each.kind.of is TEXT:
             yield name, getattr(service, name)
     match service:
         case WireguardConfig():
