@@ -7,7 +7,7 @@ everything heavier is imported where it is used. The names for programs that emb
 
 from importlib import import_module
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 _HOMES = {
     "BootClock": "nefia.base.clock",
