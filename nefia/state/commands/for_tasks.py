@@ -116,6 +116,16 @@ class ClaimTasks(Command, frozen=True, tag=6):
         return self.lease_ms > 0
 
 
+class ClaimOldestTasks(ClaimTasks, frozen=True, tag=45):
+    """A claim that takes the oldest tasks of the highest priority, whichever queue they are in.
+
+    The queues do not take turns, so `rotation` has no effect.
+    """
+
+    action = "queue_claim_oldest"
+    level = 3
+
+
 class ExtendTask(Command, frozen=True, tag=7):
     action = "queue_extend"
     ends_later = True
