@@ -20,6 +20,7 @@ from attrs import frozen
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
+from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, Reply, Shown, Stream
 from nefia.admin.rows import Access
@@ -31,6 +32,7 @@ from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
     NoLeader,
+    NotInitialized,
     NotLeader,
     OutcomeUnknown,
     TLSFailed,
@@ -40,12 +42,14 @@ from nefia.node.node import Node
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.commands import (
     ApplicationCommand,
+    ClaimOldestTasks,
     ClaimTasks,
     Command,
     EndRestore,
     OpenSession,
     PushTasks,
 )
+from nefia.state.limits import MAX_PAGE_QUEUES
 from nefia.state.machine import Machine
 from nefia.state.records import (
     ApplicationOutcome,
@@ -61,8 +65,10 @@ from nefia.state.replacing import decode_step
 SESSION_ID_BYTES = 8
 MEMBERSHIP_SECONDS = 120.0
 """A leader's longest answer to a membership request: dial, add, catch up, promote."""
-SLOW_ACTIONS = frozenset({"transfer_leader", "drain", "service_stop", "service_start"})
-"""They wait for services that start or stop."""
+SLOW_ACTIONS = frozenset(
+    {"add_peer", "remove_peer", "transfer_leader", "drain", "service_stop", "service_start"}
+)
+"""They wait for a node that catches up, or for services that start or stop."""
 CLAIM_SECONDS = 15.0
 """What a claim may take besides its wait."""
 NEXT_LEADER_SECONDS = 0.05
@@ -78,6 +84,11 @@ milliseconds, and heartbeats have to come between."""
 LOOKS_A_ROUND = 16
 """The same of this node's own status, in its own line: a load balancer waits for no lists."""
 
+MAX_STATS_BYTES = MAX_LINE_BYTES - 4096
+"""The statistics in one answer. The rest of the line is for `seq` and the cursor."""
+
+_StatsPage: TypeAlias = tuple[dict[str, Any], str | None]
+"""Statistics by the name of the queue, and the cursor if more queues follow."""
 Invite: TypeAlias = Callable[[str], Awaitable[dict[str, Any]]]
 _Perform: TypeAlias = Callable[[AdminRequest], Awaitable[dict[str, Any]]]
 
@@ -116,6 +127,7 @@ class Actions:
         self._rotations = lru_cache(MAX_ROTATIONS)(lambda *hosts: count(next(begun)))
         self._reads = trio.Semaphore(READS_A_ROUND)
         self._statistics = Allowance(0)
+        self._one_long_answer = trio.Lock()  # bounds the memory of unfinished statistics
         self._looks = trio.Semaphore(LOOKS_A_ROUND)
 
     def handle(
@@ -211,7 +223,12 @@ class Actions:
 
     async def service_list(self, request: AdminRequest) -> dict[str, Any]:
         if request.consistency == "linearizable":
-            self._node.replica.require_leader()
+            try:
+                self._node.replica.require_leader()
+            except (NotLeader, NoLeader, NotInitialized):
+                if _asks_for_the_leader(request):
+                    raise
+                request = replace(request, consistency="local")
         node_id = self._node.replica.raft.node_id
         return _read(request, {"node_id": node_id, "services": self._node.services.status()})
 
@@ -380,14 +397,40 @@ class Actions:
     async def queue_stats(self, request: AdminRequest) -> dict[str, Any]:
         await self._statistics.renewed()  # a page of them is the longest of all answers to make
         machine = await self._machine(request)
-        views, params = self._views(), request.params
-        found = machine.queue_stats(params.queue, params.limit + 1, params.cursor)
+        params = request.params
+        limit = params.limit or MAX_PAGE_QUEUES
+        queues, cursor = self._stats_page(machine, params.queue, limit, params.cursor)
+        if cursor is not None and params.limit is None:
+            del queues, machine  # many requests may wait here
+            queues, cursor = await self._all_stats(params.cursor)
+        return _read(request, {"queues": queues, "cursor": cursor})
+
+    def _stats_page(self, machine: Machine, queue: str, limit: int, cursor: str) -> _StatsPage:
+        views = self._views()
+        found = machine.queue_stats(queue, limit + 1, cursor)
         page = {
             name: views.stats(stats, machine.queue_rates(name))
-            for name, stats in islice(found.items(), params.limit)
+            for name, stats in islice(found.items(), limit)
         }
-        cursor = max(page) if len(found) > len(page) else None
-        return _read(request, {"queues": page, "cursor": cursor})
+        return page, max(page) if len(found) > len(page) else None
+
+    async def _all_stats(self, cursor: str) -> _StatsPage:
+        """As many queues as fit into one answer, counted a page in each turn."""
+        queues: dict[str, Any] = {}
+        room_bytes = MAX_STATS_BYTES
+        async with self._one_long_answer:
+            while True:
+                await self._statistics.renewed()
+                machine = await self._node.replica.applier.whole()
+                page, following = self._stats_page(machine, "", MAX_PAGE_QUEUES, cursor)
+                for name, stats in page.items():
+                    room_bytes -= len(json_bytes({name: stats})) - 1  # a comma in place of braces
+                    if room_bytes < 0:
+                        return queues, max(queues)
+                    queues[name] = stats
+                if following is None:
+                    return queues, None
+                cursor = following
 
     # Watching.
 
@@ -438,6 +481,12 @@ def _to_pass_on(request: AdminRequest, **changed: str) -> dict[str, Any]:
     given = request.raw.items()
     passed = {name: Raw(json_bytes(v)) for name, v in given if name not in ("seq", "forward")}
     return passed | changed
+
+
+def _asks_for_the_leader(request: AdminRequest) -> bool:
+    """Whether the client has said that it wants the leader's answer, and not this node's."""
+    was_forwarded = isinstance(client_who_asks(), str)
+    return request.forward or was_forwarded or "consistency" in request.raw
 
 
 def _patience_seconds(request: AdminRequest) -> float | None:
@@ -495,7 +544,9 @@ def _apply(actions: Actions, request: AdminRequest) -> Command:
 
 def _claim(actions: Actions, request: AdminRequest) -> ClaimTasks:
     params = request.params
-    return ClaimTasks(
+    # Within one queue both orders are the same, and the plain claim needs no new feature level.
+    kind = ClaimOldestTasks if params.order == "oldest" and not params.queue else ClaimTasks
+    return kind(
         worker=params.worker,
         queue=params.queue,
         host=params.host,

@@ -153,7 +153,7 @@ def parse_request(line: bytes | None) -> AdminRequest | BadLine:
         return BadLine(None, error)
     if brackets(line) > MAX_CONTAINERS and containers(line) > MAX_CONTAINERS:
         most = f"the line has more than {MAX_CONTAINERS} arrays and objects"
-        return BadLine(None, TooLarge(most, hint="send such data as a string"))
+        return BadLine(_seq_alone(line), TooLarge(most, hint="send such data as a string"))
     for decode in _DECODERS:
         try:
             decoded = decode(line)
@@ -190,6 +190,18 @@ def _seq_in(line: bytes) -> Seq:
         raw = json.loads(line)
         return _seq_of(raw) if isinstance(raw, dict) else None
     except (ValueError, RecursionError, InvalidArgument):
+        return None
+
+
+class _OnlySeq(Struct, gc=False):
+    seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
+
+
+def _seq_alone(line: bytes) -> Seq:
+    """The same for a line that is too costly to decode: all other values are skipped."""
+    try:
+        return msgspec.json.decode(line, type=_OnlySeq).seq
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return None
 
 

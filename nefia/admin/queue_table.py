@@ -168,9 +168,7 @@ QUEUE_ACTIONS = (
         '`{"task": {...} or null}`, with `limit` `{"tasks": [...]}`',
         (
             Parameter("worker", NAME, "Who will do it."),
-            Parameter(
-                "queue", QUEUE_OR_ANY, "Only of this queue; empty: of all in turn.", default=""
-            ),
+            Parameter("queue", QUEUE_OR_ANY, "Only of this queue; empty: of any.", default=""),
             Parameter(
                 "host",
                 TEXT,
@@ -182,6 +180,13 @@ QUEUE_ACTIONS = (
                 BOOLEAN,
                 "With `host`, also tasks that are for no host; without, only those.",
                 default=False,
+            ),
+            Parameter(
+                "order",
+                one_of("fair", "oldest"),
+                "Without `queue`, among tasks of the highest priority: `fair` has the queues take "
+                "turns, `oldest` takes the oldest task of any queue (feature level 3).",
+                default="fair",
             ),
             _LEASE,
             Parameter(
@@ -296,7 +301,14 @@ QUEUE_ACTIONS = (
         '"done", "failed"}}}, "cursor"}`',
         (
             Parameter("queue", TEXT, "Only this queue.", default=""),
-            *paging("Queues, by their names,", limits.MAX_PAGE_QUEUES, limits.MAX_PAGE_QUEUES),
+            Parameter(
+                "limit",
+                whole_number(1, limits.MAX_PAGE_QUEUES),
+                "Queues in a page, by their names. Without it, all that fit into an answer (about "
+                "4,000); `cursor` is null if those are all.",
+                default=None,
+            ),
+            Parameter("cursor", TEXT, "That of the page before, for the next.", default=""),
         ),
     ),
 )

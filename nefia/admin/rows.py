@@ -31,7 +31,7 @@ class Access(Enum):
     NODE = "about this node or its membership view"
     READ = "reads the shared state, or what the leader runs"
     CHANGE = "changes the shared state, the services or who leads; for the leader only"
-    MEMBERS = "changes the members; for the leader only, and asked there"
+    MEMBERS = "changes the members; for the leader only"
 
 
 _REQUEST_ID = Parameter(
@@ -53,7 +53,16 @@ COMMON: dict[Access, tuple[Parameter, ...]] = {
         _FORWARD,
     ),
     Access.CHANGE: (_REQUEST_ID, _FORWARD),
-    Access.MEMBERS: (_REQUEST_ID,),
+    Access.MEMBERS: (
+        _REQUEST_ID,
+        Parameter(
+            "forward",
+            BOOLEAN,
+            "A follower passes it on to the leader. With TLS the leader refuses (`permission`) a "
+            "forwarded change that has `force`, `revoke`, `first_second` or `preflight: false`.",
+            default=False,
+        ),
+    ),
 }
 
 
@@ -92,15 +101,13 @@ class Action:
 DEFAULT_PAGE_RECORDS = 100
 
 
-def paging(
-    what: str, most: int = limits.MAX_PAGE_RECORDS, default: int = DEFAULT_PAGE_RECORDS
-) -> tuple[Parameter, ...]:
+def paging(what: str) -> tuple[Parameter, ...]:
     return (
         Parameter(
             "limit",
-            whole_number(1, most),
+            whole_number(1, limits.MAX_PAGE_RECORDS),
             f"{what} in a page, which ends early at 512 KiB.",
-            default=default,
+            default=DEFAULT_PAGE_RECORDS,
         ),
         Parameter("cursor", TEXT, "That of the page before, for the next.", default=""),
     )

@@ -118,8 +118,7 @@ ACTIONS: dict[str, Action] = {
                 Parameter(
                     "invitation",
                     TEXT,
-                    "From the member that has invited the node, signed with the authority's key; "
-                    "others pass on no addition.",
+                    "From the member that has invited the node, signed with the CA key.",
                     default="",
                 ),
                 Parameter(
@@ -222,7 +221,8 @@ ACTIONS: dict[str, Action] = {
         Action(
             "service_list",
             Access.READ,
-            "The leader's services; with `local`, what this node has of them.",
+            "The leader's services. With `local`, and on a follower that is asked with neither "
+            "`forward` nor `consistency`, their states on this node.",
             '`{"node_id", "services": [{"name", "kind", "state", "since_ms", "term", "error", '
             '"failures"}]}`, as they are on that node',
         ),
@@ -347,3 +347,13 @@ ASKED_BY_MEMBERS = frozenset(
 )
 """All that one member does for another: what clients may forward, and what a leader says of
 itself."""
+
+
+def overrides_checks(action: str, params: Any) -> bool:
+    """Whether a change of members skips one of the leader's checks or locks certificates out.
+
+    With TLS no member may ask another for such a change, since its key may have been stolen.
+    """
+    if action == "add_peer":
+        return bool(params.first_second or not params.preflight)
+    return action == "remove_peer" and bool(params.force or params.revoke)

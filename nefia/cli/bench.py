@@ -44,6 +44,7 @@ from nefia.cli.framework import (
     NefiaCommand,
     Setup,
     duration,
+    forward_option,
     output_option,
     pass_setup,
     timeout_option,
@@ -193,6 +194,7 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
     metavar="NAME",
     help="Where the tasks go; no worker gets them.",
 )
+@forward_option
 @timeout_option
 @output_option
 @pass_setup

@@ -229,7 +229,7 @@ def add_peer(
     with Spinner(f"adding {node_id}", lambda: _progress_of(setup, node_id)):
         result = setup.change(
             "add_peer",
-            forward=False,
+            forward=setup.forward,
             id=node_id,
             addr=addr,
             preflight=False if no_preflight else None,
@@ -307,7 +307,7 @@ def remove_peer(
     """Remove a member."""
     result = setup.change(
         "remove_peer",
-        forward=False,
+        forward=setup.forward,
         id=node_id,
         force=force or None,
         revoke=revoke or None,

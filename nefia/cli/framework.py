@@ -52,6 +52,7 @@ class Setup:
 
     config: str | None = None
     state_dir: str | None = None
+    forward: bool = False
 
     def socket_path(self) -> Path:
         """Raises InvalidConfiguration or Permission for a file that does not say where."""
@@ -147,6 +148,10 @@ def _remember(context: click.Context, parameter: click.Parameter, value: str | N
         if context.resilient_parsing:  # a shell that completes passes words on as they were typed
             value = os.path.expanduser(value)
         setattr(context.ensure_object(Setup), str(parameter.name), value)
+
+
+def _remember_forward(context: click.Context, parameter: click.Parameter, value: bool) -> None:
+    context.ensure_object(Setup).forward = value
 
 
 def _global_options() -> list[click.Parameter]:
@@ -308,6 +313,12 @@ output_option = click.option(
     help="How to print the answer.",
 )
 
+# A follower passes every change on by itself, except for a change of members, which needs this
+# flag. The other commands accept it for the scripts that give it.
+forward_option = click.option(
+    "--forward", is_flag=True, hidden=True, expose_value=False, callback=_remember_forward
+)
+
 
 def reading(function: F) -> F:
     """Options of a command that reads: `form`, `timeout`."""
@@ -330,7 +341,7 @@ def changing(function: F) -> F:
     request_id = click.option(
         "--request-id", metavar="ID", help="Repeat a change whose outcome is not known."
     )
-    return request_id(timeout_option(function))
+    return forward_option(request_id(timeout_option(function)))
 
 
 def changing_state(function: F) -> F:

@@ -114,8 +114,11 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
 
 @queue.command()
 @click.option("--worker", help="Who will do it. Else this host and process.")
+@click.option("--queue", shell_complete=queue_names, help="Only of this queue. Else of any.")
 @click.option(
-    "--queue", shell_complete=queue_names, help="Only of this queue. Else of all in turn."
+    "--order",
+    type=click.Choice(["fair", "oldest"]),
+    help="Without --queue: the queues take turns (fair, the default), or the oldest task is first.",
 )
 @click.option("--host", help="Only tasks for this host.")
 @click.option(

@@ -21,6 +21,7 @@ from nefia.cli.framework import (
     Group,
     NefiaCommand,
     Setup,
+    forward_option,
     output_option,
     pass_setup,
     timeout_option,
@@ -97,6 +98,7 @@ def inspect(file: Path, form: str) -> None:
 @_FILE
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--force", is_flag=True, help="Even if the snapshot is of another cluster.")
+@forward_option
 @timeout_option
 @pass_setup
 def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float | None) -> None:

@@ -35,7 +35,7 @@ from nefia.admin.protocol import (
 )
 from nefia.admin.returning import Returns
 from nefia.admin.server import serve_admin
-from nefia.admin.table import ASKED_BY_MEMBERS
+from nefia.admin.table import ASKED_BY_MEMBERS, overrides_checks
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
     DataDamaged,
@@ -322,15 +322,21 @@ class Daemon:
         """The answer to a request that another member has passed on (SPEC 7)."""
         request = parse_request(line)
         if isinstance(request, AdminRequest) and not self._may_be_asked(request):
-            why = f"no member can ask another for {request.action}; it is asked on the node itself"
-            return encode_error(request.seq, PermissionRefused(why))
+            why = f"no member can ask another for {request.action}"
+            if request.action in ASKED_BY_MEMBERS:
+                why += " in a way that skips a check or locks out certificates"
+            hint = f"run it on {self._config.node_id} itself"
+            return encode_error(request.seq, PermissionRefused(why, hint=hint))
         return await self._answer(request)
 
     def _may_be_asked(self, request: AdminRequest) -> bool:
         """By a member: what a client may forward, and the addition of who was invited."""
-        if request.action != "add_peer" or self._rotation is None:
-            return request.action in ASKED_BY_MEMBERS
         params = request.params
+        if self._rotation is None:
+            return request.action in ASKED_BY_MEMBERS
+        if request.action != "add_peer" or not params.invitation:
+            is_checked = not overrides_checks(request.action, params)
+            return request.action in ASKED_BY_MEMBERS and is_checked
         return self._rotation.vouches(
             params.invitation,
             cluster_id=self.node.cluster_id,

@@ -79,7 +79,7 @@ async def test_stats_of_many_queues_come_in_pages(node: Node) -> None:
     found: list[str] = []
     cursor = ""
     while cursor is not None:
-        page = await ask(node, "queue_stats", cursor=cursor)
+        page = await ask(node, "queue_stats", cursor=cursor, limit=MAX_PAGE_QUEUES)
         assert len(page["queues"]) <= MAX_PAGE_QUEUES
         found += page["queues"]
         cursor = page["cursor"]

@@ -234,6 +234,9 @@ DryRun: TypeAlias = Annotated[
 Reason: TypeAlias = Annotated[
     str | None, Field(description="Why, for the cluster's history and the log.")
 ]
+Forward: TypeAlias = Annotated[
+    bool, Field(description="If this node is a follower, have it pass the change on to the leader.")
+]
 Wait: TypeAlias = Annotated[
     bool,
     Field(description="Answer only when it is a voter, for at most a minute; it goes on anyway."),

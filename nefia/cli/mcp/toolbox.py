@@ -30,6 +30,7 @@ from nefia.cli.mcp.models import (
     DryRun,
     EventList,
     Force,
+    Forward,
     Limit,
     Local,
     Members,
@@ -167,6 +168,7 @@ class Tools:
         addr: Address,
         wait: Wait = True,
         dry_run: DryRun = False,
+        forward: Forward = False,
         reason: Reason = None,
     ) -> Added:
         """Add a node to the cluster, or change the address of a member.
@@ -175,6 +177,7 @@ class Tools:
         caught up. Its daemon must run. Repeating it changes nothing.
         """
         params = {"id": id, "addr": addr, "wait": wait, "dry_run": dry_run}
+        params["forward"] = forward or None
         answer = await self.door.ask("add_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
         return Added(**answer)
 
@@ -183,13 +186,14 @@ class Tools:
         id: NodeId,  # noqa: A002
         force: Force = False,
         dry_run: DryRun = False,
+        forward: Forward = False,
         reason: Reason = None,
     ) -> Changed:
         """Remove a member from the cluster for good; a removed leader hands over.
 
         Refused where it would cost the cluster its majority. Use dry_run first.
         """
-        params = {"id": id, "force": force, "dry_run": dry_run}
+        params = {"id": id, "force": force, "dry_run": dry_run, "forward": forward or None}
         answer = await self.door.ask("remove_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
         return Changed(**answer)
 
