@@ -11,8 +11,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.hosts import Host
+from tests.waiting import SLOWDOWN
 
-SAMPLE_SECONDS = 0.01
+SAMPLE_SECONDS = 0.01 * SLOWDOWN
 """An overlap that is shorter may go unseen."""
 
 

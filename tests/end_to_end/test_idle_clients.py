@@ -1,0 +1,18 @@
+"""A new hub reaches clients that send nothing, despite masquerading and a default-drop firewall.
+
+tests/kernel has the same on the kernel's WireGuard, and tests/trials/idle_clients.py the durations.
+"""
+
+import pytest
+
+from tests.end_to_end.cluster import PATIENT
+from tests.end_to_end.vpn import Vpn
+from tests.end_to_end.vpn_network import needs_vpn
+
+pytestmark = [pytest.mark.netns, needs_vpn]
+
+
+def test_a_new_hub_calls_idle_clients(place):
+    with Vpn(place, raft=PATIENT) as vpn:
+        vpn.fail_over("switchover")
+        vpn.fail_over("kill")
