@@ -44,6 +44,7 @@ def _claim(command: Command, task: int) -> int:
 _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
     commands.ClaimTasks: _claim,
+    commands.ClaimOldestTasks: _claim,
     commands.ReleaseClaim: _claim,
     commands.RestorePart: lambda part, _: (
         1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES

@@ -118,6 +118,7 @@ class Machine:
             commands.CloseSession: self._sessions.close,
             PushTasks: queue.push,
             commands.ClaimTasks: queue.claim,
+            commands.ClaimOldestTasks: queue.claim,
             commands.ExtendTask: queue.extend,
             commands.AckTask: queue.ack,
             commands.FailTask: queue.fail,

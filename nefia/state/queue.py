@@ -64,6 +64,7 @@ from nefia.state.task_index import (
     READY,
     TaskIndex,
     next_to_claim,
+    oldest_to_claim,
     turn_ms,
     turn_number,
 )
@@ -210,7 +211,10 @@ class Queue:
         claimed: list[Task] = []
         claimed_bytes = 0
         for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
-            number = next_to_claim(among, command.rotation + taken)
+            if isinstance(command, commands.ClaimOldestTasks):
+                number = oldest_to_claim(among)
+            else:
+                number = next_to_claim(among, command.rotation + taken)
             if number is None:
                 break
             task = self.table[number]

@@ -61,7 +61,7 @@ class Requests:
                 "allowed.",
             )
         if first.fingerprint == fingerprint(command):
-            if type(command) is ClaimTasks and not first.repeated:
+            if isinstance(command, ClaimTasks) and not first.repeated:
                 assert number is not None
                 self.table.put(number, replace(first, repeated=True), first)
             return first.outcome

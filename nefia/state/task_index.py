@@ -8,7 +8,7 @@ either, or that of no host: each filter is one shelf. nefia's own queues are not
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from typing import TypeAlias
 
@@ -317,13 +317,15 @@ class Shelf:
 class Lines:
     """The numbers of a shelf's ready tasks: `all`, and `by_line`, whose keys are in `order`."""
 
-    __slots__ = ("all", "by_line", "order")
+    __slots__ = ("_by_rank", "all", "by_line", "order")
 
     def __init__(self) -> None:
         self.all = NumberSet()
         self.by_line: dict[Line, NumberSet] = {}
         """None is empty."""
         self.order: SortedList[Line] = SortedList()
+        self._by_rank: dict[int, NumberSet] | None = None
+        """The numbers by the first item of their line. Kept only once `oldest` has needed it."""
 
     def __len__(self) -> int:
         return len(self.all)
@@ -335,6 +337,8 @@ class Lines:
             self.order.add(line)
         numbers.add(block, bits)
         self.all.add(block, bits)
+        if self._by_rank is not None:
+            self._by_rank.setdefault(line[0], NumberSet()).add(block, bits)
 
     def remove(self, line: Line, block: int, bits: int) -> None:
         numbers = self.by_line[line]
@@ -343,6 +347,29 @@ class Lines:
         if not numbers:
             del self.by_line[line]
             self.order.remove(line)
+        if self._by_rank is not None:
+            self._by_rank[line[0]].remove(block, bits)
+            if not self._by_rank[line[0]]:
+                del self._by_rank[line[0]]
+
+    def oldest(self) -> tuple[int, int]:
+        """The rank of the highest priority and the number of its oldest task. Not when empty."""
+        best = self.order[0][0]
+        if best == self.order[-1][0]:
+            return best, self.all.first()
+        if self._by_rank is None:
+            self._by_rank = {}
+            for (rank, _), numbers in self.by_line.items():
+                merged = self._by_rank.setdefault(rank, NumberSet())
+                for block, bits in numbers.blocks():
+                    merged.add(block, bits)
+        return best, self._by_rank[best].first()
+
+
+def oldest_to_claim(among: Sequence[Lines]) -> int | None:
+    """The number of the oldest task of the highest priority, whichever queue it is in."""
+    candidates = [lines.oldest() for lines in among if lines.by_line]
+    return min(candidates)[1] if candidates else None
 
 
 def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
@@ -383,6 +410,10 @@ class NumberSet:
 
     def __iter__(self) -> Iterator[int]:
         return self.above(-1)
+
+    def blocks(self) -> Iterable[tuple[int, int]]:
+        """Each block with its bits, as `add` takes them."""
+        return self._blocks.items()
 
     def add(self, block: int, bits: int) -> None:
         """None of the numbers is in the set yet."""

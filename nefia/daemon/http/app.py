@@ -25,6 +25,7 @@ from nefia.admin.why import Status, degradations, explain, services_down
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.turns import Allowance
 from nefia.daemon.http.metrics import Meters
+from nefia.state.limits import MAX_PAGE_QUEUES
 
 UNAVAILABLE = 503
 UNCACHED = {"Cache-Control": "no-store"}
@@ -85,7 +86,7 @@ def _metrics(source: Source, meters: Meters) -> Endpoint:
         stats: dict[str, Any] = {"queues": {}, "cursor": None}
         with suppress(NefiaError):  # what is not known now is not shown
             status = await source.status()
-            stats = await source.ask("queue_stats", consistency="local")
+            stats = await source.ask("queue_stats", consistency="local", limit=MAX_PAGE_QUEUES)
             if status["is_leader"]:  # else it would ask another node
                 members = (await source.ask("members"))["members"]
         await scrapes.renewed()
@@ -223,7 +224,7 @@ class Source:
             return Overview(problems=(f"{error.code}: {error.message}",))
         local = {"consistency": "local"}
         view = await part("members") if status["state"] != "Uninitialized" else {}
-        queues = await part("queue_stats", **local)
+        queues = await part("queue_stats", limit=MAX_PAGE_QUEUES, **local)
         if last := queues.get("cursor"):
             problems.append(f'there are more queues than are shown here, behind "{last}"')
         history = await part("history", limit=SHOWN_EVENTS, **local)

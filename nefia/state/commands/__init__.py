@@ -27,7 +27,7 @@ from nefia.state.commands.for_tunnels import *  # noqa: F403
 if TYPE_CHECKING:
     AnyCommand: TypeAlias = Command
 else:
-    AnyCommand = Union[tuple(Command.__subclasses__())]  # noqa: UP007
+    AnyCommand = Union[(*Command.__subclasses__(), *ClaimTasks.__subclasses__())]  # noqa: F405
     """A decoder has to know all of them."""
 
 
