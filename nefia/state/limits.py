@@ -89,6 +89,9 @@ MAX_ANSWER_BYTES = 512 * 1024
 
 # Of the whole state.
 
+MIN_STATE_LIMIT_BYTES = 1024**2
+MAX_STATE_LIMIT_BYTES = 1024**4
+"""The range of `state_limit` (see `budget`). The bounds below hold whatever it is."""
 MAX_MEMORIES = 4_096
 RESERVED_MEMORIES = 1_024
 """Beyond those, for nefia's own: nothing that services learn keeps a node from being drained."""
@@ -245,6 +248,10 @@ def task_terms(queue: str, host: str, priority: int, delay_ms: int, max_attempts
     between("priority", priority, -MAX_PRIORITY, MAX_PRIORITY)
     lasts("delay", delay_ms, 0, MAX_DELAY_MS)
     between("max_attempts", max_attempts, 1, MAX_ATTEMPTS)
+
+
+def state_limit(limit_bytes: int) -> None:
+    between("state_limit", limit_bytes, MIN_STATE_LIMIT_BYTES, MAX_STATE_LIMIT_BYTES)
 
 
 def memory_terms(service: str, key: str, value: str) -> None:

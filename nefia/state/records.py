@@ -412,6 +412,22 @@ class Counters:
 
 
 @frozen
+class StateLimit:
+    """The `state_limit` in force, from feature level 3 on. A state without one has no such record.
+
+    `excess_bytes` is the part of the state that was beyond the limit when the limit was set or the
+    state was restored, and that is still there. The reserves begin above it (see `budget`).
+    """
+
+    limit_bytes: int
+    excess_bytes: int = 0
+
+    def check(self) -> None:
+        limits.state_limit(self.limit_bytes)
+        between("excess_bytes", self.excess_bytes, 0, limits.MAX_COUNTED)
+
+
+@frozen
 class Memory:
     """`value` is what `service` has learned about `key`, at `time_ms`."""
 
