@@ -8,7 +8,8 @@ never given to another class. Recorded encodings of every class stand in fixture
 All but commands are attrs classes, for which cattrs calls the hooks below. Commands come by the
 ten thousand a second and are classes of msgspec's, which encode themselves in the same form.
 
-Whatever is wrong with bytes from outside, decoding them ends in one error, `Malformed`.
+Whatever is wrong with bytes from outside, decoding them ends in one error, `Malformed`. A
+`MemoryError` says nothing about the bytes and is passed on.
 """
 
 from __future__ import annotations
@@ -311,12 +312,14 @@ _converter.register_structure_hook_func(_is_entries, _structure_appended)
 
 
 def _untrusted(parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]) -> T:
-    """`parse(data)`; every error is the fault of `data`, whatever its class.
+    """`parse(data)`; every error but a lack of memory is the fault of `data`.
 
     Even an AssertionError: the values check themselves, and these were made by somebody else.
     """
     try:
         return parse(data)
+    except MemoryError:
+        raise
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"[:MAX_REASON_CHARACTERS]
         size_bytes = sum(map(len, data)) if isinstance(data, list) else len(data)
