@@ -233,6 +233,26 @@ class DiskFailed(NefiaError):
     code = "disk_failed"
 
 
+class OutOfResources(DiskFailed):
+    """The process lacks memory or file descriptors. Like a failed disk, that may pass."""
+
+    code = "out_of_resources"
+
+
+def out_of_memory() -> OutOfResources:
+    return OutOfResources(
+        "This process is out of memory. The stored data are not affected.",
+        hint="Raise its memory limit or free memory on the machine, then start it again.",
+        full=False,
+    )
+
+
+class Undecodable(NefiaError):
+    """Stored data match their checksums, but this build of nefia cannot load them."""
+
+    code = "undecodable"
+
+
 class DataDamaged(NefiaError):
     """A checksum or a length is wrong. Details: `index` of the first bad entry, if known."""
 
@@ -303,7 +323,9 @@ class NoDaemon(NefiaError):
     code = "no_daemon"
 
 
-BY_CODE: dict[str, type[NefiaError]] = {kind.code: kind for kind in NefiaError.__subclasses__()}
+BY_CODE: dict[str, type[NefiaError]] = {
+    kind.code: kind for kind in (*NefiaError.__subclasses__(), OutOfResources)
+}
 
 
 # Exception groups, as nurseries raise them.
@@ -318,5 +340,8 @@ def first_of(error: BaseException) -> BaseException:
 
 def unwrapped(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """What an operator should see: the first error of the world; a mistake of ours stays whole."""
-    errors, others = group.split(NefiaError)
-    return group if errors is None or others is not None else first_of(errors)
+    errors, others = group.split((NefiaError, MemoryError))
+    if errors is None or others is not None:
+        return group
+    first = first_of(errors)
+    return out_of_memory() if isinstance(first, MemoryError) else first
