@@ -456,6 +456,7 @@ RECORDS: Codec[Record] = Codec(
         7: records.ApplicationState,
         8: records.ApplicationPart,
         9: records.TunnelPeer,
+        12: records.StateLimit,
     }
 )
 """What snapshots hold."""
