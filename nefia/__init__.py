@@ -1,31 +1,64 @@
 """nefia: active-passive high availability for an operator's daemon, built on Raft.
 
-Importing this package is cheap on purpose: the command line answers within 0.3 s (SPEC 3), so
-everything heavier is imported where it is used. The names for programs that embed a node
-(docs/embedding.md) are imported when they are asked for; type checkers go by `__init__.pyi`.
+`__all__` is the public Python API (docs/stability.md): the client of the admin socket, the names
+for programs that embed a node, and the errors.
+
+Importing this package is cheap on purpose, since the command line answers within 0.3 s. Each name
+is imported when it is first used; type checkers go by `__init__.pyi`.
 """
 
 from importlib import import_module
 
 __version__ = "0.2.0"
 
-_HOMES = {
-    "BootClock": "nefia.base.clock",
-    "Config": "nefia.config",
-    "EmbeddedNode": "nefia.daemon.embedding",
-    "MachineFailed": "nefia.base.errors",
-    "NefiaError": "nefia.base.errors",
-    "OtherMachine": "nefia.base.errors",
-    "Refused": "nefia.base.errors",
-    "StateMachine": "nefia.state.application",
-    "Tenure": "nefia.services.interface",
-    "load_config": "nefia.daemon.embedding",
-    "open_node": "nefia.daemon.embedding",
+_EXPORTS = {
+    "nefia.admin.typed_client": ("Client", "Task"),
+    "nefia.admin.worker": ("Lease", "Worker"),
+    "nefia.base.clock": ("BootClock",),
+    "nefia.base.errors": (
+        "Conflict",
+        "DataDamaged",
+        "DataInUse",
+        "DiskFailed",
+        "Internal",
+        "InvalidArgument",
+        "InvalidConfiguration",
+        "LeaseLost",
+        "MachineFailed",
+        "NefiaError",
+        "NewerFormat",
+        "NoDaemon",
+        "NoLeader",
+        "NoQuorum",
+        "NotFound",
+        "NotInitialized",
+        "NotLeader",
+        "OtherMachine",
+        "OutcomeUnknown",
+        "Overloaded",
+        "Permission",
+        "Refused",
+        "ShuttingDown",
+        "TooLarge",
+    ),
+    "nefia.config": ("Config",),
+    "nefia.daemon.embedding": ("EmbeddedNode", "load_config", "open_node"),
+    "nefia.services.interface": ("Tenure",),
+    "nefia.state.application": ("StateMachine",),
 }
-"""By name: the module that has it."""
+_HOMES = {name: module for module, names in _EXPORTS.items() for name in names}
+_MODULES = ("errors", "logs")
+
+__all__ = sorted(_HOMES)
 
 
 def __getattr__(name: str) -> object:
+    if name in _MODULES:
+        return import_module(f"{__name__}.{name}")
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(_HOMES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return [*__all__, *_MODULES, *(name for name in globals() if name.startswith("__"))]

@@ -16,7 +16,14 @@ from types import TracebackType
 from typing import Any, Self
 
 from nefia.admin import MAX_LINE_BYTES, READING_ACTIONS
-from nefia.base.errors import NefiaError, NoDaemon, OutcomeUnknown, Permission, TooLarge
+from nefia.base.errors import (
+    InvalidArgument,
+    NefiaError,
+    NoDaemon,
+    OutcomeUnknown,
+    Permission,
+    TooLarge,
+)
 
 DEFAULT_TIMEOUT_SECONDS = 30.0
 CONNECT_TIMEOUT_SECONDS = 5.0
@@ -71,7 +78,10 @@ class AdminClient:
         for a reading action NoDaemon, or OutcomeUnknown with `changed=False` at the timeout.
         """
         self._seq += 1
-        request = json.dumps({"action": action, "seq": self._seq, **params}).encode()
+        try:
+            request = json.dumps({"action": action, "seq": self._seq, **params}).encode()
+        except (TypeError, ValueError, RecursionError) as error:
+            raise InvalidArgument(f"the parameters of {action} are not JSON: {error}") from None
         if len(request) > MAX_LINE_BYTES:
             raise TooLarge(f"the request has {len(request)} bytes, of at most {MAX_LINE_BYTES}")
         answer = self._exchange(request + b"\n", action, params, timeout)

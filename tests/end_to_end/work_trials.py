@@ -29,6 +29,7 @@ from tests.waiting import until
 DOCUMENT = "docs/worker.md"
 SQUARE = '    return {"squared": payload["number"] ** 2}'
 EVALUATE = """\
+    import json, os
     with open(os.environ["BEGUN"], "a") as begun:
         print(payload["name"], file=begun)
     return eval(payload["work"])"""

@@ -1,0 +1,182 @@
+"""`nefia.Worker`: claim a task, keep its lease while it is worked on, and answer for it."""
+
+from __future__ import annotations
+
+import logging
+import reprlib
+import threading
+import time
+import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Literal, TypeVar
+
+from nefia.admin.typed_client import TRANSIENT, Client, Task
+from nefia.base.errors import (
+    AddressUnavailable,
+    Conflict,
+    DataDamaged,
+    DataInUse,
+    Internal,
+    InvalidArgument,
+    LeaseLost,
+    NefiaError,
+    NotFound,
+    NotInitialized,
+    Overloaded,
+    TooLarge,
+)
+
+T = TypeVar("T")
+
+WAIT_SECONDS = 20.0
+"""How long one claim waits for a task, and so how long an idle worker may take to stop."""
+PAUSE_SECONDS = 1.0
+MAX_TEXT_CHARACTERS = 4000
+"""The length of an error, or of a result that is sent as text."""
+CERTAIN_SHARE = 0.95
+"""The part of a lease that a worker relies on. The rest allows for clocks that drift."""
+
+_MAY_PASS = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
+_TASK_IS_GONE = (LeaseLost, Conflict, NotFound)
+
+_log = logging.getLogger("nefia.worker")
+
+
+def _now() -> float:
+    """Seconds on a clock that keeps running while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Lease:
+    """Tells the function that works on a task whether the task is still this worker's."""
+
+    def __init__(self) -> None:
+        self._until = 0.0
+
+    @property
+    def held(self) -> bool:
+        """False once another worker may have the task."""
+        return _now() < self._until
+
+    def check(self) -> None:
+        """Raise LeaseLost unless the lease is held."""
+        if not self.held:
+            raise LeaseLost("the lease could not be extended, so another worker may have the task")
+
+
+class Worker:
+    """Works on the tasks of `queue` ("": of any), one at a time.
+
+    `do(task, lease)` returns the task's result, and an exception fails the attempt. A thread
+    extends the lease meanwhile. The other arguments are those of `Client.claim`.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        queue: str,
+        do: Callable[[Task, Lease], Any],
+        *,
+        name: str | None = None,
+        host: str = "",
+        or_no_host: bool = False,
+        order: Literal["fair", "oldest"] | None = None,
+        lease: float = 30,
+    ) -> None:
+        self._client = client
+        self._do = do
+        self._lease_seconds = lease
+        self._claim = partial(
+            client.claim,
+            queue,
+            worker=name,
+            host=host,
+            or_no_host=or_no_host,
+            order=order,
+            lease=lease,
+            wait=WAIT_SECONDS,
+        )
+        self._stopping = False
+
+    def stop(self) -> None:
+        """Have `run` return after the present task. For other threads and signal handlers."""
+        self._stopping = True
+
+    def run(self) -> None:
+        """Work until `stop`, through failovers and outages of any length.
+
+        Raises the errors that waiting cannot cure, such as InvalidArgument and Permission.
+        """
+        while not self._stopping:
+            with suppress(*_MAY_PASS):  # raised only to a worker that is stopping
+                if task := self._persist(self._claim, lambda: not self._stopping):
+                    self._perform(task)
+
+    def _perform(self, task: Task) -> None:
+        lease, finished = Lease(), threading.Event()
+        try:
+            # The answer to a repeated claim may be old, so the lease is confirmed first.
+            self._extend(task, lease, lambda: not self._stopping)
+            threading.Thread(target=self._keep, args=(task, lease, finished), daemon=True).start()
+            try:
+                result = self._do(task, lease)
+            except Exception as error:
+                _log.warning("task %s failed", task.id, exc_info=True)
+                self._answer(partial(self._client.fail, task, _as_text(error)), lease)
+            else:
+                self._acknowledge(task, result, lease)
+        except (*_TASK_IS_GONE, Internal) as error:
+            _log.warning("task %s was given up: %s", task.id, error)
+        finally:
+            finished.set()
+
+    def _acknowledge(self, task: Task, result: Any, lease: Lease) -> None:
+        """Finished work is always answered: a result that nefia refuses is sent as text."""
+        try:
+            self._answer(partial(self._client.ack, task, result), lease)
+        except (InvalidArgument, TooLarge):
+            self._answer(partial(self._client.ack, task, _as_text(result)), lease)
+
+    def _answer(self, answer: Callable[..., Task], lease: Lease) -> None:
+        self._persist(answer, lambda: lease.held or not self._stopping)
+
+    def _keep(self, task: Task, lease: Lease, finished: threading.Event) -> None:
+        try:
+            while not finished.wait(self._lease_seconds / 3):
+                self._extend(task, lease, lambda: not finished.is_set())
+        except NefiaError:
+            lease._until = 0.0
+
+    def _extend(self, task: Task, lease: Lease, go_on: Callable[[], bool]) -> None:
+        """Until the lease is held. An extension that was slow to be answered is repeated."""
+        while True:
+            asked_at = _now()
+            self._persist(partial(self._client.extend, task, self._lease_seconds), go_on)
+            lease._until = asked_at + CERTAIN_SHARE * self._lease_seconds
+            if lease.held:
+                return
+
+    def _persist(self, change: Callable[..., T], go_on: Callable[[], bool]) -> T:
+        """Repeat a change under one request id until it is decided, or `go_on` says no."""
+        request_id = uuid.uuid4().hex
+        while True:
+            try:
+                return change(request_id=request_id)
+            except _MAY_PASS as error:
+                if not go_on():
+                    raise
+                _log.warning("retrying after %s: %s", error.code, error)
+            time.sleep(PAUSE_SECONDS)
+
+
+def _as_text(value: object) -> str:
+    """Any value as text that is small enough for a result or an error."""
+    shown = reprlib.Repr()
+    shown.maxstring = shown.maxother = MAX_TEXT_CHARACTERS
+    try:
+        text = shown.repr(value)[:MAX_TEXT_CHARACTERS]
+    except ValueError as error:  # an integer with thousands of digits
+        return str(error)
+    return text.encode(errors="replace").decode()

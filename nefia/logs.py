@@ -1,0 +1,5 @@
+"""Log output as the daemon writes it, for programs that embed a node (docs/embedding.md)."""
+
+from nefia.daemon.logs import configure
+
+__all__ = ["configure"]
