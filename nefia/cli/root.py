@@ -72,8 +72,10 @@ def dev(nodes: int, directory: str | None, tls: bool) -> int:
 
 @root.command()
 def version() -> None:
-    """Print the version."""
-    line(f"nefia {__version__}")
+    """Print the version and the build id."""
+    from nefia.base.build import build_id
+
+    line(f"nefia {__version__} (build {build_id()})")
 
 
 @root.command()

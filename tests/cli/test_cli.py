@@ -21,6 +21,7 @@ from ruamel.yaml import YAML
 from nefia import __version__
 from nefia.admin.protocol import encode_error
 from nefia.base import errors
+from nefia.base.build import build_id
 from nefia.cli.framework import commands_of
 from nefia.cli.root import root
 from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run
@@ -354,7 +355,7 @@ class TestInit:
 
 class TestAlone:
     def test_version(self) -> None:
-        assert run("version").stdout == f"nefia {__version__}\n"
+        assert run("version").stdout == f"nefia {__version__} (build {build_id()})\n"
 
     @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
     def test_completion(self, shell: str) -> None:
