@@ -40,6 +40,7 @@ from nefia.net.handshake import (
     differ,
     encode,
     judge,
+    welcome_for,
 )
 from nefia.net.link import TICKS_PER_PING, Link
 from nefia.net.surroundings import Level, MeshSetting
@@ -241,19 +242,8 @@ class Acceptor:
         """Raises NefiaError if this node has no cluster and does not want that of the peer."""
         if hello.purpose == RAFT and not self._setting.local().cluster_id:
             await self._setting.events.adopt(hello.cluster_id, hello.lineage)
-        me = self._setting.local()
-        return Welcome(
-            node_id=me.node_id,
-            instance_id=me.instance_id,
-            cluster_id=me.cluster_id,
-            incarnation=me.incarnation,
-            view=self._setting.events.view() if hello.purpose in ONLY_WELCOME else None,
-            settings=me.settings,
-            lineage=me.lineage,
-            features=me.features,
-            may_lead=me.may_lead,
-            utc_ms=me.utc_ms,
-        )
+        view = self._setting.events.view() if hello.purpose in ONLY_WELCOME else None
+        return welcome_for(hello, self._setting.local(), view)
 
     # What comes after.
 

@@ -5,11 +5,16 @@ in its place ends the connection. Each body begins with a preamble whose form ne
 that nodes of any two versions can at least tell each other why they cannot talk. The three classes
 keep their fields while `OLDEST_VERSION` is spoken, since neither side knows the other's version
 when it sends.
+
+Protocol 2 adds `BuildWelcome`. Both releases called 0.1.0 announce protocol 1, although they do not
+understand each other. The first of them is recognized by its feature level, and refused.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
+from functools import partial
 from typing import TypeAlias
 
 from attrs import field, frozen
@@ -29,9 +34,11 @@ from nefia.raft.bounds import MAX_INDEX, MAX_NUMBER
 from nefia.raft.configuration import Member
 from nefia.state.wire import FEATURES, Codec, Malformed
 
-PROTOCOL_VERSION = 1
+PROTOCOL_VERSION = 2
 OLDEST_VERSION = 1
 """The versions this program speaks: of two nodes that share any, the newest shared is spoken."""
+FIRST_RELEASE_FEATURES = 1
+"""The feature level of the first release, whose log has format 3. No other release has it."""
 
 MAX_LANES = 8
 MAX_ID_CHARACTERS = 64
@@ -69,6 +76,12 @@ def _short(_instance: object, _attribute: object, value: str) -> None:
         raise ValueError(f"an id of {len(value)} characters")
 
 
+def _label(instance: object, attribute: object, value: str) -> None:
+    _short(instance, attribute, value)
+    if not value.isprintable():
+        raise ValueError("a version that cannot be printed")
+
+
 def _address(_instance: object, _attribute: object, value: str) -> None:
     if len(value) > MAX_ADDRESS_CHARACTERS:
         raise ValueError(f"an address of {len(value)} characters")
@@ -87,6 +100,9 @@ class LocalIdentity:
     what must be equal in the configurations of all nodes and, behind a slash, the name of the state
     machine of the program that embeds the node. `features` is the newest feature level that
     this program understands, `may_lead` false for a witness, `utc_ms` what the wall clock shows.
+
+    `version` and `build` name the program. `was_format3` is true while the configuration has a
+    member that was last seen running the first release.
     """
 
     node_id: str
@@ -99,6 +115,9 @@ class LocalIdentity:
     features: int = FEATURES
     may_lead: bool = True
     utc_ms: int = 0
+    version: str = ""
+    build: str = ""
+    was_format3: bool = False
 
 
 @frozen(kw_only=True)
@@ -188,6 +207,40 @@ class Welcome:
         return self.settings.partition("/")[2]
 
 
+@frozen(kw_only=True)
+class BuildWelcome(Welcome):
+    """The welcome for a node that speaks protocol 2. It also names the program that answers."""
+
+    version: str = field(validator=_label)
+    build: str = field(validator=_label)
+
+
+def welcome_for(hello: Hello, me: LocalIdentity, view: View | None) -> Welcome:
+    """Build the newest kind of welcome that the sender of `hello` can read."""
+    kind: Callable[..., Welcome] = Welcome
+    if hello.protocol_version > 1:
+        kind = partial(BuildWelcome, version=me.version, build=me.build)
+    return kind(
+        node_id=me.node_id,
+        instance_id=me.instance_id,
+        cluster_id=me.cluster_id,
+        incarnation=me.incarnation,
+        view=view,
+        settings=me.settings,
+        lineage=me.lineage,
+        features=me.features,
+        may_lead=me.may_lead,
+        utc_ms=me.utc_ms,
+    )
+
+
+def program_of(welcome: Welcome | None) -> dict[str, str | None]:
+    """Return the `version` and `build` of a member, as far as its welcome reveals them."""
+    if isinstance(welcome, BuildWelcome):
+        return {"version": welcome.version, "build": welcome.build}
+    return {"version": "0.1.0" if welcome else None, "build": None}
+
+
 @frozen
 class Rejection:
     """`code` is for programs (`error_of`), `message` one sentence for people on either side."""
@@ -214,7 +267,7 @@ class PlaintextRejection(Rejection):
 Handshake: TypeAlias = Hello | Welcome | Rejection
 
 _CODEC: Codec[Handshake] = Codec(
-    {1: Hello, 2: Welcome, 3: Rejection, 4: KeyRejection, 5: PlaintextRejection}
+    {1: Hello, 2: Welcome, 3: Rejection, 4: KeyRejection, 5: PlaintextRejection, 6: BuildWelcome}
 )
 
 
@@ -261,6 +314,9 @@ def judge(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection 
     this cluster with another data directory than the recorded one was added again while this node
     was away, and may be the leader that it has to learn that from: it is heard, but its answers
     do not count (`acceptor`).
+
+    A hello does not tell the two releases of protocol 1 apart. But the second of them cannot read
+    a migrated log, so in a migrated cluster the sender can only be the first.
     """
     it = hello.node_id
     names = _first(
@@ -279,6 +335,7 @@ def judge(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection 
         return names
     return _first(
         *_of_one_cluster(hello, me),
+        (hello.protocol_version == 1 and me.was_format3, "newer_format", _mixed(it, me.node_id)),
         (
             differ(hello.instance_id, recorded_instance) and not hello.cluster_id,
             "other_instance",
@@ -311,6 +368,11 @@ def check(welcome: Welcome, hello: Hello) -> Rejection | None:
         return name
     return _first(
         *_of_one_cluster(welcome, hello),
+        (
+            (welcome.protocol_version, welcome.features) == (1, FIRST_RELEASE_FEATURES),
+            "newer_format",
+            _mixed(it, hello.node_id),
+        ),
         (
             differ(welcome.instance_id, hello.expected_instance) and not welcome.cluster_id,
             "other_instance",
@@ -352,6 +414,13 @@ def _of_one_cluster(it: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_Ru
             f"{me.node_id} of {me.lineage or 'original'}: the cluster was recovered without one "
             "of them, which must stay off, be emptied, and be added again",
         ),
+    )
+
+
+def _mixed(old: str, new: str) -> str:
+    return (
+        f"{old} runs nefia 0.1.0, which cannot run together with {new} after the migration from "
+        f"log format 3: upgrade {old} and keep its data directory, which is migrated at its start"
     )
 
 

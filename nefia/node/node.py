@@ -14,11 +14,13 @@ import structlog
 import trio
 from attrs import asdict
 
+import nefia
 from nefia.base.asking import now_asks
+from nefia.base.build import build_id
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Network
-from nefia.net.handshake import LocalIdentity, View, Welcome
+from nefia.net.handshake import FIRST_RELEASE_FEATURES, LocalIdentity, View, Welcome, program_of
 from nefia.net.mesh import Mesh
 from nefia.net.surroundings import Inlet, Level
 from nefia.net.trust import Trust
@@ -148,6 +150,7 @@ class Node:
         self._settings = settings
         self._store = store
         self._raft = raft
+        self._build = build_id()
         self._clock = clock
         self._answer = answer
         self._wall_clocks = WallClocks()
@@ -374,6 +377,9 @@ class Node:
             reachable=self.membership.answering(now) if self.leads else self._connected(),
             estimate_ms=self._caretaker.estimate_ms,
         )
+        own = {"version": nefia.__version__, "build": self._build}
+        for member in shown:
+            member |= own if member["local"] else program_of(self._mesh.met(member["id"]))
         return {
             "members": shown,
             "source": self._raft.node_id,
@@ -414,6 +420,12 @@ class Node:
             features=self._settings.features,
             may_lead=self.may_lead,
             utc_ms=_utc_ms(),
+            version=nefia.__version__,
+            build=self._build,
+            was_format3=any(
+                member.features == FIRST_RELEASE_FEATURES
+                for member in self._raft.log.configuration.members
+            ),
         )
 
     def _trust(self) -> Trust:

@@ -37,6 +37,7 @@ from nefia.net.handshake import (
     encode,
     error_of,
     judge,
+    welcome_for,
 )
 from nefia.raft.configuration import Member
 from nefia.state.wire import Malformed
@@ -189,7 +190,7 @@ def test_the_longest_hello_fits_the_limit_for_strangers() -> None:
     assert len(encode(hello)) < MAX_HELLO_BYTES
 
 
-@pytest.mark.parametrize(("newest", "oldest"), [(0, 0), (9, 2)])
+@pytest.mark.parametrize(("newest", "oldest"), [(0, 0), (9, 3)])
 def test_versions_that_do_not_overlap_are_told_from_garbage(newest: int, oldest: int) -> None:
     """Even if the rest of the bytes is of a form not known here."""
     with pytest.raises(OtherVersion, match=f"versions {oldest} to {newest} .* upgrade the older"):
@@ -240,18 +241,28 @@ def test_refusals_become_typed_errors(code: str, kind: type[NefiaError]) -> None
     assert error.message == "host:1: Because.?[2J"
 
 
-def test_the_bytes_of_version_1_do_not_change() -> None:
+@pytest.mark.parametrize(
+    ("value", "body"),
+    [
+        (
+            evolve(HELLO, address="one:1", lineage="l1", protocol_version=1),
+            b"\x01\x9b\xa4raft\xa6node-1\xaainstance-1\xa2c1\xa5run-1"
+            b"\xa6node-2\xaainstance-2\x01\xa5one:1\x01\xa2l1",
+        ),
+        (
+            evolve(WELCOME, settings="s1", lineage="l1", features=1, protocol_version=1),
+            b"\x02\x9b\xa6node-2\xaainstance-2\xa2c1\xa5run-2\xc0\xa2s1\x01\xa2l1\x01\xc3\x00",
+        ),
+        (Rejection("busy", "No."), b"\x03\x92\xa4busy\xa3No."),
+        (KeyRejection("removed", "No.", 7, 2), b"\x04\x94\xa7removed\xa3No.\x07\x02"),
+        (
+            welcome_for(HELLO, evolve(ME, features=3, version="0.2.0", build="b1"), None),
+            b"\x06\x9d\xa6node-2\xaainstance-2\xa2c1\xa5run-2\xc0\xa0\x02\xa0\x03\xc3\x00"
+            b"\xa50.2.0\xa2b1",
+        ),
+    ],
+)
+def test_the_bytes_do_not_change(value: Handshake, body: bytes) -> None:
     """Other versions of nefia rely on them; a change of these bytes is a new protocol version."""
-    assert encode(evolve(HELLO, address="one:1", lineage="l1")) == (
-        b"nefia\x00\x01\x00\x01"
-        b"\x01\x9b\xa4raft\xa6node-1\xaainstance-1\xa2c1\xa5run-1"
-        b"\xa6node-2\xaainstance-2\x01\xa5one:1\x01\xa2l1"
-    )
-    assert encode(evolve(WELCOME, settings="s1", lineage="l1", features=1)) == (
-        b"nefia\x00\x01\x00\x01\x02\x9b\xa6node-2\xaainstance-2\xa2c1\xa5run-2\xc0\xa2s1\x01"
-        b"\xa2l1\x01\xc3\x00"
-    )
-    assert encode(Rejection("busy", "No.")) == b"nefia\x00\x01\x00\x01\x03\x92\xa4busy\xa3No."
-    assert encode(KeyRejection("removed", "No.", 7, 2)) == (
-        b"nefia\x00\x01\x00\x01\x04\x94\xa7removed\xa3No.\x07\x02"
-    )
+    assert encode(value) == b"nefia\x00\x02\x00\x01" + body
+    assert decode(b"nefia\x00\x01\x00\x01" + body) == value

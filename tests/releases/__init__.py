@@ -1,0 +1,8 @@
+"""Compatibility with the releases: their data opens, and their programs run beside today's."""
+
+from tests import ROOT
+
+RELEASES = ("e82f0cb", "c22b662")
+"""The released commits, oldest first."""
+
+FIXTURES = ROOT / "fixtures" / "releases"
