@@ -1,0 +1,41 @@
+"""A release, installed from git history into a virtual environment of its own."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests import ROOT
+from tests.end_to_end.cluster import Daemon
+
+ENVIRONMENTS = ROOT / ".nox" / "releases"
+
+
+def install(commit: str) -> Path:
+    """Return the `bin` directory of the release's environment, which is built on first use."""
+    environment = ENVIRONMENTS / commit
+    if not (environment / "bin" / "nefia").exists():
+        uv = (sys.executable, "-m", "uv", "--quiet")
+        with tempfile.TemporaryDirectory() as source:
+            archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+            subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
+            subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
+            subprocess.run([*uv, "pip", "install", "-p", environment, source], check=True)
+    return environment / "bin"
+
+
+class ReleaseDaemon(Daemon):
+    """A node whose daemon and commands are those of `release`, or today's while that is None."""
+
+    release: str | None = None
+
+    def argv(self, *arguments: str) -> list[str]:
+        return self.argv_of(self.release, *arguments)
+
+    def argv_of(self, release: str | None, *arguments: str) -> list[str]:
+        today = super().argv(*arguments)
+        if release is None:
+            return today
+        return [str(install(release) / "nefia"), *today[today.index("--config") :]]

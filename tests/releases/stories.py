@@ -1,0 +1,142 @@
+"""Log entries, and the states that a release's own state machine makes of them.
+
+This script runs in the release's environment: `python stories.py SEED... > FILE`. It writes a list
+of stories in msgpack. A story is a list of steps, and a step is the payload of one entry and either
+the encoded records of the state after it, or nil.
+"""
+
+from __future__ import annotations
+
+import sys
+from base64 import b64encode
+from random import Random
+
+import msgspec
+
+from nefia.state import commands
+from nefia.state.machine import Machine
+
+try:
+    from nefia.state import wire
+    from nefia.state.replacing import steps
+except ImportError:  # e82f0cb
+    from nefia.admin.restoring import steps
+
+    from nefia import wire
+
+HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
+HOUR_MS = 3_600_000
+QUEUES, HOSTS = ("mail", "backup", "default", "_own"), ("", "", "web-1", "web-2")
+
+
+class Story:
+    def __init__(self):
+        self.machine = Machine()
+        self.steps = []
+        self.now = 1
+
+    def entry(self, *changes):
+        """Apply pairs of a request id and a command as one entry."""
+        batch = [commands.Change(self.now, *change) for change in changes]
+        self.machine.apply(len(self.steps) + 1, batch)
+        self.steps.append([b"\x01" + msgspec.msgpack.encode(commands.Batch(batch)), None])
+
+    def mark(self):
+        records = self.machine.snapshot_records()
+        self.steps[-1][1] = [wire.RECORDS.encode(record) for _, record in records]
+
+    def wait(self, duration_ms):
+        self.now += duration_ms
+        self.entry(("", commands.AdvanceTime()))
+
+
+def random_story(seed):
+    """Every kind of change, with repeated request ids, expiries and a restore."""
+    story, random, asked, saved = Story(), Random(seed), [], []
+    for number in range(1, 301):
+        story.now += random.choices((0, 40, 900, 20_000, 9 * HOUR_MS), (30, 30, 30, 9, 1))[0]
+        changes = []
+        for place in range(random.randint(1, 4)):
+            change = (random.choice(("", f"r{number}-{place}")), random_command(story, random))
+            if asked and random.random() < 0.2:
+                request_id, command = random.choice(asked[-20:])
+                change = request_id, random.choice((command, command, change[1]))
+            asked.append(change)
+            changes.append(change)
+        story.entry(*changes)
+        if number % 50 == 0:
+            story.mark()
+        if number == 100:
+            saved = list(story.machine.snapshot_records())
+        if number == 220:
+            story.entry(*[("", step) for step in steps("restore", saved, 1)])
+    return story.steps
+
+
+def random_command(story, random):
+    pick = random.choice
+    leased, _ = story.machine.list_tasks(state=pick(("leased",) * 4 + (None,)))
+    task_id, token = pick([(each.id, each.token or 1) for each in leased] or [("1", 1)])
+    session = f"{random.randrange(12):016x}"
+    queue, host, lease_ms = pick(("", "", *QUEUES)), pick(HOSTS), pick((1000, 30_000, HOUR_MS))
+    tasks = tuple(
+        commands.NewTask(
+            b"%d" % random.randrange(1000),
+            pick(QUEUES),
+            pick(HOSTS),
+            pick((0, 0, 0, 5, -1)),
+            pick((0, 0, 0, 3000)),
+            pick(("", "", "", "a", "b")),
+            pick((1, 3, 20)),
+        )
+        for _ in range(random.randint(1, 3))
+    )
+    claim = ("worker", queue, host, lease_ms, pick((1, 1, 3)), pick((False, True)))
+    choices = [
+        *[commands.PushTasks(tasks)] * 3,
+        *[commands.ClaimTasks(*claim)] * 4,
+        *[commands.FailTask(task_id, token, "failed", pick((None, None, 500)))] * 3,
+        commands.AckTask(task_id, token, b'"done"'),
+        commands.ExtendTask(task_id, token, lease_ms),
+        commands.CancelTask(task_id),
+        commands.RetryTask(task_id),
+        commands.OpenSession(session, "web-1", "/", "/tmp", "ada", "sh", {}, 20 * HOUR_MS, HOUR_MS),
+        commands.UpdateSession(session, "/srv", {"team": pick(QUEUES)}),
+        pick((commands.TouchSession(session), commands.CloseSession(session))),
+        commands.Remember("hub", pick("abc"), pick(("", "192.0.2.1:51820"))),
+        pick((commands.AcquireTenure, commands.ReleaseTenure))(random.randint(1, 3)),
+        commands.RecordEvent("elected", "node-1", 1, "", "", story.now),
+    ]
+    if HAS_LEVEL_2:
+        name = pick("abcde")
+        peer = ("hub", name, b64encode(name.encode() * 32).decode())
+        choices += [
+            commands.ClaimTasks(*claim, pick((False, True)), random.randrange(9)),
+            commands.SweepTasks(pick(("dead", "pending")), queue, host),
+            commands.RemoveTasks((task_id,)),
+            commands.AddTunnelPeer(*peer, lifetime_ms=pick((0, 9000)), networks=("10.8.0.0/24",)),
+            commands.RemoveTunnelPeer(*peer),
+        ]
+    return pick(choices)
+
+
+def bulk_story():
+    """Records so large or so many that the bounds on one change cut it short."""
+    story, large = Story(), b'"%s"' % (b"x" * 250_000)
+    for number in range(36):
+        task = commands.NewTask(large, key=f"key-{number}", max_attempts=1)
+        story.entry((f"push-{number}", commands.PushTasks((task,))))
+    keys = [commands.NewTask(b"0", key=f"key-{number}") for number in range(37)]
+    story.entry(("keys", commands.PushTasks(tuple(keys))))
+    story.entry(*[("", commands.ClaimTasks("worker", "", "", 1000, 2))] * 18)
+    story.entry(("", commands.PushTasks((commands.NewTask(b"0"),) * 300)))
+    story.entry(("", commands.ClaimTasks("worker", "", "", 1000, 1000)))
+    for duration_ms in (2 * HOUR_MS, 48 * HOUR_MS):
+        story.wait(duration_ms)
+        story.mark()
+    return story.steps
+
+
+if __name__ == "__main__":
+    stories = [bulk_story(), *(random_story(int(seed)) for seed in sys.argv[1:])]
+    sys.stdout.buffer.write(msgspec.msgpack.encode(stories))
