@@ -23,8 +23,24 @@ from nefia.raft.entries import SnapshotMeta
 from nefia.state.records import KINDS, Record
 from nefia.state.wire import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
 
-SNAPSHOT_FORMAT = 1
-"""Raised when this layout or what `nefia.state.wire` makes of a record changes."""
+SNAPSHOT_FORMAT = 2
+"""The newest format. Raise it when this layout changes or a snapshot can hold something new."""
+FORMAT_1_KINDS = frozenset(
+    {
+        "counters",
+        "session",
+        "task",
+        "request",
+        "event",
+        "memory",
+        "tunnel_peer",
+        "application",
+        "application_part",
+    }
+)
+"""Format 2 adds the records of feature level 3. A snapshot without them is written as format 1, so
+that the previous release can read it. That release refuses format 2 as newer, whereas it would take
+an unknown record for corruption."""
 
 CHUNK_BYTES = 128 * 1024
 """A chunk is full with so many bytes of records, or one record more."""
@@ -81,6 +97,11 @@ class SnapshotInfo:
     @property
     def id(self) -> str:
         return f"{self.place.term}-{self.place.index}"
+
+    @property
+    def format(self) -> int:
+        """The oldest format that can hold these records."""
+        return 1 if all(each.kind in FORMAT_1_KINDS for each in self.kinds) else SNAPSHOT_FORMAT
 
     @property
     def order(self) -> tuple[int, int]:
@@ -183,7 +204,7 @@ def gone(info: SnapshotInfo) -> NotFound:
 def encode_metadata(info: SnapshotInfo) -> bytes:
     """What people want to know, and under `info` all of it for `read_metadata`."""
     value = {
-        "format": SNAPSHOT_FORMAT,
+        "format": info.format,
         "id": info.id,
         "cluster_id": info.described.cluster_id,
         "index": info.place.index,
