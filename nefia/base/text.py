@@ -22,8 +22,15 @@ MAX_DURATION_NANOSECONDS = 2**63 - 1
 """292 years, Go's limit."""
 MAX_SIZE_BYTES = 2**63 - 1
 
-PEER_NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,39}"
-"""What a peer of a tunnel may be called: shorter than any key."""
+MAX_PEER_NAME_CHARACTERS = 40
+"""Shorter than any key, so that a name cannot be taken for one."""
+PEER_NAME_LETTERS = (
+    r"A-Za-z0-9\u00c0-\u061b\u061d-\u167f\u1681-\u17ff\u1810-\u1fff\u3041-\ud7ff\uf900-\ufdcf"
+    r"\U00020000-\U000323af"
+)
+"""The scripts of Unicode, without spaces and marks that change the direction of text. These are
+ranges because all nodes must agree, and `str.isalpha` differs between versions of Python."""
+PEER_NAME = rf"[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}._@-]{{0,{MAX_PEER_NAME_CHARACTERS - 1}}}"
 
 _NANOSECONDS = {
     "h": 3_600_000_000_000,

@@ -231,9 +231,9 @@ def _tunnels(config: Config) -> Iterator[Finding]:
 def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
     from nefia.config.wg_quick import FILE_NAME, read_hub
 
-    for tool in ("wg-quick", "wg"):
+    for tool, package in (("wg", "wireguard-tools"), ("ip", "iproute2"), ("bash", "bash")):
         if shutil.which(tool) is None:
-            yield f"needs the program {tool}, which is not in the PATH; install wireguard-tools"
+            yield f"needs the program {tool}, which is not in the PATH; install {package}"
     path = service.config
     if not FILE_NAME.fullmatch(path.name):
         yield (
@@ -265,9 +265,9 @@ def _hub_settings(hub: Hub) -> Sentences:
             "has SaveConfig = true, with which a leader that stops would write over the file that "
             "is the same on every node; leave it out"
         )
-    if hub.has_dns and shutil.which("resolvconf") is None:
+    if hub.dns and shutil.which("resolvconf") is None:
         yield (
-            "has DNS, which wg-quick sets through resolvconf, and that is not in the PATH; leave "
+            "has DNS, which is set through resolvconf, and that is not in the PATH; leave "
             "DNS out, or install resolvconf"
         )
     if hub.listen_port is None:
@@ -286,15 +286,6 @@ def _default_route(hub: Hub) -> Sentences:
         )
 
 
-def _keepalive(hub: Hub) -> Sentences:
-    if any(peer.keepalive and not peer.endpoint for peer in hub.peers):
-        yield (
-            "has PersistentKeepalive for a peer without Endpoint. A new leader would begin with a "
-            "handshake to nowhere and then wait 5 s; leave it out, since nefia sets it for every "
-            "peer whose endpoint is known"
-        )
-
-
 def _faulty_peers(hub: Hub) -> Sentences:
     return hub.faulty_peers()
 
@@ -306,7 +297,6 @@ def _is_everything(network: Interface) -> bool:
 HUB_RULES: tuple[Callable[[Hub], Sentences], ...] = (
     _hub_settings,
     _default_route,
-    _keepalive,
     _faulty_peers,
 )
 

@@ -35,7 +35,6 @@ _WITH_OPERAND = ("timeout", "flock", "chrt", "taskset")
 WRAPPERS = dict.fromkeys((*_PROGRAMS, *_WORDS), 0) | dict.fromkeys(_WITH_OPERAND, 1)
 """They go on to another program, behind so many words that are neither it nor an option."""
 
-TUNNEL_HOOK = re.compile(r"^\s*(?:Pre|Post)(?:Up|Down)\s*=(.*)$", re.IGNORECASE | re.MULTILINE)
 QUOTED = r"""(?:'[^']*'|"[^"]*")"""
 SUBSTITUTION = re.compile(r"\$\(([^()$]*)|`([^`]*)`")
 """It is run even within quotes."""
@@ -72,12 +71,14 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
                         yield f"rules[{number}].do", plain
 
 
-def _hooks_of(tunnel: Path) -> list[str]:
-    """What wg-quick's file has the shell run."""
+def _hooks_of(tunnel: Path) -> tuple[str, ...]:
+    """The lines of shell in a tunnel's file."""
+    from nefia.config.wg_quick import read_hub
+
     try:
-        return TUNNEL_HOOK.findall(tunnel.read_text(errors="replace"))
-    except OSError:
-        return []  # whoever needs it says so
+        return read_hub(tunnel).hooks
+    except (OSError, ValueError):
+        return ()  # the check of the tunnel reports it
 
 
 def _programs(line: CommandLine) -> Iterator[str]:

@@ -1,45 +1,69 @@
-"""What nefia has to know of a tunnel's file (wg-quick(8), wg(8))."""
+"""A tunnel's file, in the format of wg-quick(8) and wg(8).
+
+Messages name a line by its number and never quote it, since it may hold a secret key.
+"""
 
 from __future__ import annotations
 
+import codecs
 import re
 import socket
+from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cached_property, lru_cache
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import define, field, frozen
 
-from nefia.base.text import PEER_NAME
+from nefia.config.peer_names import name_in
 
-MAX_FILE_BYTES = 4 * 1024 * 1024
+MAX_FILE_BYTES = 8 * 1024 * 1024
 MAX_PEERS = 10_000
-MAX_PARSED_FILES = 8
-"""That are kept: a new hub then has its many peers from the check of the configuration."""
+MAX_LINES = 500_000
+"""Blank lines do not count."""
+MAX_HOOK_BYTES = 40 * 1024
+"""All hooks together. They are part of one message to the guard."""
+MAX_PARSED_FILES = 4
+"""The last files parsed are kept, so that a new hub does not wait for its many peers."""
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
 
 FILE_NAME = re.compile(r"(?P<interface>[a-zA-Z0-9_=+.-]{1,15})\.conf")
 """Fifteen is the kernel's limit for the name of an interface."""
 
-_OWN = (
-    *("privatekey", "listenport", "fwmark", "address", "dns", "mtu", "table", "saveconfig"),
-    *("preup", "postup", "predown", "postdown"),
-)
+_HOOKS = ("preup", "postup", "predown", "postdown")
+_OWN = ("privatekey", "listenport", "fwmark", "address", "dns", "mtu", "table", "saveconfig")
 _PEER = ("publickey", "presharedkey", "allowedips", "endpoint", "persistentkeepalive")
-_KNOWN = {"[interface]": _OWN, "[peer]": _PEER}
-_SECRETS = ("privatekey", "presharedkey")
+_KNOWN = {"[interface]": (*_OWN, *_HOOKS), "[peer]": _PEER}
+_AMNEZIA = re.compile(r"jc|jmin|jmax|[shi][1-5]")
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 """Base64 of 32 bytes."""
-_NAMING = re.compile(
-    rf"#+\s*(?:(?:(?:friendly_)?name|client|begin|begin_peer)[\s=:]+)?({PEER_NAME})[\s#]*",
-    re.IGNORECASE | re.ASCII,
+_NO_KEY = "has a {name} that is no key of 44 characters of base64"
+_FORMS = {
+    "privatekey": (_KEY, _NO_KEY),
+    "presharedkey": (_KEY, _NO_KEY),
+    "mtu": (re.compile(r"[0-9]{0,5}"), "has an MTU that is not a number"),
+    "table": (re.compile(r"[\w.-]{0,64}", re.ASCII), "has a Table that is no name or number"),
+    "fwmark": (
+        re.compile(r"(?i)|off|[0-9]{1,10}|0x[0-9a-f]{1,8}"),
+        "has a FwMark that is no number",
+    ),
+}
+_ENDPOINT = re.compile(r".+:[A-Za-z0-9-]+")
+_WORD = re.compile("[a-z][a-z0-9]{0,19}")
+"""Anything else may be a secret key on a line of its own."""
+_LINE = re.compile(r"\S[^\n]*")
+_DISABLED = "#[disabled]"
+"""PiVPN puts this before each line of a disabled peer."""
+_OLD_ADDRESSES = re.compile(
+    rf"(?:{re.escape(_DISABLED)})?[#\s]*allowedips\s*=([^#]*)", re.IGNORECASE
 )
-"""A comment that names a peer, as people and the common set-up scripts write it."""
-_WORD = re.compile("[a-z]{1,20}")
-"""What is none may be a key that stands alone."""
+_END_OF_PEER = re.compile(
+    r"[#\s]*(?:end[\s_]|\[peer\]|publickey\s*=|allowedips\s*=)", re.IGNORECASE
+)
 
 
 @frozen(kw_only=True)
@@ -65,6 +89,8 @@ class HubPeer:
             return "no PublicKey of 44 characters of base64"
         if not re.fullmatch("[0-9]{0,5}", self.keepalive) or int(self.keepalive or 0) > 65535:
             return "a PersistentKeepalive that is not from 0 to 65535"
+        if self.endpoint and not _ENDPOINT.fullmatch(self.endpoint):
+            return "an Endpoint that is not host:port"
         return ""
 
 
@@ -80,13 +106,24 @@ class Hub:
 
     private_key: str = field(default="", repr=False)
     listen_port: int | None = None
+    fwmark: str = ""
     addresses: tuple[Interface, ...] = ()
+    mtu: int | None = None
     table: str = "auto"
-    has_dns: bool = False
+    dns: tuple[str, ...] = ()
+    """Name servers and search domains."""
     saves_config: bool = False
-    pre_down: tuple[str, ...] = ()
-    post_down: tuple[str, ...] = ()
+    pre_up: tuple[str, ...] = field(default=(), repr=False)
+    post_up: tuple[str, ...] = field(default=(), repr=False)
+    pre_down: tuple[str, ...] = field(default=(), repr=False)
+    post_down: tuple[str, ...] = field(default=(), repr=False)
     peers: tuple[HubPeer, ...] = ()
+    reserved: tuple[Interface, ...] = ()
+    """The addresses of peers that are commented out. They may come back."""
+
+    @property
+    def hooks(self) -> tuple[str, ...]:
+        return (*self.pre_up, *self.post_up, *self.pre_down, *self.post_down)
 
     def faulty_peers(self) -> Iterator[str]:
         """A sentence about the file for each."""
@@ -99,68 +136,171 @@ def read_hub(path: Path) -> Hub:
         content = file.read(MAX_FILE_BYTES + 1)
     if len(content) > MAX_FILE_BYTES:
         raise ValueError(f"is longer than {MAX_FILE_BYTES} bytes")
-    return parse_hub(content.decode("utf-8", "replace"))
+    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return parse_hub(content.decode("utf-16" if is_utf_16 else "utf-8-sig", "replace"))
 
 
 @lru_cache(maxsize=MAX_PARSED_FILES)
 def parse_hub(text: str) -> Hub:
     """Raises ValueError with a sentence."""
-    sections = list(_sections(text))
-    for name, pairs in sections:
-        _check(name, pairs)
-    own = [pair for name, pairs in sections if name == "[interface]" for pair in pairs]
-    peers = tuple(map(_peer, (pairs for name, pairs in sections if name == "[peer]"), _names(text)))
-    if len(peers) > MAX_PEERS:
-        raise ValueError(f"has {len(peers)} peers; {MAX_PEERS} are the most")
+    reader = _Reader()
+    for number, line, follows_blank in _lines(text):
+        try:
+            reader.read(line, follows_blank)
+        except ValueError as error:
+            raise ValueError(f"{error} (line {number})") from None
+    own = reader.own
+    hooks = {name: tuple(filter(None, own.values[name])) for name in _HOOKS}
+    if sum([len(hook.encode()) for each in hooks.values() for hook in each]) > MAX_HOOK_BYTES:
+        raise ValueError(f"has more than {MAX_HOOK_BYTES} bytes of hooks; move them into a script")
     return Hub(
-        private_key=_last(own, "privatekey"),
-        listen_port=next((_port(value) for value in reversed(_all(own, "listenport"))), None),
-        addresses=_networks(own, "address"),
-        table=_last(own, "table") or "auto",
-        has_dns=bool(_all(own, "dns")),
-        saves_config="true" in _all(own, "saveconfig")[-1:],
-        pre_down=tuple(_all(own, "predown")),
-        post_down=tuple(_all(own, "postdown")),
-        peers=peers,
+        private_key=own.last("privatekey"),
+        listen_port=int(own.last("listenport") or 0) or None,
+        fwmark=own.last("fwmark"),
+        addresses=tuple(own.networks),
+        mtu=int(own.last("mtu") or 0) or None,
+        table=own.last("table") or "auto",
+        dns=tuple(_words(" ".join(own.values["dns"]))),
+        saves_config=own.last("saveconfig").lower() == "true",
+        pre_up=hooks["preup"],
+        post_up=hooks["postup"],
+        pre_down=hooks["predown"],
+        post_down=hooks["postdown"],
+        peers=tuple(map(_peer, reader.peers)),
+        reserved=tuple(reader.reserved),
     )
 
 
-Pairs: TypeAlias = list[tuple[str, str]]
+def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
+    """Each line that is not blank: its number, its text, and whether a blank one is above it."""
+    number, position = 1, 0
+    for count, found in enumerate(_LINE.finditer(text)):
+        if count == MAX_LINES:
+            raise ValueError(f"has more than {MAX_LINES} lines")
+        skipped = text.count("\n", position, found.start())
+        number, position = number + skipped, found.end()
+        yield number, found[0].rstrip(), skipped > 1
 
 
-def _sections(text: str) -> Iterator[tuple[str, Pairs]]:
-    """By wg-quick's own rules: `#` begins a comment anywhere, keys are case-insensitive."""
-    name, pairs = "", Pairs()
-    for line in text.splitlines():
-        stripped = line.partition("#")[0].strip()
-        if stripped.startswith("["):
-            yield name, pairs
-            name, pairs = stripped.lower(), []
-        elif stripped:
-            key, _, value = stripped.partition("=")
-            pairs.append((key.strip().lower(), value.strip()))
-    yield name, pairs
+@define
+class _Section:
+    values: defaultdict[str, list[str]] = field(factory=lambda: defaultdict(list))
+    networks: list[Interface] = field(factory=list)
+    """Those of Address, or of AllowedIPs."""
+    comments_within: list[str] = field(factory=list)
+    comments_above: list[str] = field(factory=list)
+
+    def last(self, name: str) -> str:
+        """As wg reads a value: the last one counts, and spaces do not."""
+        return "".join(next(reversed(self.values[name]), "").split())
 
 
-def _check(section: str, pairs: Pairs) -> None:
-    """wg would show the line, or the key, that it does not understand, which may be a secret."""
-    for name, value in pairs:
-        if name not in _KNOWN.get(section, ()):
-            what = f'"{name}"' if _WORD.fullmatch(name) else "a line"
-            where = f"in {section[:20]}" if section else "before any section"
-            raise ValueError(f"has {what} {where}, which neither wg nor wg-quick knows")
-        if name in _SECRETS and not _KEY.fullmatch(value):
-            raise ValueError(f"has a {name} that is no key: 44 characters of base64")
+class _Reader:
+    """Takes a file line by line. Keys are case-insensitive, and `#` begins a comment anywhere but
+    in a hook, as in wireguard-tools since 2026."""
+
+    def __init__(self) -> None:
+        self.own = self._section = _Section()
+        self.peers: list[_Section] = []
+        self.reserved: list[Interface] = []
+        self._title = ""
+        self._comments: list[str] = []
+        """Those since the last setting. The next line decides which section they belong to."""
+        self._is_trailing = False
+        """True until a blank line follows the last setting."""
+
+    def read(self, line: str, follows_blank: bool) -> None:
+        """Raises ValueError with a sentence."""
+        if "\0" in line:
+            raise ValueError("is not a text file: it has a zero byte")
+        text, sign, comment = line.partition("#")
+        if follows_blank and self._is_trailing:
+            self._keep_comments()
+        if not text:
+            self._is_trailing &= not follows_blank
+            self._comment(line)
+            return
+        if text.startswith("["):
+            self._begin("".join(text.lower().split()))
+        else:
+            self._keep_comments()
+            self._setting(text, line)
+        if sign:
+            self._section.comments_within.append(comment)
+        self._is_trailing = True
+
+    def _keep_comments(self) -> None:
+        self._section.comments_within += self._comments
+        self._comments = []
+
+    def _comment(self, line: str) -> None:
+        if old := _OLD_ADDRESSES.match(line):
+            with suppress(ValueError):
+                networks = map(ip_interface, _words(old[1]))
+                self.reserved += [ip for ip in networks if ip.network.num_addresses == 1]
+        if line.startswith(_DISABLED) or _END_OF_PEER.match(line):
+            if self._section.values:  # otherwise they stand right below a [Peer], and name it
+                self._comments = []
+        else:
+            self._comments.append(line)
+
+    def _begin(self, title: str) -> None:
+        if title not in _KNOWN:
+            raise ValueError("has a section that is neither [Interface] nor [Peer]")
+        self._title = title
+        self._section = self.own if title == "[interface]" else _Section()
+        if self._section is not self.own:
+            if len(self.peers) == MAX_PEERS:
+                raise ValueError(f"has too many peers; {MAX_PEERS} are the most")
+            self.peers.append(self._section)
+        self._section.comments_above, self._comments = self._comments, []
+
+    def _setting(self, text: str, line: str) -> None:
+        name, _, value = text.partition("=")
+        name = name.strip().lower()
+        if name not in _KNOWN.get(self._title, ()):
+            raise ValueError(_unknown(name, self._title))
+        value = (line.partition("=")[2] if name in _HOOKS else value).strip()
+        self._section.values[name].append(value)
+        if name in _FORMS:
+            form, sentence = _FORMS[name]
+            if not form.fullmatch(self._section.last(name)):
+                raise ValueError(sentence.format(name=name))
+        elif name == "listenport":
+            _require_port(value)
+        elif name in ("address", "allowedips"):
+            self._section.networks += map(_network, _words(value))
 
 
-def _names(text: str) -> Iterator[str]:
-    """Of each [Peer], by a comment behind, below or above that line; "" without one."""
-    lines = ["", *map(str.strip, text.splitlines()), ""]
-    for above, line, below in zip(lines, lines[1:], lines[2:], strict=False):
-        title, sign, comment = line.partition("#")
-        if title.strip().lower() == "[peer]":
-            found = filter(None, map(_NAMING.fullmatch, (sign + comment, below, above)))
-            yield next((each[1] for each in found), "")
+def _unknown(name: str, title: str) -> str:
+    if _AMNEZIA.fullmatch(name):
+        return f'has "{name}", a setting of AmneziaWG, which WireGuard does not know'
+    what = f'"{name}"' if _WORD.fullmatch(name) else "a line"
+    if home := next((each for each, names in _KNOWN.items() if name in names), None):
+        return f"has {what} outside {home.title()}, where it belongs"
+    where = f"in {title}" if title else "before any section"
+    return f"has {what} {where}, which neither wg nor wg-quick knows"
+
+
+def _words(value: str) -> list[str]:
+    return value.replace(",", " ").split()
+
+
+def _network(word: str) -> Interface:
+    with suppress(ValueError):
+        if "%" not in word:
+            return ip_interface(word)
+    raise ValueError(f'has "{_shown(word)}", which is no IP address or network')
+
+
+def _require_port(value: str) -> None:
+    if not re.fullmatch("[0-9]{1,5}", value) or not 1 <= int(value) <= 65535:
+        raise ValueError(f'has "{_shown(value)}" for a ListenPort; write one from 1 to 65535')
+
+
+def _shown(value: str) -> str:
+    """No more of a value than is safe, should it be a key in the wrong line."""
+    return value if re.fullmatch(r"[0-9A-Fa-f:./]{1,43}|[ -~]{0,20}", value) else "..."
 
 
 def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
@@ -169,34 +309,15 @@ def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
     return "peer-" + re.sub("[^A-Za-z0-9.]+", "-", mark)
 
 
-def _peer(pairs: Pairs, name: str) -> HubPeer:
-    public_key, allowed_ips = _last(pairs, "publickey"), _networks(pairs, "allowedips")
-    keepalive = _last(pairs, "persistentkeepalive")
+def _peer(section: _Section) -> HubPeer:
+    public_key, allowed_ips = section.last("publickey"), tuple(section.networks)
+    keepalive = section.last("persistentkeepalive")
+    name = name_in([*section.comments_within, *reversed(section.comments_above)])
     return HubPeer(
         public_key=public_key,
         name=name or name_for(public_key, allowed_ips),
         allowed_ips=allowed_ips,
-        preshared_key=_last(pairs, "presharedkey"),
-        endpoint=_last(pairs, "endpoint"),
+        preshared_key=section.last("presharedkey"),
+        endpoint=section.last("endpoint"),
         keepalive="" if keepalive.lower() in ("off", "0") else keepalive,
     )
-
-
-def _last(pairs: Pairs, key: str) -> str:
-    """As wg reads it: the last one counts, and spaces do not."""
-    return "".join(next(reversed(_all(pairs, key)), "").split())
-
-
-def _all(pairs: Pairs, key: str) -> list[str]:
-    return [value for name, value in pairs if name == key]
-
-
-def _networks(pairs: Pairs, key: str) -> tuple[Interface, ...]:
-    words = " ".join(_all(pairs, key)).replace(",", " ").split()
-    return tuple(ip_interface(word) for word in words)
-
-
-def _port(value: str) -> int:
-    if not value.isdecimal() or not 1 <= int(value) <= 65535:
-        raise ValueError(f'has "{value[:20]}" for a ListenPort; write one from 1 to 65535')
-    return int(value)

@@ -37,6 +37,7 @@ from nefia.services.guard.ipc import (
     Failed,
     Fence,
     Fenced,
+    Finish,
     FromGuard,
     GuardMessageMalformed,
     HubFacts,
@@ -53,9 +54,9 @@ from nefia.services.guard.ipc import (
 )
 from nefia.services.guard.kinds import cleaning_of, to_section
 from nefia.services.guard.tenure import FENCE_AT
-from nefia.services.guard.wireguard import facts_of
 from nefia.services.guard_connection import GuardConnection, connect_guard, start_guard
 from nefia.services.interface import Tenure
+from nefia.services.tunnel.script import facts_of
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -399,13 +400,22 @@ class ExternalService:
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
 
+    async def finish(self) -> None:
+        """Have the guard run the rest of the start. Raises ServiceFailed."""
+        try:
+            error = await self._guard.ask(lambda seq: Finish(seq, self.config.name))
+        except GuardLost as failure:
+            error = failure.message
+        if error:
+            raise ServiceFailed(f"{self.config.name} did not start: {error}")
+
     async def _hub_facts(self) -> HubFacts | None:
         """Of a tunnel. Raises InvalidConfiguration; may take as long as the disk hangs."""
         if not isinstance(self.config, WireguardConfig):
             return None
         path = self.config.config
         try:
-            return facts_of(await self._read(read_hub, path))
+            return facts_of(self.config, await self._read(read_hub, path))
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(f"{path}: {error}") from None
 

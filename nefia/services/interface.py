@@ -98,6 +98,13 @@ class Service(Protocol):
         """What its kind has to show besides its state, for status and `service list`."""
 
 
+class GuardedService(Service, Protocol):
+    """A service that the guard runs."""
+
+    async def finish(self) -> None:
+        """Run the steps of the start that follow the daemon's own part. Raises ServiceFailed."""
+
+
 class Vitals:
     """How services are, seen from outside of them. Here, nothing is ever wrong."""
 
@@ -169,5 +176,5 @@ class Guard(Protocol):
     def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
         """Whom it has to show the secret of a tenure that is over: IP addresses and ports."""
 
-    def service(self, config: ServiceConfig) -> Service:
+    def service(self, config: ServiceConfig) -> GuardedService:
         """The service of an external kind that this guard runs."""

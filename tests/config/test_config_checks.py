@@ -30,7 +30,7 @@ PublicKey = AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=
 AllowedIPs = 10.77.0.11/32, 10.88.0.0/16
 {peer}
 """
-TOOLS = ("wg", "wg-quick", "resolvconf")
+TOOLS = ("wg", "ip", "bash", "resolvconf")
 ADVERTISED = "192.0.2.1:9700"
 
 
@@ -106,7 +106,7 @@ def test_a_good_tunnel(place: Place) -> None:
     assert place.mistakes(floating(), place.tunnelled(source="192.0.2.10")) == []
 
 
-@pytest.mark.parametrize("tool", ["wg", "wg-quick"])
+@pytest.mark.parametrize("tool", ["wg", "ip", "bash"])
 def test_the_tools_are_needed(place: Place, tool: str) -> None:
     (place.bin / tool).unlink()
     assert f"needs the program {tool}, which is not in the PATH" in place.mistake()
@@ -150,7 +150,7 @@ def test_a_unit_of_systemd_would_start_it_too(place: Place) -> None:
         ("saveconfig=true # no", "has SaveConfig = true"),
         ("ListenPort = 0", 'has "0" for a ListenPort'),
         ("ListenPort = many", 'has "many" for a ListenPort'),
-        ("Address = 10.77.0.1/33", "'10.77.0.1/33' does not appear to be"),
+        ("Address = 10.77.0.1/33", '"10.77.0.1/33", which is no IP address or network (line 5)'),
     ],
 )
 def test_what_a_hub_may_not_say_of_itself(place: Place, interface: str, part: str) -> None:
@@ -169,7 +169,7 @@ def test_what_it_may_say(place: Place, interface: str) -> None:
 def test_dns_needs_resolvconf(place: Place) -> None:
     place.write_tunnel("DNS = 192.0.2.53")
     (place.bin / "resolvconf").unlink()
-    assert "has DNS, which wg-quick sets through resolvconf" in place.mistake()
+    assert "has DNS, which is set through resolvconf" in place.mistake()
 
 
 def test_a_hub_has_a_port(place: Place) -> None:
@@ -182,7 +182,7 @@ def test_a_hub_has_a_port(place: Place) -> None:
     [
         ("AllowedIPs = 0.0.0.0/0", "has a peer with AllowedIPs of prefix /0"),
         ("AllowedIPs = ::/0", "has a peer with AllowedIPs of prefix /0"),
-        ("PersistentKeepalive = 25", "has PersistentKeepalive for a peer without Endpoint"),
+        ("Endpoint = 192.0.2.7", "an Endpoint that is not host:port"),
         ("PublicKey = cut", "peer-10.77.0.11, with no PublicKey of 44"),
         ("Endpoint = x:1\nPersistentKeepalive = 25s", "that is not from 0 to 65535"),
     ],
@@ -199,6 +199,7 @@ def test_what_a_peer_may_not_have(place: Place, peer: str, part: str) -> None:
         ("Table = 77", "AllowedIPs = 0.0.0.0/0"),
         ("", "PersistentKeepalive = 25\nEndpoint = 192.0.2.7:1"),
         ("", "PersistentKeepalive = off"),
+        ("", "PersistentKeepalive = 25"),
     ],
 )
 def test_what_a_peer_may_have(place: Place, interface: str, peer: str) -> None:
@@ -282,13 +283,13 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
         listen_port=7,
         addresses=tuple(map(ip_interface, ("10.0.0.1/24", "fd00::1/64", "10.1.0.1/16"))),
         table="off",
-        has_dns=True,
+        dns=("9.9.9.9",),
         pre_down=("d",),
-        post_down=("a = b %i", "c"),
+        post_down=("a = b %i # no", "c"),
         peers=(
             HubPeer(
                 public_key="A=",
-                name="peer-10.0.0.2",
+                name="the-first",
                 allowed_ips=(ip_interface("10.0.0.2/32"),),
                 endpoint="x:1",
                 keepalive="25",
@@ -313,7 +314,7 @@ def test_a_hub_is_bounded(tmp_path: Path, write: Callable[[Path], int], part: st
 
 
 def test_all_that_is_wrong_with_one_tunnel_is_said_at_once(place: Place) -> None:
-    place.write_tunnel("SaveConfig = true", "PersistentKeepalive = 25")
+    place.write_tunnel("SaveConfig = true", "PersistentKeepalive = 25s")
     place.tunnel.chmod(0o644)
     for part, mistake in zip(
         ("chmod 0600", "SaveConfig", "PersistentKeepalive"), place.mistakes(), strict=True
@@ -330,9 +331,9 @@ def test_a_command_has_something_to_run(place: Place) -> None:
     ("text", "part"),
     [
         (f"[Interface]\nPrivatKey = {SECRET}", 'has "privatkey" in [interface], which neither'),
-        (f"[Peer]\nPrivateKey = {SECRET}", 'has "privatekey" in [peer], which neither'),
+        (f"[Peer]\nPrivateKey = {SECRET}", 'has "privatekey" outside [Interface]'),
         (f"[Interface]\n{SECRET}", "has a line in [interface], which neither"),
-        (f"PrivateKey = {SECRET}", 'has "privatekey" before any section'),
+        (f"PrivateKey = {SECRET}", 'has "privatekey" outside [Interface]'),
         (f"[Interface]\nPrivateKey = {SECRET[1:]}", "has a privatekey that is no key"),
         (f"[Peer]\nPresharedKey = {SECRET}{SECRET}", "has a presharedkey that is no key"),
     ],

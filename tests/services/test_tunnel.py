@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
@@ -20,8 +21,9 @@ from nefia.config.wg_quick import parse_hub
 from nefia.services.interface import Tenure
 from nefia.services.tunnel import endpoints
 from nefia.services.tunnel.admission import Register
-from nefia.services.tunnel.device import PeerFigures, execute, parse_dump, routes_of
-from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS, usable
+from nefia.services.tunnel.device import PeerFigures, parse_dump
+from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS
+from nefia.services.tunnel.execute import execute
 from nefia.services.tunnel.hub import (
     CALL_SECONDS,
     HUNG_SECONDS,
@@ -30,6 +32,7 @@ from nefia.services.tunnel.hub import (
     POLL_SECONDS,
     Tunnel,
 )
+from nefia.services.tunnel.routes import routes_of
 from nefia.state.commands import AdvanceTime
 from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
@@ -43,7 +46,7 @@ A, B, C = map(key, "ABC")
 DUMP = (
     "private=\tpublic=\t51820\toff\n"
     f"{A}\t(none)\t192.0.2.7:4711\t10.77.0.11/32\t1700000000\t532\t476\t25\n"
-    f"{B}\tsecret=\t[2001:db8::7]:9\t(none)\t0\t0\t148\toff\n"
+    f"{B}\t(none)\t[2001:db8::7]:9\t(none)\t0\t0\t148\toff\n"
     f"{C}\t(none)\t(none)\t10.77.0.13/32\t0\t0\t0\toff\n"
     "of a later wg\n"
 )
@@ -98,7 +101,7 @@ async def remember(kept: Kept, peers: list[PeerFigures]) -> None:
 
 
 class Wire:
-    """wg and ip. `dump` is what wg shows, `asked` when it did, `told` all else, with its input."""
+    """wg and ip. `dump` is what wg shows, `asked` when it did, `told` what was changed later."""
 
     def __init__(self, dump: str = DUMP) -> None:
         self.dump = dump
@@ -106,13 +109,13 @@ class Wire:
         self.told: list[str] = []
         self.hangs = False
         self.fails = False
-        self.routes: str | None = None
-        """What ip shows, while it refuses to add any."""
+        self.routes = {"10.77.0.0/24"}
+        self.refused_routes: set[str] = set()
 
     async def run(self, argv: Sequence[str], text: str) -> str:
         if "dump" in argv:
             self.asked.append(trio.current_time())
-        else:
+        elif "show" not in [*argv, *text.split()] and not re.search("Interface|mtu", text):
             self.told.append(" ".join([*argv, *text.split()]))
         await trio.lowlevel.checkpoint()
         if self.hangs:
@@ -120,15 +123,19 @@ class Wire:
                 nursery.start_soon(trio.sleep_forever)
         if self.fails:
             raise OSError("there is no wg")
-        if argv[0] == "ip" and self.routes is not None:
-            if "-batch" in argv:
-                raise OSError("File exists")
-            return self.routes
-        return self.dump
+        return self._ip(argv, text) if argv[0] == "ip" else self.dump
+
+    def _ip(self, argv: Sequence[str], text: str) -> str:
+        added = set(re.findall(r"route add (\S+)", text))
+        self.routes |= added - self.refused_routes
+        self.routes -= set(re.findall(r"route del (\S+)", text))
+        if added & self.refused_routes:
+            raise OSError("File exists")
+        return "".join(f"{each.removesuffix('/32')} scope link\n" for each in self.routes)
 
 
 def test_a_dump_is_read_without_its_secrets() -> None:
-    peers = parse_dump(DUMP)
+    peers = parse_dump(DUMP.replace(f"{B}\t(none)", f"{B}\tsecret="))
     assert [peer.to_json() for peer in peers] == [
         {
             "public_key": A,
@@ -218,9 +225,11 @@ async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> Non
 @pytest.mark.parametrize(
     "said", ["1.2.3.4:5\nAllowedIPs=::/0", "example.org:1", "1.2.3:4", "1.2.3.4:70000", "[::1%x]:1"]
 )
-def test_what_is_no_endpoint_does_not_come_to_wg(said: str) -> None:
-    sound = {A: "192.0.2.1:7", B: "[2001:db8::1]:7"}
-    assert usable(sound | {C: said}) == sound
+@simulated
+async def test_what_is_no_endpoint_does_not_come_to_wg(inner: Inner, said: str) -> None:
+    wire = Wire()
+    await started(inner, wire, Kept(**{A: "192.0.2.1:7", B: said}))
+    assert re.findall(r"Endpoint=(\S+)", wire.told[0]) == ["192.0.2.1:7", "192.0.2.3:7"]
 
 
 @pytest.mark.parametrize(
@@ -245,6 +254,9 @@ class Inner:
 
     async def start(self, tenure: Tenure) -> None:
         self.calls.append("start")
+
+    async def finish(self) -> None:
+        self.calls.append("finish")
 
     async def failed(self) -> ServiceFailed:
         await self.ends.wait()
@@ -383,7 +395,7 @@ async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: Inner) -> None:
 
 
 def dump_line(name: str) -> str:
-    return f"{key(name)}\t-\t(none)\t-\t0\t0\t0\toff\n"
+    return f"{key(name)}\t(none)\t(none)\t-\t0\t0\t0\toff\n"
 
 
 @simulated
@@ -487,10 +499,10 @@ async def test_no_host_name_comes_to_wg(inner: Inner, monkeypatch: pytest.Monkey
 async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> None:
     kept, wire = Kept(), Wire()
     add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
-    wire.routes = "10.9.0.1 scope link\n"
+    wire.refused_routes.add("10.8.0.0/16")
     tunnel = await started(inner, wire, kept)
     assert "wg0: 10.8.0.0/16 cannot be routed into it;" in tunnel.status()["warning"]
-    wire.routes = None
+    wire.refused_routes.clear()
     await tunnel.align()
     assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
     assert "warning" not in tunnel.status()

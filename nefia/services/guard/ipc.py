@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from nefia.base.errors import NefiaError
 
-VERSION = 6
+VERSION = 7
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
 PATIENCE_SECONDS = 60.0
@@ -82,12 +82,14 @@ class End(_Message, frozen=True, tag="end"):
 
 
 class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What the guard has to know of a tunnel's file, which the daemon reads. No secret."""
+    """What the guard has to know of a tunnel's file, which the daemon reads.
+
+    `script` creates the link and runs the hooks; `stages` are those of its parts that do anything.
+    """
 
     listen_port: int | None = None
-    has_dns: bool = False
-    pre_down: tuple[str, ...] = ()
-    post_down: tuple[str, ...] = ()
+    script: str = ""
+    stages: tuple[str, ...] = ()
 
 
 class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -112,6 +114,13 @@ class Start(_Message, frozen=True, tag="start"):
     account: Account | None = None
 
 
+class Finish(_Message, frozen=True, tag="finish"):
+    """The daemon has done its part of a service's start. Answered as `Start` is."""
+
+    seq: int
+    name: str
+
+
 class Stop(_Message, frozen=True, tag="stop"):
     """A planned stop, within the service's `stop_timeout`. Answered when nothing is left of it, at
     once if nothing is there."""
@@ -129,7 +138,9 @@ class Ask(_Message, frozen=True, tag="ask"):
     """For the status of the services that run."""
 
 
-ToGuard: TypeAlias = Configure | Recipients | Begin | Renew | End | Start | Stop | Fence | Ask
+ToGuard: TypeAlias = (
+    Configure | Recipients | Begin | Renew | End | Start | Finish | Stop | Fence | Ask
+)
 
 
 # From the guard.

@@ -173,9 +173,21 @@ class Lives:
             self._out.answer(seq, refusal)
             return
         life = self._add(order, Phase.STARTING)
-        life.steps = deque((*order.plan.leftovers, *order.plan.start))
+        self._begin(life, seq, (*order.plan.leftovers, *order.plan.start))
+
+    def finish(self, seq: int, name: str) -> None:
+        """The rest of a start. Until that is done, the service is starting again."""
+        life = self._lives.get(name)
+        if life is None or life.phase is not Phase.RUNNING:
+            self._out.answer(seq, f"{name} does not run")
+        else:
+            self._begin(life, seq, life.plan.finish)
+
+    def _begin(self, life: Life, seq: int, steps: Iterable[Step]) -> None:
+        life.phase = Phase.STARTING
+        life.steps = deque(steps)
         life.start_seq = seq
-        life.deadline = self._out.now + order.start_timeout
+        life.deadline = self._out.now + life.order.start_timeout
         self._advance(life)
 
     def stop(self, seq: int, name: str, reason: str) -> None:

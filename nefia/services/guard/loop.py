@@ -29,6 +29,7 @@ from nefia.services.guard.ipc import (
     Configure,
     End,
     Fence,
+    Finish,
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
@@ -242,6 +243,8 @@ class GuardLoop:
                 machine.end(now, seq, reason)
             case Start():
                 self._start(message)
+            case Finish(seq, name):
+                machine.finish(now, seq, name)
             case Stop(seq, name, reason):
                 machine.stop(now, seq, name, reason)
             case Fence(name):

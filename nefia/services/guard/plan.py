@@ -7,7 +7,7 @@ plan's steps in order, and knows nothing of kinds.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias
 
 from attrs import define, field, frozen
@@ -68,7 +68,7 @@ class Plan:
 
     `leftovers` run before anything else, and when a guard starts: they remove what an earlier
     guard may have left. `start` come next, in order; then `main`, a child that is to stay (its end
-    is the service's failure).
+    is the service's failure). `finish` are steps of the start that wait for the daemon's word.
 
     A planned stop runs `stop`, then ends `main` (SIGTERM, and SIGKILL when its time is over).
     `fence` ends by force what is not a process, such as a link: no exec, no allocation to speak
@@ -83,9 +83,10 @@ class Plan:
     `account`: whom its commands run as, in an environment of their own; None: as the guard.
     """
 
-    leftovers: tuple[Step, ...] = ()
+    leftovers: Iterable[Step] = ()
     start: tuple[Step, ...] = ()
     main: tuple[str, ...] = ()
+    finish: tuple[Step, ...] = ()
     stop: tuple[Step, ...] = ()
     fence: Callable[[], None] = _nothing
     after: tuple[Step, ...] = ()

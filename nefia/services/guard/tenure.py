@@ -166,6 +166,10 @@ class TenureMachine:
         self._observe(now)
         self._lives.start(seq, order)
 
+    def finish(self, now: float, seq: int, name: str) -> None:
+        self._observe(now)
+        self._lives.finish(seq, name)
+
     def stop(self, now: float, seq: int, name: str, reason: str) -> None:
         """A planned stop of one service."""
         self._observe(now)

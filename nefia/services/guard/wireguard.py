@@ -1,67 +1,66 @@
-"""A WireGuard tunnel: up by wg-quick, down by removing its link (SPEC 9).
+"""The guard's part of a WireGuard tunnel: its link, its lease in the kernel, and its hooks.
 
-It comes up without peers: the daemon gives it those (`services.tunnel.device`).
+    guard    start    the lease, the link, PreUp
+    daemon            key, port, addresses, peers and routes (`services.tunnel.device`)
+    guard    finish   DNS, PostUp
 
-It goes down by the same few steps in good order and by force. `wg-quick down` would do nothing more
-for a file that has passed the checks, and nothing at all once the link is gone.
+The link and the hooks are a script that the daemon composes (`services.tunnel.script`). The guard
+keeps it in a file that only root can read, so that no hook shows in a command line, and so that a
+later guard can run the right PostDown whatever has become of the tunnel's file. /run is in memory:
+the guard does not wait for a disk there.
 """
 
 from __future__ import annotations
 
+import os
+import socket
+import threading
 from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import Hub
 from nefia.services.guard.ipc import HubFacts
 from nefia.services.guard.kernel_lease import KernelLease, remove_lease
 from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink, delete_link
 from nefia.services.guard.plan import Do, Plan, Run, Step
 
-MAX_HOOK_CHARACTERS = 16 * 1024
-"""Of PreDown and PostDown together: they are part of a message (`MAX_MESSAGE_BYTES`)."""
-WITHOUT_PEERS = r"""
-copy=/run/nefia-tunnels/${2##*/}
-mkdir -p -m 700 "${copy%/*}"
-trap 'rm -f "$copy"' EXIT
-awk '/^[[:space:]]*\[/ { own = tolower($1) ~ /^\[interface\]/ } own' < "$2" > "$copy"
-wg-quick "$1" "$copy"
-"""
-"""`wg-quick $1` of the [Interface] in the file `$2`: of a copy in memory that only root reaches."""
-
-
-def facts_of(hub: Hub) -> HubFacts:
-    """Raises ValueError with a sentence."""
-    if sum(map(len, (*hub.pre_down, *hub.post_down))) > MAX_HOOK_CHARACTERS:
-        raise ValueError(f"has more than {MAX_HOOK_CHARACTERS} characters of PreDown and PostDown")
-    return HubFacts(
-        listen_port=hub.listen_port,
-        has_dns=hub.has_dns,
-        pre_down=hub.pre_down,
-        post_down=hub.post_down,
-    )
+CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
+"""The stages of the script."""
+RECORDS = Path("/run/nefia-tunnels")
+THREAD_STACK_BYTES = 256 * 1024
+"""All of the guard's memory is locked, and so a stack of the usual 8 MiB would be."""
+_AWAIT_DELETION = 'while ip link show dev "$0" >/dev/null 2>&1; do sleep 0.01; done'
 
 
 def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
     """Raises OSError without a netlink socket."""
     tunnel = _Tunnel(config, hub)
-    link_goes = Do(f"remove the link {config.interface}", tunnel.remove)
-    # A kernel without nftables can do without the lease, but not pin the source.
-    lease_comes = Do(
-        "let nftables hold the lease", tunnel.make_lease, may_fail=config.source is None
-    )
-    lease_goes = Do("remove the lease from nftables", tunnel.remove_lease, may_fail=True)
+
+    def stage(name: str, *, may_fail: bool = False) -> tuple[Run, ...]:
+        return (tunnel.record.run(name, may_fail=may_fail),) if name in hub.stages else ()
+
     return Plan(
-        leftovers=removal_of(config).leftovers,
-        start=(lease_comes, _wg_quick("up", config)),
-        stop=(*_hooks(config.interface, hub.pre_down), link_goes),
+        leftovers=_Leftovers(config),
+        start=(
+            # A kernel without nftables can do without the lease, but cannot pin the source.
+            Do("let nftables hold the lease", tunnel.make_lease, may_fail=config.source is None),
+            Do(f"write {tunnel.record.script}", lambda: tunnel.record.write(hub.script)),
+            *stage(CREATE),
+            Do(f"find the link {config.interface}", tunnel.find_link),
+        ),
+        finish=(*stage(POST_UP), Do("follow the port that PostUp set", tunnel.follow_port)),
+        # The fence deletes the link. By then, addresses have been removed without waiting for it.
+        stop=(*stage(PRE_DOWN, may_fail=True), Do("silence the tunnel", tunnel.silence)),
         fence=tunnel.fence,
         after=(
-            *_unset_dns(config.interface, hub),
-            *_hooks(config.interface, hub.post_down),
-            lease_goes,
+            *stage(POST_DOWN, may_fail=True),
+            Do("remove the lease from nftables", tunnel.remove_lease, may_fail=True),
+            Do(f"remove {tunnel.record.script}", tunnel.record.remove, may_fail=True),
         ),
-        is_present=tunnel.is_present,
+        is_present=tunnel.link.is_present,
         renew=tunnel.renew,
         status=tunnel.status,
     )
@@ -69,44 +68,144 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
 
 def removal_of(config: WireguardConfig) -> Plan:
     """Takes down what an earlier guard has left. Raises OSError without a netlink socket."""
-    tunnel = _Tunnel(config, HubFacts())
+    link = _Link(config.interface)
+    return Plan(leftovers=_Leftovers(config), fence=link.delete, is_present=link.is_present)
 
-    def remove_lease_if_silent() -> None:
-        if not tunnel.is_present():
-            remove_lease(config.interface)
 
-    return Plan(
-        leftovers=(
-            *_wg_quick_down(config, tunnel),
-            Do(f"remove the link {config.interface}", tunnel.remove),
-            Do("remove the lease from nftables", remove_lease_if_silent, may_fail=True),
-        ),
-        fence=tunnel.fence,
-        is_present=tunnel.is_present,
-    )
+class _Record:
+    """The files about a tunnel, from its start until its PostDown has run."""
+
+    def __init__(self, interface: str) -> None:
+        # Several nodes on one machine share /run, but each has a network namespace of its own.
+        namespace = os.stat("/proc/self/ns/net").st_ino
+        self._interface = interface
+        self.script = RECORDS / f"{namespace}-{interface}.sh"
+        self.index = Path(f"{self.script}.index")
+        self.port = Path(f"{self.script}.port")
+
+    def write(self, script: str) -> None:
+        RECORDS.mkdir(mode=0o700, exist_ok=True)
+        self.remove()
+        self.script.write_text(script, encoding="utf-8")
+
+    def run(self, stage: str, *, may_fail: bool) -> Run:
+        what = f"{stage} of {self._interface}"
+        return Run(("bash", str(self.script), stage), may_fail=may_fail, what=what)
+
+    def remove(self) -> None:
+        for path in (self.port, self.index, self.script):
+            path.unlink(missing_ok=True)
+
+
+def _number_in(path: Path) -> int | None:
+    with suppress(FileNotFoundError, ValueError):
+        return int(path.read_bytes())
+    return None
+
+
+class _Link:
+    """A tunnel's link. Once its `index` is known, it is found even if it has been renamed."""
+
+    def __init__(self, name: str, index: int | None = None) -> None:
+        self.index = index
+        self._name = name
+        self._netlink = Netlink(NETLINK_ROUTE)
+        self._deletion: threading.Thread | None = None
+
+    def find(self) -> int | None:
+        return self._netlink.find_link(self._name)
+
+    def present_name(self) -> str | None:
+        if self.index is not None:
+            with suppress(OSError):
+                return socket.if_indextoname(self.index)
+        return None if self.find() is None else self._name
+
+    def is_present(self) -> bool:
+        return self.present_name() is not None
+
+    def delete(self) -> None:
+        """Begin to delete it, and return at once.
+
+        The link is silent and out of sight within moments. But the kernel then takes some 20 ms
+        to free each peer before the call returns, so a thread makes the call.
+        """
+        name = self.present_name()
+        if name is None or (self._deletion and self._deletion.is_alive()):
+            return
+        self._deletion = threading.Thread(target=_delete, args=(name,), daemon=True)
+        usual = threading.stack_size(THREAD_STACK_BYTES)
+        try:
+            self._deletion.start()
+        except RuntimeError as error:
+            raise OSError(f"no thread to delete {name}: {error}") from None
+        finally:
+            threading.stack_size(usual)
+
+
+def _delete(name: str) -> None:
+    # A link that is still there afterwards is fenced again.
+    with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
+        netlink.request_gone(delete_link(name))
+
+
+class _Leftovers:
+    """The steps that remove what is left of a tunnel. They depend on what is there when they are
+    due, which may be long after the plan was made."""
+
+    def __init__(self, config: WireguardConfig) -> None:
+        self._config = config
+
+    def __iter__(self) -> Iterator[Step]:
+        interface = self._config.interface
+        record = _Record(interface)
+        has_record = os.path.exists(record.script)
+        link = _Link(interface, _number_in(record.index) if has_record else None)
+        name = link.present_name()
+        if name is not None:
+            if has_record:
+                yield record.run(PRE_DOWN, may_fail=True)
+            else:  # somebody has run wg-quick up, and its PostDown is due
+                yield Run(("wg-quick", "down", str(self._config.config)), may_fail=True)
+            yield Do(f"remove the link {name}", link.delete)
+            yield Run(("bash", "-c", _AWAIT_DELETION, name), what=f"wait until {name} is gone")
+        if has_record:
+            # Under another name it is tried only once: one that hangs would block every start.
+            last_try = record.script.with_suffix(".last")
+            yield Do(f"rename {record.script}", partial(os.rename, record.script, last_try))
+            yield Run(("bash", str(last_try), POST_DOWN), may_fail=True)
+            yield Do(f"remove {last_try}", last_try.unlink, may_fail=True)
+            yield Do(f"remove {record.script}", record.remove, may_fail=True)
+
+        def remove_lease_if_silent() -> None:
+            if not link.is_present():
+                remove_lease(interface)
+
+        yield Do("remove the lease from nftables", remove_lease_if_silent, may_fail=True)
 
 
 class _Tunnel:
     """What is held ready of one tunnel."""
 
     def __init__(self, config: WireguardConfig, hub: HubFacts) -> None:
-        self._interface = config.interface
-        self._netlink = Netlink(NETLINK_ROUTE)
-        self._removal = delete_link(config.interface)
+        self.link = _Link(config.interface)
+        self.record = _Record(config.interface)
         self._port = hub.listen_port
         self._lease = _kernel_lease(config, hub)
 
-    def remove(self) -> None:
-        self._netlink.request_gone(self._removal)
+    def find_link(self) -> None:
+        self.link.index = self.link.find()
+        if self.link.index is None:
+            raise OSError("it is not there")
+        self.record.index.write_text(str(self.link.index))
 
-    def fence(self) -> None:
-        # Silent first: the kernel takes its time to remove a link.
+    def silence(self) -> None:
         if self._lease is not None:
             self._lease.silence()
-        self.remove()
 
-    def is_present(self) -> bool:
-        return self._netlink.find_link(self._interface) is not None
+    def fence(self) -> None:
+        self.silence()
+        self.link.delete()
 
     def renew(self, end: float) -> None:
         if self._lease is not None:
@@ -119,9 +218,15 @@ class _Tunnel:
             raise OSError("the kernel has no nftables")
         self._lease.make()
 
+    def follow_port(self) -> None:
+        """A hook may have run `wg set %i listen-port`, and the lease has to cover that port."""
+        port = _number_in(self.record.port)
+        if port and self._lease is not None and self._lease.is_held and port != self._lease.port:
+            self._lease.move_to(port)
+
     def remove_lease(self) -> None:
         """Only once the link is gone: until then nothing else may keep it silent."""
-        if self._lease is not None and not self.is_present():
+        if self._lease is not None and not self.link.is_present():
             self._lease.remove()
 
     def status(self) -> dict[str, Any]:
@@ -135,27 +240,3 @@ def _kernel_lease(config: WireguardConfig, hub: HubFacts) -> KernelLease | None:
         return KernelLease(config.interface, hub.listen_port, config.source)
     except OSError:
         return None
-
-
-def _wg_quick(verb: str, config: WireguardConfig, *, may_fail: bool = False) -> Run:
-    line = ("wg-quick", verb, str(config.config))
-    return Run(("bash", "-ec", WITHOUT_PEERS, *line), may_fail=may_fail, what=" ".join(line))
-
-
-def _wg_quick_down(config: WireguardConfig, tunnel: _Tunnel) -> Iterator[Step]:
-    """For a link that an earlier guard has left: its PostDown is due as well."""
-    if tunnel.is_present():
-        yield _wg_quick("down", config, may_fail=True)
-
-
-def _hooks(interface: str, lines: tuple[str, ...]) -> Iterator[Run]:
-    """As wg-quick runs them."""
-    for line in lines:
-        yield Run(("bash", "-c", line.replace("%i", interface)), may_fail=True)
-
-
-def _unset_dns(interface: str, hub: HubFacts) -> Iterator[Run]:
-    """wg-quick puts `tun.` before the name where /etc/resolvconf has an order of interfaces."""
-    if hub.has_dns:
-        for name in (interface, f"tun.{interface}"):
-            yield Run(("resolvconf", "-f", "-d", name), may_fail=True)

@@ -9,6 +9,8 @@ from ipaddress import ip_interface
 from attrs import evolve, field, frozen
 
 from nefia.config.wg_quick import Hub, HubPeer, network_text
+from nefia.services.tunnel.overrides import Overrides
+from nefia.services.tunnel.routes import routes_of
 from nefia.state.records import PeerState, TunnelPeer
 from nefia.state.tunnel_terms import MAX_NETWORKS, is_endpoint, overlap
 
@@ -24,6 +26,13 @@ class Register:
     time_ms: int = field(eq=False)
     next_expiry_ms: int | None
     members: Mapping[str, str]
+
+    def barred(self, service: str) -> set[str]:
+        """The keys that no hook may let into a tunnel."""
+        peers = self.peers.values()
+        own = {p.public_key: p for p in peers if p.service == service and not p.is_undone}
+        out = {key for key, p in own.items() if p.state(self.time_ms) is not PeerState.ACTIVE}
+        return out | {p.public_key for p in peers if p.is_removed and p.public_key not in own}
 
     def of(self, service: str, hub: Hub) -> dict[str, TunnelPeer]:
         """The records that count for a tunnel, by public key.
@@ -41,16 +50,20 @@ class Register:
 class Admission:
     """`peers` by public key. `barred`: the names of those in the file that are removed or have
     expired. `troubles`: a clause for each that does not get what it should. `left_out`: the
-    keys of those that get nothing. `unresolved`: the endpoints whose addresses are wanted."""
+    keys of those that get nothing. `unresolved`: the endpoints whose addresses are wanted.
+    `routes`: the networks to route into the tunnel."""
 
     peers: Mapping[str, HubPeer] = field(factory=dict)
     barred: tuple[str, ...] = ()
     troubles: tuple[str, ...] = ()
     left_out: frozenset[str] = frozenset()
     unresolved: frozenset[str] = frozenset()
+    routes: frozenset[str] = frozenset()
 
 
-def admit(service: str, hub: Hub, register: Register, addresses: Mapping[str, str]) -> Admission:
+def admit(
+    service: str, hub: Hub, register: Register, addresses: Mapping[str, str], hooks: Overrides
+) -> Admission:
     """No peer keeps the hub from serving the others. For a thread, since there may be thousands.
 
     `addresses` are those of `named_endpoints`, as far as they are known.
@@ -82,12 +95,19 @@ def admit(service: str, hub: Hub, register: Register, addresses: Mapping[str, st
         if peer.endpoint in addresses:
             given = evolve(given, endpoint=addresses[peer.endpoint])
         elif _is_named(peer.endpoint):
-            given = evolve(given, endpoint="", keepalive="")  # which would go to nobody
+            given = evolve(given, endpoint="")
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
     barred = [records[key].name for key in in_file if key in records and key not in active]
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
-    return Admission(peers, tuple(barred), tuple(sorted(troubles)), left_out, frozenset(unresolved))
+    return Admission(
+        peers=hooks.apply(peers, register.barred(service) if hooks.added else ()),
+        barred=tuple(barred),
+        troubles=tuple(sorted(troubles)),
+        left_out=left_out,
+        unresolved=frozenset(unresolved),
+        routes=frozenset(routes_of(hub, peers.values())),  # wg-quick routes before PostUp, too
+    )
 
 
 def named_endpoints(hub: Hub) -> set[str]:

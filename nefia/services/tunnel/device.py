@@ -1,35 +1,34 @@
-"""The peers of a WireGuard interface that is up, and their routes: by wg(8) and ip(8).
+"""A WireGuard link that the guard has created: its key, port, addresses and peers, by wg and ip.
 
-wg-quick is not given them. A peer has to come together with its endpoint: a packet for one without
-makes wireguard-go begin a handshake with nobody, and refuse another for 5 s. And wg-quick runs
-several programs for each peer, which takes it longer for a thousand than a service has to start.
+A peer is given together with its endpoint: a packet for a peer without one makes wireguard-go begin
+a handshake with nobody, and refuse another for 5 s.
 
 Nothing here needs the lease: where the guard has removed the link, there is nothing to change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+import json
+import socket
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
-import structlog
-import trio
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
-from nefia.base.text import format_second
-from nefia.config.wg_quick import Hub, HubPeer, network_text
-from nefia.state.tunnel_terms import span_of
+from nefia.base.text import format_second, parse_address
+from nefia.config.wg_quick import Hub, HubPeer
+from nefia.services.tunnel.execute import Execute, execute
+from nefia.state.tunnel_terms import is_endpoint
 
-MAX_ERROR_CHARACTERS = 300
+DEFAULT_LINK_MTU = 1500
+OVERHEAD_BYTES = 80
+"""IPv6, UDP and WireGuard add this much to a packet."""
 
 _PEER_FIELDS = 8
 _NONE = "(none)"
 _NO_KEY = "A" * 43 + "="
-
-Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
-
-_log = structlog.get_logger("nefia.services")
+_IP_MTU, _IPV6_MTU = 14, 24  # ip(7), ipv6(7)
 
 
 @frozen(kw_only=True)
@@ -45,6 +44,8 @@ class PeerFigures:
     received_bytes: int
     sent_bytes: int
     networks: frozenset[str] = frozenset()
+    preshared_key: str = field(default="", repr=False)
+    keepalive: str = ""
 
     def to_json(self) -> dict[str, Any]:
         handshake = self.latest_handshake
@@ -71,53 +72,86 @@ def parse_dump(text: str) -> tuple[PeerFigures, ...]:
             received_bytes=int(received),
             sent_bytes=int(sent),
             networks=frozenset(() if networks == _NONE else networks.split(",")),
+            preshared_key="" if secret == _NONE else secret,
+            keepalive="" if keepalive == "off" else keepalive,
         )
-        for public_key, _, endpoint, networks, handshake, received, sent, _ in (
+        for public_key, secret, endpoint, networks, handshake, received, sent, keepalive in (
             line for line in lines if len(line) == _PEER_FIELDS
         )
     )
 
 
-async def execute(argv: Sequence[str], text: str) -> str:
-    """The output of a program that is given `text`. Raises OSError with what it has said."""
-    done = await trio.run_process(
-        argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
-    )
-    if done.returncode:
-        said = " ".join(done.stderr.decode("ascii", "replace").split())
-        raise OSError(f"{argv[0]}: {said[:MAX_ERROR_CHARACTERS]}")
-    return done.stdout.decode("ascii", "replace")
-
-
 class Device:
-    """An interface that has come up with `hub`, for as long as it is up; of one task at a time.
+    """One link, for as long as it is up. One task uses it at a time. Methods raise OSError.
 
     `keepalive`, in seconds, is for peers that are called. Secrets are in no command line.
     """
 
-    def __init__(self, name: str, hub: Hub, keepalive: int, run: Execute = execute) -> None:
+    def __init__(self, name: str, keepalive: int, run: Execute = execute) -> None:
         self._name = name
-        self._hub = hub
         self._keepalive = str(keepalive)
         self._run = run
         self._given: Mapping[str, HubPeer] = {}
-        self._table = "main" if hub.table == "auto" else hub.table
-        self._routes: set[str] = set()
-        self._wanted_routes: set[str] = set()
+        self._uncalled: set[str] = set()
+        """Peers that `stage` has added. The next `set_peers` calls them."""
+        self._without_keepalive: set[str] = set()
+        """Peers whose keepalive is held back until their endpoint is known."""
 
-    @property
-    def missing_routes(self) -> set[str]:
-        """The networks whose routes ip has refused; `set_peers` tries them again."""
-        return self._wanted_routes - self._routes
+    async def bring_up(self, hub: Hub) -> None:
+        """Apply the [Interface] of `hub`."""
+        own = {"PrivateKey": hub.private_key, "ListenPort": hub.listen_port, "FwMark": hub.fwmark}
+        await self._add(_section("Interface", own))
+        mtu = hub.mtu or await self._outer_mtu(hub.peers) - OVERHEAD_BYTES
+        lines = [f"address add {address} dev {self._name}\n" for address in hub.addresses]
+        lines.append(f"link set dev {self._name} mtu {mtu} up\n")
+        await self._run(("ip", "-batch", "-"), "".join(lines))
+
+    async def _outer_mtu(self, peers: Iterable[HubPeer]) -> int:
+        """As wg-quick finds it: the least towards any endpoint, or else the default route's."""
+        hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
+        if towards_peers := [mtu for mtu in map(_path_mtu, hosts) if mtu]:
+            return min(towards_peers)
+        said = await self._run(("ip", "-json", "-batch", "-"), "link show\nroute show default\n")
+        with suppress(ValueError, LookupError):
+            links, routes = map(json.loads, said.splitlines())
+            route = routes[0]
+            limits = [each["mtu"] for each in route.get("metrics", ()) if "mtu" in each]
+            name = route.get("nexthops", [route])[0]["dev"]
+            return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
+        return DEFAULT_LINK_MTU
 
     async def figures(self) -> dict[str, PeerFigures]:
-        """By public key. Raises OSError."""
-        text = await self._run(("wg", "show", self._name, "dump"), "")
-        return {peer.public_key: peer for peer in parse_dump(text)}
+        """By public key."""
+        return {peer.public_key: peer for peer in parse_dump(await self._dump())}
+
+    async def identity(self) -> tuple[str, int]:
+        """The private key and the port that are in force."""
+        private_key, _, port, *_ = (await self._dump()).split("\t", 3)
+        return "" if private_key == _NONE else private_key, int(port)
+
+    async def _dump(self) -> str:
+        return await self._run(("wg", "show", self._name, "dump"), "")
 
     async def set_key(self, private_key: str) -> None:
-        """Raises OSError."""
         await self._run(("wg", "set", self._name, "private-key", "/dev/stdin"), private_key)
+
+    async def remove(self, keys: Iterable[str]) -> None:
+        if words := [word for key in sorted(keys) for word in ("peer", key, "remove")]:
+            await self._run(("wg", "set", self._name, *words), "")
+
+    async def stage(
+        self, wanted: Mapping[str, HubPeer], endpoints: Mapping[str, str]
+    ) -> dict[str, HubPeer]:
+        """Add the peers for PostUp to see, but call none: the hooks may still set a key, or open
+        the firewall. Returns them as they were given."""
+        staged = {
+            key: evolve(peer, endpoint=_usable(endpoints, key) or peer.endpoint, keepalive="")
+            for key, peer in wanted.items()
+        }
+        await self._add_peers(staged.values(), clears_key=False)
+        self._given = staged
+        self._uncalled = {key for key, peer in staged.items() if peer.endpoint}
+        return staged
 
     async def set_peers(
         self,
@@ -125,28 +159,48 @@ class Device:
         present: Mapping[str, PeerFigures],
         endpoints: Mapping[str, str],
     ) -> None:
-        """Have these and no others; one that is as it should be is not touched. Raises OSError.
+        """Add or correct these peers. A peer that is as it should be is not touched.
 
-        All by public key. Those that are not `present` are called at their `endpoints`.
+        All are by public key. Peers that are new to the link are called at their `endpoints`.
         """
-        if unwanted := sorted(present.keys() - wanted.keys()):
-            words = [word for key in unwanted for word in ("peer", key, "remove")]
-            await self._run(("wg", "set", self._name, *words), "")
-        given = self._given
-        await self._set_routes(routes_of(self._hub, wanted.values()))
-        due = {}
+        given, due = self._given, {}
         for key, peer in wanted.items():
-            if key not in present:
-                due[key] = self._called(peer, endpoints.get(key, ""))
-            elif present[key].networks != peer.networks or not _is_alike(given.get(key), peer):
-                due[key] = _left_where_heard(peer, given.get(key), present[key])
+            figures = present.get(key)
+            if figures is None:
+                due[key] = self._called(peer, _usable(endpoints, key))
+            elif key in self._uncalled:
+                heard = figures.endpoint if figures.latest_handshake else _usable(endpoints, key)
+                due[key] = self._called(peer, heard)
+            elif self._differs(peer, figures):
+                due[key] = _left_where_heard(peer, given.get(key), figures)
+        for key, peer in due.items():
+            # A keepalive without an endpoint is a handshake with nobody, too.
+            if peer.keepalive and not (peer.endpoint or (key in present and present[key].endpoint)):
+                due[key] = evolve(peer, keepalive="")
+                self._without_keepalive.add(key)
+            else:
+                self._without_keepalive.discard(key)
         if due:
             # Should wg end half-way, nobody knows what it has of these.
             self._given = {key: peer for key, peer in given.items() if key not in due}
-            # wireguard-go takes a second for a thousand: those who wait for their call come first.
-            sections = "".join(map(_section, sorted(due.values(), key=lambda p: not p.endpoint)))
+            await self._add_peers(due.values())
+        self._given, self._uncalled = wanted, set()
+
+    def _differs(self, peer: HubPeer, figures: PeerFigures) -> bool:
+        return (
+            (figures.networks, figures.preshared_key) != (peer.networks, _key_of(peer))
+            or not _is_alike(self._given.get(peer.public_key), peer)
+            or (peer.public_key in self._without_keepalive and bool(figures.endpoint))
+        )
+
+    async def _add_peers(self, peers: Iterable[HubPeer], *, clears_key: bool = True) -> None:
+        # wireguard-go takes a second for a thousand, so those who wait for their call come first.
+        in_order = sorted(peers, key=lambda peer: not peer.endpoint)
+        await self._add("".join([_peer_section(peer, clears_key) for peer in in_order]))
+
+    async def _add(self, sections: str) -> None:
+        if sections:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
-        self._given = wanted
 
     def give_up_calls(self, present: Mapping[str, PeerFigures]) -> None:
         """Who has not answered where it was last heard gets its own endpoint by `set_peers`."""
@@ -163,54 +217,27 @@ class Device:
             return peer
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
-    async def _set_routes(self, wanted: set[str]) -> None:
-        """A route that the machine has already stays, and costs other peers nothing."""
-        lines = [
-            f"route {verb} {network} dev {self._name} table {self._table}\n"
-            for verb, networks in (("del", self._routes - wanted), ("add", wanted - self._routes))
-            for network in sorted(networks)
-        ]
-        try:
-            if lines:
-                await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
-            self._routes = wanted
-        except OSError as error:
-            self._routes = (self._routes | wanted) & await self._routes_in_kernel()
-            if wanted - self._routes - self._wanted_routes:
-                _log.warning("routes_not_set", interface=self._name, error=str(error))
-        self._wanted_routes = wanted
 
-    async def _routes_in_kernel(self) -> set[str]:
-        found = set()
-        for family, default, bits in (("-4", "0.0.0.0/0", 32), ("-6", "::/0", 128)):
-            show = (
-                "ip",
-                family,
-                "-oneline",
-                "route",
-                "show",
-                "dev",
-                self._name,
-                "table",
-                self._table,
-            )
-            with suppress(OSError):  # a table without routes does not exist
-                for line in (await self._run(show, "")).splitlines():
-                    network = line.partition(" ")[0].replace("default", default)
-                    found.add(network if "/" in network else f"{network}/{bits}")
-        return found
+def _usable(endpoints: Mapping[str, str], key: str) -> str:
+    """Only an IP address and a port will do: another node wrote it, and wg gets it."""
+    endpoint = endpoints.get(key, "")
+    return endpoint if is_endpoint(endpoint) else ""
 
 
-def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
-    """What wg-quick would route into the interface, but for a default route of its own making."""
-    if hub.table == "off":
-        return set()
-    networks = {network for peer in peers for network in peer.networks}
-    if hub.table != "auto":
-        return networks
-    for first, last in map(span_of, map(network_text, hub.addresses)):
-        networks = {it for it in networks if span_of(it)[0] < first or span_of(it)[1] > last}
-    return networks - {"0.0.0.0/0", "::/0"}
+def _path_mtu(host: str) -> int | None:
+    """None without a route. Connecting a UDP socket looks the route up and sends nothing."""
+    is_ipv6 = ":" in host
+    family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+    option = (socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((host, 1))
+        return probe.getsockopt(*option)
+    return None
+
+
+def _key_of(peer: HubPeer) -> str:
+    """wg shows a preshared key of zeros as none."""
+    return "" if peer.preshared_key == _NO_KEY else peer.preshared_key
 
 
 def _left_where_heard(peer: HubPeer, given: HubPeer | None, figures: PeerFigures) -> HubPeer:
@@ -224,12 +251,16 @@ def _is_alike(given: HubPeer | None, peer: HubPeer) -> bool:
     return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
 
 
-def _section(peer: HubPeer) -> str:
+def _peer_section(peer: HubPeer, clears_key: bool) -> str:
     values = {
         "PublicKey": peer.public_key,
-        "PresharedKey": peer.preshared_key or _NO_KEY,
+        "PresharedKey": peer.preshared_key or (_NO_KEY if clears_key else ""),
         "AllowedIPs": ",".join(sorted(peer.networks)),
         "Endpoint": peer.endpoint,
         "PersistentKeepalive": peer.keepalive or "off",
     }
-    return "[Peer]\n" + "".join([f"{key}={value}\n" for key, value in values.items() if value])
+    return _section("Peer", values)
+
+
+def _section(title: str, values: Mapping[str, object]) -> str:
+    return f"[{title}]\n" + "".join([f"{key}={value}\n" for key, value in values.items() if value])

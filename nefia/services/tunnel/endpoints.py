@@ -13,7 +13,6 @@ from typing import Protocol
 
 from nefia.base.errors import NefiaError
 from nefia.services.tunnel.device import PeerFigures
-from nefia.state.tunnel_terms import is_endpoint
 
 MAX_ENDPOINTS = 1000
 """That are remembered of one tunnel: of more peers, those heard last."""
@@ -59,8 +58,3 @@ def _changes(
     found = {key: heard[key].endpoint for key in kept if key in heard}
     forgotten = [(key, "") for key in sorted(known.keys() - kept)]
     return forgotten + [(key, at) for key, at in found.items() if known.get(key) != at]
-
-
-def usable(known: Mapping[str, str]) -> dict[str, str]:
-    """Those that are an IP address and a port: another node wrote them, and wg gets them."""
-    return {key: endpoint for key, endpoint in known.items() if is_endpoint(endpoint)}

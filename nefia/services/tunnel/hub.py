@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
 from heapq import nlargest
 from operator import attrgetter
 from typing import Any, TypeVar
 
+import outcome
 import structlog
 import trio
 from attrs import evolve
@@ -19,11 +21,15 @@ from nefia.config import ServiceConfig
 from nefia.config.keys import listed
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import Hub, read_hub
-from nefia.services.interface import Service, Tenure
+from nefia.services.interface import GuardedService, Tenure
 from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
-from nefia.services.tunnel.device import Device, Execute, PeerFigures, execute
-from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, remember, usable
+from nefia.services.tunnel.device import Device, PeerFigures
+from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, remember
+from nefia.services.tunnel.execute import Execute, execute
+from nefia.services.tunnel.forwarding import forwarding_trouble
+from nefia.services.tunnel.overrides import Overrides
 from nefia.services.tunnel.resolver import Resolver
+from nefia.services.tunnel.routes import Routes, routes_of
 from nefia.services.tunnel.shared import SharedState
 
 POLL_SECONDS = 3.0
@@ -37,6 +43,8 @@ HUNG_SECONDS = 15.0
 """An interface that has not answered wg for so long forwards nothing either: the service fails."""
 CALL_SECONDS = 10.0
 """For two handshakes where a peer was last heard; then the endpoint that it was given counts."""
+LOCK_OUT_SECONDS = 0.05
+"""While PostUp runs, a removed key that it adds is taken out again this often."""
 MAX_READS = 2
 """Threads that may wait for that file."""
 MAX_SHOWN_PEERS = 100
@@ -49,12 +57,16 @@ _log = structlog.get_logger("nefia.services")
 class Tunnel:
     """Implements `Service` around the guard's. Peers are watched while the tunnel runs."""
 
+    # These are there from the first start on.
+    _file: Hub
+    """What is in force of the file."""
     _hub: Hub
-    """What is in force of the file. This and `_device` are there from the first start on."""
+    """The same, with the key and the port that its hooks have set."""
     _device: Device
+    _routes: Routes
 
     def __init__(
-        self, inner: Service, shared: SharedState, clock: NodeClock, run: Execute = execute
+        self, inner: GuardedService, shared: SharedState, clock: NodeClock, run: Execute = execute
     ) -> None:
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
@@ -70,7 +82,9 @@ class Tunnel:
         self._term = 0
         """In which it was brought up; 0 once it has been stopped."""
         self._admission = Admission()
-        self._admitted_by: tuple[Hub, Register, Mapping[str, str]] | None = None
+        self._admitted_by: tuple[Hub, Register, Mapping[str, str], Overrides] | None = None
+        self.overrides = Overrides()
+        self._forwarding = ""
         self._resolver = Resolver()
         self._needs_restart = False
         self._unanswered_since = self._calls_end = math.inf
@@ -79,20 +93,82 @@ class Tunnel:
 
     async def start(self, tenure: Tenure) -> None:
         """`tenure.memory` is where peers were last heard, by public key."""
-        config, self.figures, self._term, self._trouble = self.config, {}, 0, ""
+        config, self.figures, self._term = self.config, {}, 0
+        self._trouble = self._forwarding = ""
         self._needs_restart = False
         self._unanswered_since = math.inf
         self._resolver.keep(())
+        self.overrides = Overrides()
         try:
-            hub = self._hub = await self._read()
+            self._file = self._hub = await self._read()
             await self._inner.start(tenure)
             async with self._turn:
-                self._device = Device(config.interface, hub, math.ceil(config.keepalive), self._run)
+                self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
+                self._routes = Routes(config.interface, self._file, self._run)
+                present = await self._bring_up(tenure.memory)
                 self._term = tenure.term
-                await self._give(hub, {}, tenure.memory)
+                await self._give(self._hub, present, tenure.memory)
                 self._calls_end = self._clock.now() + CALL_SECONDS
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
+
+    async def _bring_up(self, heard: Mapping[str, str]) -> Mapping[str, PeerFigures]:
+        """Configure the link and have PostUp run. Returns the peers that it has afterwards."""
+        file, device = self._file, self._device
+        if file.pre_up:
+            await self._lock_out()
+        await device.bring_up(file)
+        if not (file.pre_up or file.post_up):
+            if file.dns:
+                await self._inner.finish()
+            return {}
+        # PostUp finds the peers and the routes that it would find under wg-quick.
+        await self._admit(file)
+        staged = await device.stage(self._admission.peers, heard)
+        routes = await trio.to_thread.run_sync(routes_of, file, file.peers)
+        await self._routes.route(routes & self._admission.routes)
+        await self._finish()
+        present = await self._lock_out()
+        self.overrides = self.overrides.after(staged, present)
+        await self._routes.accept_changes()
+        private_key, port = await device.identity()
+        self._hub = evolve(file, private_key=private_key, listen_port=port)
+        # A handshake from before a hook set the preshared key has to be made again.
+        rekeyed = {
+            key
+            for key, figures in present.items()
+            if key in staged
+            and figures.preshared_key != staged[key].preshared_key
+            and (figures.received_bytes or figures.sent_bytes)
+        }
+        await device.remove(rekeyed)
+        return {key: figures for key, figures in present.items() if key not in rekeyed}
+
+    async def _finish(self) -> None:
+        """Have the guard run PostUp, which may take a while. Raises ServiceFailed."""
+
+        async def keep_out() -> None:
+            while True:
+                await sleep(self._clock, LOCK_OUT_SECONDS)
+                with suppress(OSError):  # it is done again when PostUp has ended
+                    await self._lock_out()
+
+        async with trio.open_nursery() as nursery:
+            if self.shared.register().barred(self.config.name):
+                nursery.start_soon(keep_out)
+            finished = await outcome.acapture(self._inner.finish)
+            nursery.cancel_scope.cancel()
+        finished.unwrap()  # outside of the nursery, which would wrap an error in a group
+
+    async def _lock_out(self) -> dict[str, PeerFigures]:
+        """Take out the barred keys that hooks have added, and return the other peers."""
+        present = await self._device.figures()
+        keys = present.keys() & self.shared.register().barred(self.config.name)
+        barred = {key: present.pop(key) for key in keys}
+        # One that is let in again later needs the preshared key that the hook has for it.
+        self.overrides = self.overrides.after({}, barred)
+        await self._device.remove(barred)
+        return present
 
     async def failed(self) -> ServiceFailed:
         failures: list[ServiceFailed] = []
@@ -112,7 +188,7 @@ class Tunnel:
         """Until the interface hangs. That also undoes what others do to the peers: a `wg syncconf`
         of the file, out of habit, would let in those that were removed."""
         while True:
-            if await self.align():
+            if await self._attempt(self._inspect):
                 await remember(self.shared, self.figures.values(), self._admission.peers)
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
                 self.fence()  # it would not end by itself
@@ -144,7 +220,7 @@ class Tunnel:
 
     async def _catch_up(self) -> None:
         async with self._catching_up:
-            if self._admitted_by != (self._hub, self.shared.register(), self._resolver.addresses):
+            if self._admitted_by != self._grounds(self._hub):
                 await self.align()
 
     def leaves_out(self, public_key: str) -> bool:
@@ -157,10 +233,13 @@ class Tunnel:
 
     async def align(self) -> bool:
         """Give the hub the peers that it should have now. False if it is not up, or wg fails."""
+        return await self._attempt(self._align)
+
+    async def _attempt(self, change: Callable[[], Awaitable[None]]) -> bool:
         if not self.is_up:
             return False
         try:
-            await self._within_time(self._align)
+            await self._within_time(change)
         except OSError as error:
             if not self._trouble:
                 _log.error("peers_not_set", service=self.config.name, error=str(error))
@@ -168,6 +247,14 @@ class Tunnel:
             return False
         self._trouble = ""
         return True
+
+    async def _inspect(self) -> None:
+        await self._align()
+        async with self._turn:
+            await self._routes.restore()
+        self._forwarding = forwarding_trouble(
+            self.config.interface, self._hub, self._admission.routes
+        )
 
     async def _align(self) -> None:
         async with self._turn:
@@ -232,32 +319,44 @@ class Tunnel:
         file = await self._read()
         if mistake := next(file.faulty_peers(), ""):
             raise ValueError(mistake)
-        key, names = file.private_key or self._hub.private_key, named_endpoints(file)
-        hub = evolve(self._hub, peers=file.peers, private_key=key)
+        has_new_key = file.private_key not in ("", self._file.private_key)
+        key = file.private_key if has_new_key else self._hub.private_key
+        hub = evolve(self._hub, peers=file.peers, reserved=file.reserved, private_key=key)
+        names = named_endpoints(file)
         with self._clock.deadline_scope(self._clock.now() + RESOLVE_SECONDS):
             async with trio.open_nursery() as nursery:
                 for name in names:
                     nursery.start_soon(self._resolver.resolve, name)
         async with self._turn:
             await self._give(hub, await self._device.figures(), self.shared.remembered())
-            if key != self._hub.private_key:
+            if has_new_key:
                 await self._device.set_key(key)
-            self._hub, self._needs_restart = hub, hub != file
+                self._file = evolve(self._file, private_key=key)
+            self._file = evolve(self._file, peers=file.peers, reserved=file.reserved)
+            self._hub, self._needs_restart = hub, self._file != file
             self._resolver.keep(names)
 
     async def _give(
         self, hub: Hub, present: Mapping[str, PeerFigures], heard: Mapping[str, str]
     ) -> None:
-        """Those that are not `present` are called where they were last `heard`."""
-        by = hub, self.shared.register(), self._resolver.addresses
+        """Peers that are new to the link are called where they were last `heard`."""
+        await self._admit(hub)
+        wanted = self._admission.peers
+        await self._device.remove(present.keys() - wanted.keys())
+        await self._routes.route(self._admission.routes)
+        await self._device.set_peers(wanted, present, heard)
+
+    def _grounds(self, hub: Hub) -> tuple[Hub, Register, Mapping[str, str], Overrides]:
+        """All that decides who is admitted."""
+        return hub, self.shared.register(), self._resolver.addresses, self.overrides
+
+    async def _admit(self, hub: Hub) -> None:
+        by = self._grounds(hub)
         if by != self._admitted_by:
             admission = await trio.to_thread.run_sync(
                 admit, self.config.name, *by, abandon_on_cancel=True
             )
             self._admission, self._admitted_by = admission, by
-        wanted = self._admission.peers
-        known = {key: at for key, at in heard.items() if key not in present}
-        await self._device.set_peers(wanted, present, usable(known))
 
     async def _read(self) -> Hub:
         """Raises OSError and ValueError. In a thread, since a disk may hang."""
@@ -285,9 +384,11 @@ class Tunnel:
             return
         if self._needs_restart:
             yield "what has changed in [Interface] waits for nefia service restart"
+        if self._forwarding:
+            yield self._forwarding
         for name in sorted(self._admission.unresolved & self._resolver.failed):
             yield f"the endpoint {name} is not found"
-        for network in sorted(self._device.missing_routes):
+        for network in sorted(self._routes.missing):
             yield f"{network} cannot be routed into it"
 
     def status(self) -> dict[str, Any]:

@@ -25,6 +25,9 @@ from nefia.services.guard import address, wireguard
 from nefia.services.guard.kernel import boottime
 from nefia.services.guard.plan import Do, Plan, Step
 from nefia.services.tunnel.device import Device
+from nefia.services.tunnel.execute import execute
+from nefia.services.tunnel.routes import Routes, routes_of
+from nefia.services.tunnel.script import facts_of
 from tests.hosts import Host
 from tests.opened import Opened
 
@@ -82,15 +85,24 @@ def _plan(values: dict[str, Any]) -> Plan:
     endpoints = values.pop("endpoints", {})
     config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
     hub = read_hub(config.config)
-    device = Device(config.interface, hub, round(config.keepalive))
+    device = Device(config.interface, round(config.keepalive))
 
     async def give_peers() -> None:
         wanted = {peer.public_key: peer for peer in read_hub(config.config).peers}
+        await Routes(config.interface, hub, execute).route(routes_of(hub, wanted.values()))
         await device.set_peers(wanted, await device.figures(), endpoints)
 
+    link_comes_up = Do("the daemon's part", lambda: trio.run(device.bring_up, hub))
     peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
-    plan = wireguard.plan_of(config, wireguard.facts_of(hub))
-    return evolve(plan, start=(*plan.start, peers_come))
+    plan = wireguard.plan_of(config, facts_of(config, hub))
+
+    def fence() -> None:
+        """As a guard does: again and again, until nothing is there."""
+        while plan.fence() or plan.is_present():
+            time.sleep(0.005)
+
+    start = (*plan.start, link_comes_up, *plan.finish, peers_come)
+    return evolve(plan, start=start, stop=(*plan.stop, Do("fence", fence)), fence=fence)
 
 
 def _obey(plan: Plan, words: list[str]) -> Any:

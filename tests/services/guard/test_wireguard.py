@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,12 +14,12 @@ from typing import Any
 import pytest
 
 from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import read_hub
+from nefia.config.wg_quick import MAX_HOOK_BYTES, read_hub
 from nefia.services.guard import wireguard
-from nefia.services.guard.kernel_lease import KernelLease, LeaseMessages
-from nefia.services.guard.kinds import cleaning_of
-from nefia.services.guard.netlink import Netlink, delete_link
+from nefia.services.guard.kernel_lease import KernelLease
+from nefia.services.guard.netlink import Netlink
 from nefia.services.guard.plan import Do, Plan, Run, Step
+from nefia.services.tunnel.script import facts_of
 from tests.end_to_end.tunnels import (
     FLOATING,
     HUB_IN_TUNNEL,
@@ -50,8 +51,8 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 
 def plan_of(path: Path, **values: Any) -> Plan:
-    facts = wireguard.facts_of(read_hub(path))
-    return wireguard.plan_of(WireguardConfig(name="tunnel", config=path, **values), facts)
+    config = WireguardConfig(name="tunnel", config=path, **values)
+    return wireguard.plan_of(config, facts_of(config, read_hub(path)))
 
 
 def hub(network: Network, number: int = 0, **values: object) -> Runner:
@@ -219,22 +220,95 @@ def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -
         assert network.endpoints(0) == (ports if are_known else {})
 
 
+def with_hooks(network: Network, hooks: str) -> None:
+    text = network.hub_file.read_text()
+    network.hub_file.write_text(text.replace("[Interface]\n", f"[Interface]\n{hooks}\n"))
+
+
 @needs_wireguard
-def test_no_packet_finds_a_peer_without_its_endpoint(network: Network, tmp_path: Path) -> None:
-    """wireguard-go would be silent for 5 s then. PostUp is the last that wg-quick does."""
-    network.bring_up_remotes(NOWHERE)
-    port = network.remotes[0].run("wg", "show", "wg0", "listen-port").strip()
-    hook = f"[Interface]\nPostUp = wg show %i endpoints > {tmp_path}/seen\n"
-    text = network.hub_file.read_text().replace("[Interface]\n", hook)
-    network.hub_file.write_text(text + "AllowedIPs = 10.88.0.0/16, fd88::/64\n")
-    with hub(network, endpoints={network.remote_keys[0].public: f"10.231.8.21:{port}"}) as run:
+def test_hooks_find_what_wg_quick_gives_them(network: Network, tmp_path: Path) -> None:
+    log = tmp_path / "hooks"
+    hook = f'cmd echo "#1" $INTERFACE %i $MTU ${{ADDRESSES[0]}} >> {log}; x=1 # a comment'
+    names = ("PreUp", "PostUp", "PreDown", "PostDown")
+    hooks = [f"{name} = {line}" for name in names for line in (hook, f'echo "x=$x" >> {log}')]
+    with_hooks(network, "\n".join(["MTU = 1300", "PostDown = false", *hooks]))
+    with hub(network) as run:
+        for steps in ("start", "stop", "after"):
+            run(steps)
+    assert log.read_text() == "#1 wg0 wg0 1300 10.77.0.1/24\nx=\n" * len(names)
+    assert not network.hubs[0].run("ls", "/run/nefia-tunnels")
+
+
+@needs_wireguard
+def test_a_hook_that_fails_is_named_without_its_secret(network: Network, tmp_path: Path) -> None:
+    with_hooks(network, f"PostUp = false {'s' * 43}=; touch {tmp_path}/went-on")
+    with hub(network) as run, pytest.raises(AssertionError, match=r"PostUp = false \(key\); touch"):
+        run("start")
+    assert not (tmp_path / "went-on").exists()
+
+
+@needs_wireguard
+def test_the_lease_follows_a_port_that_a_hook_sets(network: Network) -> None:
+    with_hooks(network, "PostUp = wg set %i listen-port 4711")
+    with hub(network) as run:
         run("lease", LONG_LEASE)
         run("start")
-        assert (tmp_path / "seen").read_text() == ""
-        assert reaches(network.remotes[0])
-        for behind in ("10.88.0.1", "fd88::1"):
-            assert "dev wg0" in network.hubs[0].run("ip", "route", "get", behind)
-        assert not network.hubs[0].run("ls", "/run/nefia-tunnels"), "the copy has the key"
+        assert "udp sport 4711 udp sport != @lease" in network.hubs[0].run("nft", "list ruleset")
+
+
+@needs_wireguard
+@pytest.mark.parametrize("by", ["fence", "the next guard"])
+def test_a_renamed_link_goes_too(network: Network, by: str) -> None:
+    host = network.hubs[0]
+    with hub(network) as run, hub(network) as next_guard:
+        run("start")
+        host.run(
+            "sh", "-c", "ip link set wg0 down; ip link set wg0 name other; ip link set other up"
+        )
+        assert run("present") is True
+        run("fence") if by == "fence" else next_guard("leftovers")
+        assert "other" not in host.run("ip", "link")
+
+
+@needs_wireguard
+def test_post_down_runs_after_a_guard_that_died_with_its_link(
+    network: Network, tmp_path: Path
+) -> None:
+    """It is the PostDown that belongs to the PostUp that ran, and it runs once."""
+    with_hooks(network, f"PostDown = echo old >> {tmp_path}/ran")
+    with hub(network) as run:
+        run("start")
+        run("fence")
+    network.hub_file.write_text(network.hub_file.read_text().replace("echo old", "echo new"))
+    with hub(network) as run:
+        run("leftovers")
+        run("leftovers")
+    assert (tmp_path / "ran").read_text() == "old\n"
+
+
+@needs_wireguard
+def test_post_down_runs_for_a_link_of_wg_quick(network: Network, tmp_path: Path) -> None:
+    with_hooks(network, f"PostDown = touch {tmp_path}/cleaned")
+    network.hubs[0].run("wg-quick", "up", str(network.hub_file))
+    with hub(network) as run:
+        run("leftovers")
+        assert run("present") is False
+    assert (tmp_path / "cleaned").exists()
+
+
+@needs_wireguard
+@pytest.mark.parametrize(
+    ("route", "mtu"),
+    [("", 1420), ("default dev eth0", 1320), ("default via 10.231.8.21 mtu 1380", 1300)],
+)
+def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) -> None:
+    host = network.hubs[0]
+    host.run("ip", "link", "set", "eth0", "mtu", "1400")
+    if route:
+        host.run("ip", "route", "add", *route.split())
+    with hub(network) as run:
+        run("start")
+        assert f" mtu {mtu} " in host.run("ip", "link", "show", "wg0")
 
 
 @needs_wireguard
@@ -308,29 +382,41 @@ def test_while_the_link_is_there_the_kernel_keeps_it_silent(network: Network) ->
         assert "nefia_wg0" in network.hubs[0].run("nft", "list", "tables")
 
 
-def test_a_fence_silences_before_it_removes(
+def test_a_fence_silences_and_does_not_wait_for_the_deletion(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel takes tens of milliseconds to remove a link, and may fail."""
+    """The kernel takes 20 s to delete a link with 1,000 peers."""
     calls: list[str] = []
+    began, may_return = threading.Event(), threading.Event()
+
+    def delete_slowly(_netlink: Netlink, _message: bytes) -> None:
+        calls.append("deletion begins")
+        began.set()
+        may_return.wait(SOON_SECONDS)
+        calls.append("deletion ends")
+
     monkeypatch.setattr(KernelLease, "silence", lambda _lease: calls.append("silence"))
-    monkeypatch.setattr(Netlink, "request_gone", lambda _link, _bytes: calls.append("remove"))
-    path = write_tunnel(tmp_path, {"ListenPort": str(PORT)})
-    plan_of(path).fence()
-    assert calls == ["silence", "remove"]
-
-
-def test_without_its_file_a_link_goes_all_the_same(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """One that an earlier guard has left, when the file has been broken since."""
-    removed: list[bytes] = []
-    monkeypatch.setattr(Netlink, "request_gone", lambda _link, content: removed.append(content))
-    config = WireguardConfig(name="tunnel", config=tmp_path / "wg0.conf")
-    for step in cleaning_of(config).leftovers:
-        assert isinstance(step, Do)
+    monkeypatch.setattr(Netlink, "find_link", lambda _netlink, _name: 7)
+    monkeypatch.setattr(Netlink, "request_gone", delete_slowly)
+    plan = plan_of(write_tunnel(tmp_path, {"ListenPort": str(PORT)}))
+    for step in plan.stop:
         step.action()
-    assert removed == [delete_link("wg0"), LeaseMessages("wg0", PORT, None).remove]
+    plan.fence()
+    assert began.wait(SOON_SECONDS)
+    plan.fence()
+    assert calls == ["silence", "silence", "deletion begins", "silence"]
+    may_return.set()
+
+
+@needs_wireguard
+def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
+    """One that an earlier guard has left, when the file has been lost since."""
+    with hub(network) as run, hub(network) as next_guard:
+        run("start")
+        network.hub_file.unlink()
+        next_guard("leftovers")
+        assert run("present") is False
+        assert network.hubs[0].run("nft", "list", "tables") == ""
 
 
 class NoNetfilter:
@@ -356,23 +442,39 @@ def test_without_nftables_only_a_source_cannot_be(
     plan.renew(0.0)
 
 
-def test_dns_is_taken_back(tmp_path: Path) -> None:
-    path = write_tunnel(tmp_path, {"DNS": "192.0.2.53"})
-    plan = plan_of(path)
-    assert ("resolvconf", "-f", "-d", "wg0") in commands(plan.after)
+@needs_wireguard
+def test_dns_is_set_and_taken_back(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tool = tmp_path / "resolvconf"
+    tool.write_text(f'#!/bin/sh\n{{ echo "$*"; [ $1 = -d ] || cat; }} >> {tmp_path}/said\n')
+    tool.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    with_hooks(network, "DNS = 192.0.2.53, example.org")
+    with hub(network) as run:
+        for steps in ("start", "stop", "after"):
+            run(steps)
+    assert (tmp_path / "said").read_text().replace("tun.", "").splitlines() == [
+        "-a wg0 -m 0 -x",
+        "nameserver 192.0.2.53",
+        "search example.org",
+        "-d wg0 -f",
+    ]
 
 
 def test_hooks_have_to_fit_into_a_message(tmp_path: Path) -> None:
-    path = write_tunnel(tmp_path, {"PostDown": "x" * (wireguard.MAX_HOOK_CHARACTERS + 1)})
-    with pytest.raises(ValueError, match="PreDown and PostDown"):
+    path = write_tunnel(tmp_path, {"PostDown": "x" * (MAX_HOOK_BYTES + 1)})
+    with pytest.raises(ValueError, match="bytes of hooks"):
         plan_of(path)
 
 
-def test_the_private_key_is_in_no_command(tmp_path: Path) -> None:
+def test_no_secret_is_in_a_command(tmp_path: Path) -> None:
     """Everyone on a machine may read command lines."""
     secret = "s" * 43 + "="
-    path = write_tunnel(tmp_path, {"PrivateKey": secret, "ListenPort": "7"}, {"PublicKey": "A="})
+    hooks = dict.fromkeys(("PreUp", "PostUp", "PreDown", "PostDown"), f"echo {secret}")
+    path = write_tunnel(tmp_path, {"PrivateKey": secret, "ListenPort": "7"} | hooks)
     plan = plan_of(path)
-    steps = (*plan.leftovers, *plan.start, *plan.stop, *plan.after)
+    steps = (*plan.leftovers, *plan.start, *plan.finish, *plan.stop, *plan.after)
+    assert len(commands(steps)) == len(hooks)
     assert all(secret not in word for argv in commands(steps) for word in argv)
-    assert secret not in repr((wireguard.facts_of(read_hub(path)), read_hub(path)))
+    assert secret not in repr(read_hub(path))

@@ -1,0 +1,60 @@
+"""Names for the peers of a tunnel's file, from the comments that people and set-up tools write.
+
+# Client: Tom Laptop (2)      wg-easy            ### begin mira ###     PiVPN
+# Name:   Tom Laptop          wireguard-ui       # BEGIN_PEER mira      wireguard-install
+# friendly_name=peer_mira     linuxserver        # mira                 by hand
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterable
+
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS, PEER_NAME_LETTERS
+
+MAX_COMMENT_CHARACTERS = 200
+MAX_WORDS = 5
+"""A longer comment without a label is a remark, not a name."""
+
+_LABEL = re.compile(
+    r"(?:(?:friendly_|client |peer )?name|client|begin(?:_peer| ansible managed block)?)[\s=:]+"
+    r"|(?:peer|user|device|description)\s*[=:]\s*",
+    re.IGNORECASE,
+)
+_ID = re.compile(r"(?<=\S)\s+[(\[][^()\[\]]*[)\]]$")
+_SETTING = re.compile(r"[=:]|[A-Za-z0-9+/]{40}")
+"""A comment with a value in it may hold a secret key."""
+_OTHER_CHARACTERS = re.compile(rf"[^{PEER_NAME_LETTERS}._@-]+")
+
+
+def name_in(comments: Iterable[str]) -> str:
+    """The best name in `comments`, of which the nearest comes first; "" if there is none.
+
+    A labelled name is better than a single word, and that is better than several words.
+    """
+    candidates = filter(None, map(_candidate, comments))
+    return min(candidates, key=lambda each: each[0], default=(0, ""))[1]
+
+
+def _candidate(comment: str) -> tuple[int, str] | None:
+    if len(comment) > MAX_COMMENT_CHARACTERS:
+        return None
+    text = comment.strip("# \t")
+    label = _LABEL.match(text)
+    text = _ID.sub("", text[label.end() :] if label else text)
+    name, words = as_name(text), len(text.split())
+    if not name or _SETTING.search(text) or (words > MAX_WORDS and not label):
+        return None
+    if label:
+        return 0, name
+    is_number = not any(map(str.isalpha, name))  # such as a date
+    return (3 if is_number else min(words, 2)), name
+
+
+def as_name(text: str) -> str:
+    """`text` as the name of a peer: "Tom's Laptop" becomes "Toms-Laptop". It may be empty."""
+    composed = re.sub("['\N{RIGHT SINGLE QUOTATION MARK}]", "", unicodedata.normalize("NFC", text))
+    words = filter(None, _OTHER_CHARACTERS.split(composed))
+    name = "-".join([word for word in words if word != "-"])
+    return name.lstrip("._@-")[:MAX_PEER_NAME_CHARACTERS]

@@ -1,0 +1,23 @@
+"""Runs wg and ip for a tunnel. Input goes through a pipe, as AppArmor's profile for wg asks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeAlias
+
+import trio
+
+MAX_ERROR_CHARACTERS = 300
+
+Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
+
+
+async def execute(argv: Sequence[str], text: str) -> str:
+    """The output of a program that is given `text`. Raises OSError with what it has said."""
+    done = await trio.run_process(
+        argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
+    )
+    if done.returncode:
+        said = " ".join(done.stderr.decode("ascii", "replace").split())
+        raise OSError(f"{argv[0]}: {said[:MAX_ERROR_CHARACTERS]}")
+    return done.stdout.decode("ascii", "replace")

@@ -1,0 +1,78 @@
+"""What the hooks of a tunnel's file did to its peers with wg, such as setting a preshared key.
+
+Under wg-quick such a change lasts until the tunnel goes down. nefia keeps putting peers right, so
+it compares the link before and after the hooks, and from then on treats the difference as meant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from ipaddress import ip_interface
+from typing import Any
+
+from attrs import evolve, field, frozen
+
+from nefia.config.wg_quick import HubPeer, name_for, network_text
+from nefia.services.tunnel.device import PeerFigures
+
+
+@frozen
+class Overrides:
+    """All are by public key."""
+
+    settings: Mapping[str, Mapping[str, Any]] = field(factory=dict, repr=False)
+    """The fields of `HubPeer` that hooks have set."""
+    added: frozenset[str] = frozenset()
+    deleted: frozenset[str] = frozenset()
+
+    def after(self, given: Mapping[str, HubPeer], found: Mapping[str, PeerFigures]) -> Overrides:
+        """These, and what has happened to a link that was `given` peers and now has `found`."""
+        settings = dict(self.settings)
+        for key, figures in found.items():
+            if changes := _changes(given.get(key) or _blank(key), figures):
+                settings[key] = {**settings.get(key, {}), **changes}
+        added = self.added | (found.keys() - given.keys())
+        return Overrides(settings, added, frozenset(given.keys() - found.keys()))
+
+    @property
+    def peers(self) -> list[HubPeer]:
+        """The peers that hooks have added."""
+        made = [self.of(_blank(key)) for key in sorted(self.added)]
+        return [evolve(peer, name=name_for(peer.public_key, peer.allowed_ips)) for peer in made]
+
+    def of(self, peer: HubPeer) -> HubPeer:
+        changes = self.settings.get(peer.public_key)
+        return evolve(peer, **changes) if changes else peer
+
+    def apply(self, peers: Mapping[str, HubPeer], barred: Container[str]) -> Mapping[str, HubPeer]:
+        """`peers` as the hooks want them. No hook lets in a key that is `barred`."""
+        if self == Overrides():
+            return peers
+        added = {p.public_key: p for p in self.peers if p.public_key not in barred}
+        result = added | {k: self.of(peer) for k, peer in peers.items() if k not in self.deleted}
+        # A network is one peer's only. Two that both claimed it would take turns.
+        moved = {key for key in result if "allowed_ips" in self.settings.get(key, ())}
+        taken = {network for key in moved for network in result[key].networks}
+        for key, peer in result.items():
+            if key not in moved and not taken.isdisjoint(peer.networks):
+                kept = [ip for ip in peer.allowed_ips if network_text(ip) not in taken]
+                result[key] = evolve(peer, allowed_ips=tuple(kept))
+        return result
+
+
+def _blank(key: str) -> HubPeer:
+    return HubPeer(public_key=key, name="")
+
+
+def _changes(given: HubPeer, found: PeerFigures) -> dict[str, Any]:
+    changes: dict[str, Any] = {}
+    if found.preshared_key != given.preshared_key:
+        changes["preshared_key"] = found.preshared_key
+    if found.keepalive != given.keepalive:
+        changes["keepalive"] = found.keepalive
+    if found.networks != given.networks:
+        changes["allowed_ips"] = tuple(map(ip_interface, sorted(found.networks)))
+    # A peer that has been heard may have moved by itself.
+    if found.endpoint and found.endpoint != given.endpoint and not found.received_bytes:
+        changes["endpoint"] = found.endpoint
+    return changes

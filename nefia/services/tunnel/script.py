@@ -1,0 +1,99 @@
+"""The bash script with which the guard creates a tunnel's link and runs the hooks of its file.
+
+nefia does not run wg-quick, which takes 16 s for 1,000 peers, cannot give a peer its last endpoint,
+and under AppArmor cannot run in the guard's sandbox. The hooks find what wg-quick gives them: its
+variables, `cmd` and `die`, a subshell each, and the order of its newest version.
+"""
+
+from __future__ import annotations
+
+import re
+from shlex import join, quote
+
+from nefia.config.services import WireguardConfig
+from nefia.config.wg_quick import Hub
+from nefia.services.guard.ipc import HubFacts
+from nefia.services.guard.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
+
+MAX_SHOWN_CHARACTERS = 80
+
+_KEY = re.compile(r"[A-Za-z0-9+/]{43}=")
+_NAME_SERVER = re.compile(r"[0-9.]+|.*:.*")
+_FUNCTIONS = r"""
+shopt -s extglob
+set -o pipefail
+export LC_ALL=C
+cmd() { "$@"; }
+die() { echo "$*" >&2; exit 1; }
+must_run() {
+    (set -e; eval "$2")
+    (($? == 0)) || die "$1 failed"
+}
+may_run() { (eval "$2") || echo "$1 failed" >&2; }
+create_link() {
+    local userspace=${WG_QUICK_USERSPACE_IMPLEMENTATION:-wireguard-go} said
+    said=$(ip link add dev "$INTERFACE" type wireguard 2>&1) && return
+    [[ -e /sys/module/wireguard ]] && die "$INTERFACE cannot be created: $said"
+    command -v "$userspace" >/dev/null ||
+        die "$INTERFACE cannot be created ($said), and $userspace is not installed"
+    "$userspace" "$INTERFACE" || die "$userspace failed"
+}
+# Debian's resolvconf puts the name servers of interfaces called tun* first.
+dns_name() {
+    [[ -f /etc/resolvconf/interface-order && ! -L $(type -P resolvconf) ]] && echo -n tun.
+    echo "$INTERFACE"
+}
+"""
+
+
+def facts_of(config: WireguardConfig, hub: Hub) -> HubFacts:
+    """What the guard needs of a tunnel's file."""
+    servers = [each for each in hub.dns if _NAME_SERVER.fullmatch(each)]
+    domains = [each for each in hub.dns if each not in servers]
+    variables = {
+        "INTERFACE": quote(config.interface),
+        "CONFIG_FILE": quote(str(config.config)),
+        "MTU": hub.mtu or "",
+        "TABLE": "" if hub.table == "auto" else quote(hub.table),
+        "ADDRESSES": f"({join(map(str, hub.addresses))})",
+        "DNS": f"({join(servers)})",
+        "DNS_SEARCH": f"({join(domains)})",
+    }
+
+    def run(how: str, name: str, hooks: tuple[str, ...]) -> list[str]:
+        lines = [hook.replace("%i", config.interface) for hook in hooks]
+        return [join([how, f"{name} = {_shown(line)}", line]) for line in lines]
+
+    set_dns, unset_dns = _dns_commands(servers, domains)
+    stages = {
+        CREATE: ["create_link", *run("must_run", "PreUp", hub.pre_up)],
+        POST_UP: [*set_dns, *run("must_run", "PostUp", hub.post_up)],
+        PRE_DOWN: run("may_run", "PreDown", hub.pre_down),
+        POST_DOWN: [*unset_dns, *run("may_run", "PostDown", hub.post_down)],
+    }
+    if hub.post_up:
+        stages[POST_UP].append('echo "$(wg show "$INTERFACE" listen-port)" > "$0.port"')
+    script = [
+        *(f"{name}={value}" for name, value in variables.items()),
+        _FUNCTIONS,
+        "case $1 in",
+        *("\n".join([f"{stage})", *lines, ";;"]) for stage, lines in stages.items()),
+        "esac\n",
+    ]
+    in_use = tuple([stage for stage, lines in stages.items() if lines])
+    return HubFacts(listen_port=hub.listen_port, script="\n".join(script), stages=in_use)
+
+
+def _dns_commands(servers: list[str], domains: list[str]) -> tuple[list[str], list[str]]:
+    """The commands that set the name servers, and those that take them back."""
+    if not servers:
+        return [], []
+    lines = [f"nameserver {each}" for each in servers]
+    lines += [f"search {' '.join(domains)}"] if domains else []
+    add = f"printf '%s\\n' {join(lines)} | resolvconf -a \"$(dns_name)\" -m 0 -x"
+    return [f"{add} || die 'resolvconf failed'"], ['resolvconf -d "$(dns_name)" -f']
+
+
+def _shown(hook: str) -> str:
+    """A hook as messages quote it, which end up in the log and in status."""
+    return _KEY.sub("(key)", hook)[:MAX_SHOWN_CHARACTERS]
