@@ -20,6 +20,18 @@ QUICK = (
 )
 """Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
 
+LOWEST = (
+    "tests/base",
+    "tests/cli",
+    "tests/config",
+    "tests/daemon",
+    "tests/releases",
+    "tests/services/reactor",
+    "tests/state/test_wire.py",
+    "tests/tls",
+)
+"""Between them these tests use every dependency."""
+
 
 def install(session: nox.Session, group: str) -> None:
     """The project and one of pyproject.toml's dependency groups."""
@@ -112,6 +124,23 @@ def proofs(session: nox.Session) -> None:
 
 
 @nox.session
+def upgrade(session: nox.Session) -> None:
+    """Upgrades from each release, installed from git history; see tests/trials/upgrade.py."""
+    install(session, "test")
+    session.install("uv")
+    session.run("python", "-m", "tests.trials.upgrade", *session.posargs)
+
+
+@nox.session(python=(PYTHONS[0], PYTHONS[-1]), venv_backend="uv", reuse_venv=False)
+def lowest(session: nox.Session) -> None:
+    """The tests that use each dependency, at the oldest versions that pyproject.toml allows."""
+    oldest = ("--resolution", "lowest-direct", "--only-binary", ":all:")
+    session.install(*oldest, "-e", ".[lmdb,mcp]")
+    session.install(*nox.project.dependency_groups(PYPROJECT, "test"))
+    session.run("pytest", *(session.posargs or LOWEST))
+
+
+@nox.session
 def benchmarks(session: nox.Session) -> None:
     """The microbenchmarks; the arguments are pytest's. docs/performance.md has the others."""
     install(session, "bench")
@@ -138,7 +167,7 @@ def lock(session: nox.Session) -> None:
     """packaging/requirements.txt: what the Debian packages hold, with hashes, newest versions."""
     session.install("uv")
     to = ("--output-file", "packaging/requirements.txt", "--upgrade", "--no-annotate")
-    kinds = ("--universal", "--python-version", "3.11", "--generate-hashes", "--extra", "mcp")
+    kinds = ("--universal", "--python-version", "3.11", "--generate-hashes", "--all-extras")
     by = {"UV_CUSTOM_COMPILE_COMMAND": "nox -s lock"}
     session.run("uv", "pip", "compile", "--quiet", *kinds, *to, "pyproject.toml", env=by)
 
