@@ -30,6 +30,8 @@ FLOORS = {
     "nefia.services": 7,
     "nefia.admin": 8,
     "nefia.daemon": 9,
+    "nefia.errors": 10,  # public module paths, which nefia itself does not import
+    "nefia.logs": 10,
     "nefia.cli": 10,
     "nefia.__main__": 10,
 }
@@ -254,8 +256,8 @@ def test_the_package_has_its_rooms_and_no_loose_module() -> None:
     packages = {path.name for path in (ROOT / "nefia").iterdir() if (path / "__init__.py").exists()}
     modules = {path.name for path in (ROOT / "nefia").glob("*.py")}
     rooms = {name.removeprefix("nefia.") for name in FLOORS if name.startswith("nefia.")}
-    assert packages == rooms - {"__main__"}
-    assert modules == {"__init__.py", "__main__.py"}
+    assert packages == rooms - {"__main__", "errors", "logs"}
+    assert modules == {"__init__.py", "__main__.py", "errors.py", "logs.py"}
 
 
 def test_functions_are_short() -> None:
