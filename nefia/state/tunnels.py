@@ -129,6 +129,11 @@ class Tunnels:
                 )
         return new
 
+    @property
+    def networks(self) -> int:
+        """Of all peers, removed ones too. A peer without any counts as one."""
+        return self._networks
+
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)
 
