@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -135,7 +135,8 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
     else:
         keys = STATUS_FIELDS if form == "table" else _with_others(STATUS_FIELDS, [result])
         shown = result | {"services": _services(result)}
-        fields = {label_of(key): shown.get(key) for key in keys}
+        flat = _flattened({key: shown.get(key) for key in keys})
+        fields = {label_of(key): value for key, value in flat}
         show_fields(fields, STATUS_LABEL_WIDTH)
         _remark(result)
     found = degradations(result) + _failing_on_leader(setup, result) if check else []
@@ -177,6 +178,17 @@ def _services(status: dict[str, Any]) -> str | None:
     if services and leader and not status["is_leader"]:
         return f"{', '.join(each['name'] for each in services)} (on {leader})"
     return ", ".join(f"{each['name']} {each['state']}" for each in services) or None
+
+
+def _flattened(fields: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, object]]:
+    """Nested objects as fields of their own: `disk: {free_bytes: 1}` is `disk_free_bytes: 1`."""
+    for key, value in fields.items():
+        if isinstance(value, list) and any(isinstance(each, dict) for each in value):
+            value = {str(number): each for number, each in enumerate(value, 1)}
+        if isinstance(value, dict) and value:
+            yield from _flattened(value, f"{prefix}{key}_")
+        else:
+            yield prefix + key, None if value == {} else _listed(value)
 
 
 def _member_cell(member: dict[str, Any], key: str) -> object:
@@ -276,7 +288,7 @@ def _show_preview(result: dict[str, Any]) -> None:
 
 
 def _listed(value: object) -> object:
-    return ", ".join(value) or "-" if isinstance(value, list) else value
+    return ", ".join(map(str, value)) or "-" if isinstance(value, list) else value
 
 
 @cluster.command()

@@ -144,7 +144,10 @@ def live(setup: Setup, interval: float) -> None:
 
     console = Console()
     if not sys.stdout.isatty():
-        console.print(frame(look(setup)))
+        glance = look(setup)
+        if glance.status is None and glance.error is not None:
+            raise glance.error  # a script must be able to tell that there was nothing to show
+        console.print(frame(glance))
         return
     with Live(console=console, screen=True, auto_refresh=False) as screen:
         while True:

@@ -144,8 +144,8 @@ class TestWatch:
 
     def test_without_a_daemon(self, tmp_path: Path) -> None:
         result = run("cluster", "watch")
-        assert result.exit_code == 0
-        assert "no_daemon" in result.stdout
+        assert (result.exit_code, result.stdout) == (8, "")
+        assert "no_daemon" in result.stderr
 
     @pytest.mark.parametrize("interval", ["199ms", "0", "2m"])
     def test_the_rate_is_bounded(self, tmp_path: Path, interval: str) -> None:
