@@ -186,15 +186,13 @@ def _text(value: object) -> object:
 
 def described(info: SnapshotInfo) -> dict[str, Any]:
     """A snapshot as JSON."""
-    from nefia.storage.snapshot_format import SNAPSHOT_FORMAT
-
     return {
         "id": info.id,
         "cluster_id": info.described.cluster_id,
         "index": info.place.index,
         "term": info.place.term,
         "version": info.described.version,
-        "format": SNAPSHOT_FORMAT,
+        "format": info.format,
         "members": sorted(info.place.configuration.ids),
         "bytes": info.data_bytes,
         "kinds": {
