@@ -1,0 +1,143 @@
+"""`nefia.Client` and `nefia.Worker` against a daemon that fails in chosen ways."""
+
+import math
+import threading
+
+import pytest
+
+import nefia
+from nefia.admin import typed_client, worker
+from nefia.admin.views import TaskView
+from tests.cli.fake_daemon import FakeDaemon
+from tests.waiting import until
+
+TASK = dict.fromkeys(TaskView.__struct_fields__) | {"id": "12", "token": 7, "from_the_future": 1}
+ANSWER = {"task": TASK}
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(worker, "PAUSE_SECONDS", 0.01)
+
+
+@pytest.fixture
+def client(tmp_path):
+    return nefia.Client(tmp_path / "admin.sock")
+
+
+def in_turn(*answers):
+    """The last one is repeated."""
+    left = list(answers)
+    return lambda request: left.pop(0) if len(left) > 1 else left[0]
+
+
+def test_a_change_is_retried_under_one_request_id(client, tmp_path):
+    answers = in_turn(nefia.OutcomeUnknown("?"), nefia.NoLeader("none"), ANSWER)
+    with FakeDaemon(tmp_path, queue_push=answers) as daemon:
+        assert client.push(None, queue="mail", delay=1.5).id == "12"
+    [(request_id, forward)] = {(each.request_id, each.forward) for each in daemon.requests}
+    assert (len(daemon.requests), len(request_id), forward) == (3, 32, True)
+    params = daemon.requests[0].params
+    assert (params.payload, params.queue, params.delay_ms) == (b"null", "mail", 1500)
+
+
+@pytest.mark.parametrize("last", [nefia.NoLeader("none"), nefia.Overloaded("full")])
+def test_an_unknown_outcome_is_not_hidden_by_a_later_error(client, tmp_path, last):
+    client.timeout = 1
+    answers = in_turn(nefia.OutcomeUnknown("?"), last)
+    with FakeDaemon(tmp_path, queue_push=answers), pytest.raises(nefia.OutcomeUnknown) as raised:
+        client.push(1, request_id="mine")
+    assert (raised.value.changed, raised.value.details) == ("unknown", {"request_id": "mine"})
+
+
+@pytest.mark.parametrize("error", [nefia.Overloaded("full"), nefia.TooLarge("big")])
+def test_a_refusal_is_raised_at_once(client, tmp_path, error):
+    with FakeDaemon(tmp_path, queue_push=error) as daemon, pytest.raises(type(error)):
+        client.push(1)
+    assert len(daemon.requests) == 1
+
+
+def test_the_socket_is_found_as_the_command_line_finds_it(tmp_path, monkeypatch):
+    monkeypatch.setenv("NEFIA_STATE_DIR", str(tmp_path))
+    with pytest.raises(nefia.NoDaemon, match=f"{tmp_path}/admin.sock"):
+        nefia.Client(timeout=0.05).task("1")
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"payload": {1}}, {"payload": math.nan}, {"delay": -1}, {"delay": "5s"}, {"delay": math.inf}],
+)
+def test_bad_arguments(client, tmp_path, given):
+    with FakeDaemon(tmp_path) as daemon, pytest.raises(nefia.InvalidArgument):
+        client.push(**{"payload": 1} | given)
+    assert daemon.requests == []
+
+
+def test_tasks_come_from_all_pages(client, tmp_path):
+    pages = in_turn({"tasks": [TASK], "cursor": "12"}, {"tasks": [TASK], "cursor": None})
+    with FakeDaemon(tmp_path, queue_list=pages) as daemon:
+        assert len(list(client.tasks("mail", state="dead"))) == 2
+    assert [each.params.cursor for each in daemon.requests] == ["", "12"]
+
+
+def work_once(client, tmp_path, do, **answers):
+    """The requests of a worker that is stopped during its first task."""
+
+    def stop_and_do(task, lease):
+        one.stop()
+        return do(lease, daemon.requests)
+
+    one = nefia.Worker(client, "mail", stop_and_do, lease=1)
+    usual = dict.fromkeys(("queue_claim", "queue_extend", "queue_ack", "queue_fail"), ANSWER)
+    with FakeDaemon(tmp_path, **usual | answers) as daemon:
+        one.run()
+    return daemon.requests
+
+
+def test_a_worker_keeps_its_lease_during_long_work(client, tmp_path):
+    def do(lease, requests):
+        until(lambda: len(requests) > 5 and lease.held, "the lease outlasts its first second")
+        return "done"
+
+    requests = work_once(client, tmp_path, do)
+    assert [each.params.result for each in requests if each.action == "queue_ack"] == [b'"done"']
+
+
+@pytest.mark.parametrize("error", [nefia.LeaseLost("over"), nefia.NoQuorum("alone")])
+def test_work_learns_that_its_lease_was_not_extended(client, tmp_path, error):
+    def do(lease, requests):
+        until(lambda: not lease.held, "the lease is lost")
+        lease.check()
+
+    client.timeout = 0.5
+    gone = nefia.Conflict("another's")
+    requests = work_once(client, tmp_path, do, queue_extend=in_turn(ANSWER, error), queue_fail=gone)
+    [failure] = [each for each in requests if each.action == "queue_fail"]
+    assert failure.params.error.startswith("LeaseLost(")
+
+
+def test_a_worker_repeats_its_answer_under_one_request_id(client, tmp_path):
+    answers = in_turn(nefia.Overloaded("full"), nefia.OutcomeUnknown("?"), ANSWER)
+    requests = work_once(client, tmp_path, lambda *_: {1}, queue_ack=answers)
+    acks = [
+        (each.request_id, each.params.result) for each in requests if each.action == "queue_ack"
+    ]
+    assert acks == [(acks[0][0], b'"{1}"')] * 3
+
+
+def test_a_worker_raises_what_waiting_cannot_cure(client, tmp_path):
+    with FakeDaemon(tmp_path), pytest.raises(nefia.InvalidArgument, match="must not begin"):
+        nefia.Worker(client, "_own", print).run()
+
+
+def test_a_worker_without_a_daemon_waits_until_it_is_stopped(client, caplog, monkeypatch):
+    monkeypatch.setattr(worker, "WAIT_SECONDS", 0)
+    client.timeout = 0.01
+    waiting = nefia.Worker(client, "mail", print)
+    thread = threading.Thread(target=waiting.run, daemon=True)
+    thread.start()
+    until(lambda: caplog.text.count("no_daemon") > 1, "it has tried twice")
+    waiting.stop()
+    thread.join(30)
+    assert not thread.is_alive()
