@@ -10,7 +10,7 @@ import sys
 import time
 from base64 import b64decode
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -322,11 +322,19 @@ def note_lacking(config: Config) -> None:
         )
     addresses = [each for each in config.services if isinstance(each, AddressConfig)]
     named = {name for each in addresses for name in (each.interface, each.flows_interface) if name}
-    if named and (absent := named - {name for _, name in socket.if_nameindex()}):
+    if absent := {name for name in named if not _has_interface(name)}:
         note(
             "The services name interfaces that this machine does not have now: "
             f"{', '.join(sorted(absent))}. See ip link."
         )
+
+
+def _has_interface(name: str) -> bool:
+    """`name` may be an altname, which only netlink looks up."""
+    from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink
+
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        return netlink.find_link(name) is not None
 
 
 def _check(setup: Setup, config: Path) -> None:

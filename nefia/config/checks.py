@@ -18,18 +18,20 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 from attrs import frozen
 
 from nefia.base.errors import TLSFailed
-from nefia.base.text import format_duration, parse_address, quoted
+from nefia.base.text import format_duration, ip_of, parse_address, quoted
 from nefia.config.reactor import AlertConfig, ExecConfig, ReactorConfig, RuleConfig, why_no_header
 from nefia.config.reactor_files import mistakes_of
 from nefia.config.reader import Report
 from nefia.config.schema import ClusterConfig, Config
 from nefia.config.services import (
+    SET_BY_NEFIA,
     AddressConfig,
     CommandConfig,
     ProgramBase,
     ServiceBase,
     WireguardConfig,
 )
+from nefia.config.systemd import SystemdConfig
 
 if TYPE_CHECKING:
     from nefia.config.wg_quick import Hub, HubPeer, Interface
@@ -335,7 +337,7 @@ def _source(config: Config, number: int, service: WireguardConfig) -> Iterator[F
     before = config.services[:number]
     if any(type(each) is ServiceBase for each in before):
         return  # one that is faulty, and may be it
-    floating = [each.ip for each in before if isinstance(each, AddressConfig)]
+    floating = [ip for each in before if isinstance(each, AddressConfig) for ip in each.ips]
     if service.source not in floating:
         yield Finding(
             (key,),
@@ -345,19 +347,44 @@ def _source(config: Config, number: int, service: WireguardConfig) -> Iterator[F
 
 
 def _addresses(config: Config) -> Iterator[Finding]:
-    """All that is wrong with the `address` services."""
-    services = _of_kind(config, AddressConfig)
-    alike = _repeated((number, service.ip) for number, service in services)
-    for number, service in services:
-        key = f"services[{number}].address"
-        if number in alike:
-            yield Finding((key,), f"is also that of services[{alike[number]}]")
-        if config.cluster.enabled and _host(config.cluster.advertise_addr) == service.ip:
-            yield Finding(
-                (key, "cluster.advertise_addr"),
-                f"{service.ip} is this node's advertise_addr too; a floating address moves with "
-                "the leader, so write another for one of them",
-            )
+    """All that is wrong with the virtual IPs."""
+    owners: dict[tuple[str, str | None], int] = {}
+    own = _host(config.cluster.advertise_addr) if config.cluster.enabled else None
+    for number, service in _of_kind(config, AddressConfig):
+        one, many = f"services[{number}].address", f"services[{number}].addresses"
+        if not service.all_addresses:
+            yield Finding((one, many), "is missing; write `address:` or `addresses:`")
+        for position, ip in enumerate(service.ips):
+            is_listed = position > 0 or not service.address
+            key, subject = (many, f"{ip} ") if is_listed else (one, "")
+            is_link_local = ip.startswith("fe80:")  # Each link may have the same one.
+            place = (ip, service.interface if is_link_local else None)
+            if place in owners:
+                yield Finding((key,), f"{subject}is also that of services[{owners[place]}]")
+            owners.setdefault(place, number)
+            if is_link_local and not service.interface:
+                sentence = f"{ip} is link-local, and so in every interface's network; name one"
+                yield Finding((key, f"services[{number}].interface"), sentence)
+            if ip == own:
+                yield Finding(
+                    (key, "cluster.advertise_addr"),
+                    f"{ip} is this node's advertise_addr too; a floating address moves with "
+                    "the leader, so write another for one of them",
+                )
+
+
+def _routes(config: Config) -> Iterator[Finding]:
+    """One service would remove a route that another has too."""
+    first_with: dict[tuple[str, str | None, int, int], str] = {}
+    for number, service in _of_kind(config, AddressConfig):
+        for position, route in enumerate(service.routes):
+            key = f"services[{number}].routes[{position}]"
+            keys = (key, f"{key}.via", f"{key}.src", f"{key}.metric", f"{key}.table")
+            if len({":" in each for each in (route.network, route.via, route.src) if each}) > 1:
+                yield Finding(keys, "mixes IPv4 and IPv6; write to, via and src in one version")
+            identity = (route.network, route.via, route.metric, route.table)
+            if (first := first_with.setdefault(identity, key)) != key:
+                yield Finding(keys, f"is the same route as {first}; keep one, or change its metric")
 
 
 def _flows(config: Config) -> Iterator[Finding]:
@@ -379,9 +406,10 @@ def _flows(config: Config) -> Iterator[Finding]:
 
 def _host(address: str) -> str | None:
     try:
-        return parse_address(address)[0]
+        host = parse_address(address)[0]
     except ValueError:
         return None
+    return str(ip_of(host) or host)  # One IPv6 address has many spellings.
 
 
 def _commands(config: Config) -> Iterator[Finding]:
@@ -389,6 +417,23 @@ def _commands(config: Config) -> Iterator[Finding]:
         if not service.run:
             key = f"services[{number}].run"
             yield Finding((key,), "is empty; write the program and its arguments")
+
+
+def _environments(config: Config) -> Iterator[Finding]:
+    for number, service in enumerate(config.services):
+        for name, _ in service.env:
+            key = f"services[{number}].env.{name}"
+            if not (name.isascii() and name.isidentifier()):
+                sentence = "write letters, digits and underscores that do not begin with a digit"
+                yield Finding((key,), f"is not a variable's name; {sentence}")
+            elif name in SET_BY_NEFIA:
+                yield Finding((key,), "is set by nefia; write another name")
+
+
+def _units(config: Config) -> Iterator[Finding]:
+    alike = _repeated((number, each.unit) for number, each in _of_kind(config, SystemdConfig))
+    for number, first in alike.items():
+        yield Finding((f"services[{number}].unit",), f"is also that of services[{first}]")
 
 
 def _one_reactor(config: Config) -> Iterator[Finding]:
@@ -486,8 +531,11 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     _admin_group,
     _tunnels,
     _addresses,
+    _routes,
     _flows,
     _commands,
+    _environments,
+    _units,
     _one_reactor,
     _reactor_files,
     _rules,

@@ -14,7 +14,9 @@ from nefia.config.keys import (
     DIAL_ADDRESS,
     PATH,
     TEXT,
+    Items,
     Kind,
+    Pairs,
     Scalar,
     Texts,
     described,
@@ -29,13 +31,24 @@ from nefia.config.keys import (
 )
 
 MAX_ARGUMENTS = 100
+MAX_VARIABLES = 100
 SHORTEST = "10ms"
 LONGEST = "10m"
 MAX_CHECK_FAILURES = 100
 SHORTEST_KEEPALIVE = "1s"
 LONGEST_KEEPALIVE = "18h"
-MAX_INTERFACE_CHARACTERS = 15
-"""The kernel's limit."""
+MAX_INTERFACE_CHARACTERS = 127
+"""The kernel's limit for an altname. An interface's main name has at most 15."""
+MAX_ADDRESSES = 1000
+MAX_ROUTES = 100
+MAX_ROUTE_NUMBER = 2**32 - 1
+"""The largest metric, and the largest number of a routing table."""
+MAIN_TABLE = 254
+DEFAULT_ROUTE = "default"
+SET_BY_NEFIA = frozenset(
+    f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
+)
+"""The variables that `env` cannot set."""
 FLOWS_NEED = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 
@@ -76,7 +89,41 @@ def _ip_with_prefix(raw: Scalar) -> str:
     )
 
 
+def _destination(raw: Scalar) -> str:
+    import ipaddress
+
+    try:
+        if isinstance(raw, str) and "%" not in raw:
+            return raw if raw == DEFAULT_ROUTE else str(ipaddress.ip_network(raw))
+    except ValueError:
+        pass
+    raise WrongValue(
+        f"{shown(raw)} is not a network; write {DEFAULT_ROUTE}, or a network without host bits "
+        'such as "203.0.113.0/24"'
+    )
+
+
+def _url(raw: Scalar) -> str:
+    from urllib.parse import urlsplit
+
+    try:
+        if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
+            parts = urlsplit(raw)
+            if parts.hostname and parts.port != 0 and parts.username is None:
+                return raw
+    except ValueError:
+        pass
+    raise WrongValue(
+        f"{shown(raw)} is not an HTTP URL; write one in ASCII, without spaces and without a user, "
+        'such as "http://192.0.2.10/health"'
+    )
+
+
 _INTERFACE_NAME = Kind("interface", _interface)
+_IP = optional(Kind("IP address", _ip), absent=None)
+_IP_WITH_PREFIX = Kind("IP address", _ip_with_prefix)
+_TCP = optional(DIAL_ADDRESS, absent=None)
+_URL = optional(Kind("URL", _url), absent=None)
 _STOP = duration(SHORTEST, LONGEST)
 _ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
 RETRY, YIELD = "retry", "yield"
@@ -101,6 +148,15 @@ class ServiceBase:
         "What happens when it fails: it is started again with back-off, or the leader hands over "
         "to a node where it may work.",
     )
+    env: tuple[tuple[str, str], ...] = field(
+        default=(),
+        metadata=described(
+            Pairs(TEXT, MAX_VARIABLES),
+            "",
+            "Environment variables for all that this service runs, its checks included. Of the "
+            "daemon's own, commands inherit only `PATH`, `LANG`, `LC_ALL` and `TZ`.",
+        ),
+    )
     check: tuple[str, ...] = field(
         default=(),
         metadata=described(
@@ -109,6 +165,12 @@ class ServiceBase:
             "A command that exits with 0 while the service works. At the start it is repeated "
             "until it does: the service is ready then. Empty: it is ready once it runs.",
         ),
+    )
+    check_tcp: str | None = setting(
+        _TCP, "", "A check without a command: this `host:port` accepts a TCP connection."
+    )
+    check_http: str | None = setting(
+        _URL, "", "A check without a command: this URL answers a GET with a status of 200 to 399."
     )
     check_interval: float = setting(_STOP, "2s", "From the end of one check to the next.")
     check_timeout: float = setting(_STOP, "2s", "A check that takes longer has failed.")
@@ -123,10 +185,26 @@ class ServiceBase:
             _ARGUMENTS,
             "",
             "A command that exits with 0 where the service could run. Every node repeats it, as "
-            "often as `check` and within its time; a node where it fails once leads only while no "
+            "often as `check` and within its time; a node where it fails leads only while no "
             "other can.",
         ),
     )
+    can_run_tcp: str | None = setting(_TCP, "", "Like `check_tcp`, but for `can_run`.")
+    can_run_http: str | None = setting(_URL, "", "Like `check_http`, but for `can_run`.")
+    can_run_failures: int = setting(
+        whole_number(1, MAX_CHECK_FAILURES),
+        3,
+        "So many failures of `can_run` in a row make a node unfit. Until its first success, one "
+        "failure does.",
+    )
+
+    @property
+    def has_check(self) -> bool:
+        return bool(self.check or self.check_tcp or self.check_http)
+
+    @property
+    def has_can_run(self) -> bool:
+        return bool(self.can_run or self.can_run_tcp or self.can_run_http)
 
 
 def kind_of(word: str) -> str:
@@ -146,7 +224,7 @@ class WireguardConfig(ServiceBase):
         )
     )
     source: str | None = setting(
-        optional(Kind("IP address", _ip), absent=None),
+        _IP,
         "",
         "The address from which the hub's packets leave: that of an `address` service that stands "
         "before. Peers behind NAT need it. Empty: as the kernel routes.",
@@ -170,18 +248,72 @@ class WireguardConfig(ServiceBase):
 
 
 @frozen(kw_only=True)
-class AddressConfig(ServiceBase):
-    """A floating address: it moves with the leader and is announced by gratuitous ARP."""
+class RouteConfig:
+    """A route that moves with the addresses of its service."""
 
-    kind: str = kind_of("address")
-    address: str = field(
+    to: str = field(
         metadata=described(
-            Kind("IP address", _ip_with_prefix),
-            None,
-            "The address with its prefix, such as `192.0.2.10/24`.",
+            Kind("network", _destination), None, "The destination: `default`, or a network."
         )
     )
-    interface: str = field(metadata=described(_INTERFACE_NAME, None, "The interface that gets it."))
+    via: str | None = setting(
+        _IP, "", "The gateway. Empty: the destination is on the service's interface."
+    )
+    metric: int = setting(
+        whole_number(0, MAX_ROUTE_NUMBER),
+        0,
+        "Of two routes to one destination, the kernel uses the one with the lower metric.",
+    )
+    table: int = setting(
+        whole_number(1, MAX_ROUTE_NUMBER), MAIN_TABLE, "The routing table; 254 is the main one."
+    )
+    src: str | None = setting(
+        _IP, "", "The source address of this node's own packets on the route. Empty: the kernel's."
+    )
+
+    @property
+    def network(self) -> str:
+        """The destination with its prefix. A default route has its gateway's IP version."""
+        if self.to != DEFAULT_ROUTE:
+            return self.to
+        return "::/0" if ":" in (self.via or self.src or "") else "0.0.0.0/0"
+
+
+@frozen(kw_only=True)
+class AddressConfig(ServiceBase):
+    """Virtual IPs and their routes: they move with the leader, which announces them."""
+
+    kind: str = kind_of("address")
+    address: str = setting(
+        optional(_IP_WITH_PREFIX, absent=""),
+        "",
+        "A virtual IP with its prefix, such as `192.0.2.10/24`. Needed without `addresses`.",
+    )
+    addresses: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            Texts(_IP_WITH_PREFIX, MAX_ADDRESSES), "", "Several virtual IPs, which move together."
+        ),
+    )
+    interface: str | None = setting(
+        optional(_INTERFACE_NAME, absent=None),
+        "",
+        "The name or altname of the interface that gets them; it may differ between nodes. Empty: "
+        "for each address, the interface on which the node has its own address in that network.",
+    )
+    routes: tuple[RouteConfig, ...] = field(
+        default=(),
+        metadata=described(
+            Items(RouteConfig, MAX_ROUTES),
+            "",
+            "Routes that move with the addresses, and are put back when they disappear.",
+        ),
+    )
+    announce_interval: float = setting(
+        duration("1s", "24h"),
+        "10s",
+        "How often the leader announces the addresses again, and probes for other owners.",
+    )
     flows: bool = setting(
         BOOLEAN,
         False,
@@ -196,8 +328,19 @@ class AddressConfig(ServiceBase):
     )
 
     @property
+    def all_addresses(self) -> tuple[str, ...]:
+        """Those of `address` and `addresses`, with their prefixes."""
+        return (self.address, *self.addresses) if self.address else self.addresses
+
+    @property
+    def ips(self) -> list[str]:
+        """`all_addresses` without their prefixes, and without zones such as `%eth0`."""
+        return [each.partition("/")[0].partition("%")[0] for each in self.all_addresses]
+
+    @property
     def ip(self) -> str:
-        return self.address.partition("/")[0]
+        """The first of `ips`."""
+        return self.ips[0]
 
 
 def with_flows(services: Iterable[ServiceBase]) -> list[AddressConfig]:
@@ -228,6 +371,15 @@ class CommandConfig(ProgramBase):
     kind: str = kind_of("command")
     run: tuple[str, ...] = field(
         metadata=described(_ARGUMENTS, None, "The program and its arguments.")
+    )
+    ready: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            _ARGUMENTS,
+            "",
+            "A command that is repeated at the start until it exits with 0: the service is ready "
+            "then. Unlike `check`, it is not repeated afterwards.",
+        ),
     )
 
 

@@ -26,6 +26,8 @@ DIGEST_BYTES = 8
 MAX_LOG_BYTES = 64 * 1024 * 1024
 """Of entries since the last snapshot (SPEC 6), and of those that are kept behind it."""
 
+_PER_NODE = ("].interface", "].flows_interface")
+"""Each machine names its interfaces in its own way."""
 _COMPILED = b"\x7fELF"
 _OPERATORS = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib)/)")
 
@@ -105,7 +107,8 @@ def alike(config: Config) -> dict[str, str]:
     """
     values = dict(values_of(config.cluster.raft, "cluster.raft."))
     for number, service in enumerate(config.services):
-        values |= values_of(service, f"services[{number}].")
+        found = values_of(service, f"services[{number}].")
+        values |= {key: value for key, value in found if not key.endswith(_PER_NODE)}
     return {key: digest_of(value) for key, value in values.items()} | files_alike(config)
 
 

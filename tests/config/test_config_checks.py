@@ -245,10 +245,9 @@ def test_a_source_stands_before_its_tunnel(place: Place, before: list[dict[str, 
         ("address", "192.0.2.10", "is not an IP address with its prefix"),
         ("address", "192.0.2.10/33", "is not an IP address with its prefix"),
         ("address", "somewhere/24", "is not an IP address with its prefix"),
-        ("interface", "sixteen-is-long1", "is not an interface's name"),
+        ("interface", "x" * 128, "is not an interface's name"),
         ("interface", "a/b", "is not an interface's name"),
         ("interface", "..", "is not an interface's name"),
-        ("interface", "", "is not an interface's name"),
     ],
 )
 def test_an_address_is_one(place: Place, key: str, value: str, part: str) -> None:
