@@ -1,144 +1,384 @@
-"""A floating address, and how the network is told where it is now (SPEC 9).
+"""An address service: virtual IPs and their routes, which the kernel takes back by itself.
 
-Neighbours keep the last holder's hardware address for minutes. So the new holder announces itself:
-IPv4 by gratuitous ARP (RFC 5227, section 2.3 and 3), IPv6 by unsolicited neighbour advertisements
-(RFC 4861, section 7.2.6). A frame may be lost, and a switch may not forward yet: several are sent.
+Three mechanisms end them, each for when the one before fails:
+
+1. The guard removes them. It looks for the addresses on all interfaces, since names can change.
+2. nftables drops their packets at the end of the lease (`address_lease`).
+3. They expire a few seconds later, even if a firewall reload has flushed that table.
+
+While the lease holds, the guard renews their lifetime, and puts back what others have removed.
 """
 
 from __future__ import annotations
 
-import socket
-import struct
-from collections.abc import Callable
-from functools import cache
-from ipaddress import IPv4Address, IPv6Address, ip_interface
+import errno
+import math
+from binascii import crc32
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, ClassVar
 
-from nefia.config.services import AddressConfig
+from nefia.config.services import MAIN_TABLE, AddressConfig, RouteConfig
+from nefia.services.guard.address_frames import announce
+from nefia.services.guard.address_lease import AddressLease, remove_tables
+from nefia.services.guard.address_records import Record, abandoned
+from nefia.services.guard.address_table import (
+    LIFETIME_MARGIN_SECONDS,
+    AddressTable,
+    configured,
+    is_leased,
+    is_link_local,
+)
 from nefia.services.guard.kernel import boottime
-from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink, add_address, delete_address
+from nefia.services.guard.netlink import (
+    IPV4_BYTES,
+    NETLINK_ROUTE,
+    Address,
+    Netlink,
+    Route,
+    add_address,
+    add_route,
+    delete_route,
+    packed,
+    promote_secondaries,
+)
 from nefia.services.guard.plan import Do, Plan
 
 ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
-"""Since the start; besides the first, which is part of it. Each with the lease's next renewal."""
+"""Since the start, besides the first announcement, which is part of it: a frame may be lost, and a
+switch may not forward yet. Each goes out with the lease's next renewal."""
+REFRESH_SECONDS = 1.0
+"""How often lifetimes are renewed, and missing routes put back."""
+LOOK_SECONDS = 0.25
+"""How often the guard looks for missing addresses."""
+PATIENCE_SECONDS = 2.0
+"""An address or route that cannot be put back for so long is a failure of the service."""
 
-ETH_ARP, ETH_IPV6 = 0x0806, 0x86DD
-BROADCAST = b"\xff" * 6
-ALL_NODES = IPv6Address("ff02::1")
-ALL_NODES_MAC = bytes.fromhex("333300000001")
-
-_ETHERNET_HARDWARE = 1
-_REQUEST, _REPLY = 1, 2
-_ICMPV6, _HOP_LIMIT = 58, 255
-_ADVERTISEMENT, _OVERRIDE, _TARGET_MAC_OPTION = 136, 0x20000000, 2
-_MAC_BYTES = 6
-
-
-def arp_frames(address: IPv4Address, mac: bytes) -> tuple[bytes, ...]:
-    """The address announced as a request and as a reply: some devices heed only one of them."""
-    return tuple(_arp(kind, address, mac) for kind in (_REQUEST, _REPLY))
-
-
-def _arp(kind: int, address: IPv4Address, mac: bytes) -> bytes:
-    head = struct.pack("!HHBBH", _ETHERNET_HARDWARE, 0x0800, _MAC_BYTES, 4, kind)
-    # The target's hardware address means nothing in a request (RFC 5227, section 2.1.1).
-    target = bytes(_MAC_BYTES) if kind == _REQUEST else BROADCAST
-    body = head + mac + address.packed + target + address.packed
-    return BROADCAST + mac + struct.pack("!H", ETH_ARP) + body
-
-
-def advertisement_frames(address: IPv6Address, mac: bytes) -> tuple[bytes, ...]:
-    """One unsolicited neighbour advertisement to all nodes, with the override flag."""
-    option = struct.pack("!BB", _TARGET_MAC_OPTION, 1) + mac
-    rest = struct.pack("!I", _OVERRIDE) + address.packed + option
-    unsummed = struct.pack("!BBH", _ADVERTISEMENT, 0, 0) + rest
-    pseudo = address.packed + ALL_NODES.packed + struct.pack("!II", len(unsummed), _ICMPV6)
-    icmp = struct.pack("!BBH", _ADVERTISEMENT, 0, _checksum(pseudo + unsummed)) + rest
-    ip = struct.pack("!IHBB", 6 << 28, len(icmp), _ICMPV6, _HOP_LIMIT)
-    frame = ip + address.packed + ALL_NODES.packed + icmp
-    return (ALL_NODES_MAC + mac + struct.pack("!H", ETH_IPV6) + frame,)
-
-
-def _checksum(content: bytes) -> int:
-    """RFC 1071; `content` has an even length."""
-    total: int = sum(struct.unpack(f"!{len(content) // 2}H", content))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return ~total & 0xFFFF
+_ON_LINK_METRICS = range(1025, 65536)
+"""Behind the metrics that the kernel gives to a node's own IPv6 routes."""
 
 
 def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     """Raises OSError without a netlink socket. `now` is in seconds."""
-    floating = _Floating(config, now)
-    goes = Do(f"remove {config.address} from {config.interface}", floating.remove)
+    service = _Service(config, now)
+    what = _named(config)
     return Plan(
-        leftovers=(goes,),
+        leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
         start=(
-            Do(f"add {config.address} to {config.interface}", floating.add),
-            Do(f"announce {config.address}", floating.announce, may_fail=True),
+            Do(f"record {what} in /run", service.record, may_fail=True),
+            Do("let nftables hold the lease", service.make_lease, may_fail=True),
+            Do(f"add {what}", service.add),
+            Do(f"announce {what}", service.announce, may_fail=True),
         ),
-        stop=(goes,),
-        fence=floating.remove,
-        is_present=floating.is_present,
-        renew=floating.on_lease,
+        stop=(Do(f"remove {what}", service.remove),),
+        fence=service.fence,
+        after=(Do("remove the lease from nftables", service.release),),
+        is_present=service.is_present,
+        renew=service.renew,
+        status=service.status,
     )
 
 
-class _Floating:
-    """What is held ready of one address."""
+def removal_of(config: AddressConfig) -> Plan:
+    """Removes what an earlier guard has added. Raises OSError without a netlink socket.
 
-    def __init__(self, config: AddressConfig, now: Callable[[], float]) -> None:
-        self._address = ip_interface(config.address)
-        self._interface = config.interface
-        self._now = now
+    A copy that somebody else has added is left to the daemon, which also reports it.
+    """
+    added = _Added(config)
+    return Plan(
+        leftovers=(
+            Do("remove what earlier guards have recorded", remove_abandoned),
+            Do(f"remove {_named(config)}", added.remove_all),
+        ),
+        fence=added.remove,
+        is_present=added.is_present,
+    )
+
+
+def remove_abandoned() -> None:
+    """Remove what dead guards have added, whatever their configuration was. Raises OSError."""
+    for config in abandoned():
+        _Added(config).remove_all()
+
+
+def _named(config: AddressConfig) -> str:
+    first, *more = config.all_addresses
+    return f"{first} and {len(more)} more" if more else first
+
+
+class _Added:
+    """What a service of this configuration adds to the kernel, and how to remove it."""
+
+    def __init__(self, config: AddressConfig) -> None:
+        self._config = config
         self._netlink = Netlink(NETLINK_ROUTE)
-        self._to_announce: list[float] = []
-        """When, the next one last."""
-
-    def add(self) -> None:
-        link = self._netlink.find_link(self._interface)
-        if link is None:
-            raise OSError(f"there is no interface {self._interface}")
-        self._netlink.request(add_address(self._address, link))
-        began = self._now()
-        self._to_announce = [began + after for after in reversed(ANNOUNCED_AFTER_SECONDS)]
+        self._addresses = configured(config)
+        self._ips = [each.ip for each in self._addresses]
+        zone = f"_{config.interface}" if is_link_local(self._ips[0]) else ""
+        self._key = config.ip + zone
+        """Names the service on this machine, where the service's own name may not be unique."""
 
     def remove(self) -> None:
-        self._to_announce.clear()
-        link = self._netlink.find_link(self._interface)
-        if link is not None:
-            self._netlink.request_gone(delete_address(self._address, link))
+        table = self._table()
+        try:
+            table.remove(self._netlink, self._present(table))
+        finally:
+            for route in reversed([*self._routes()]):
+                self._netlink.request_gone(delete_route(route))
+
+    def remove_all(self) -> None:
+        self.remove()
+        remove_tables(self._key)
 
     def is_present(self) -> bool:
-        link = self._netlink.find_link(self._interface)
-        return link is not None and self._netlink.has_address(self._address, link)
+        return bool(self._present(self._table()))
+
+    def _table(self) -> AddressTable:
+        return AddressTable(self._netlink.dump_addresses())
+
+    def _present(self, table: AddressTable) -> list[Address]:
+        return [*filter(is_leased, self._copies(table))]
+
+    def _copies(self, table: AddressTable) -> list[Address]:
+        return [*table.copies(self._ips, self._addresses[0].link or self._named_link())]
+
+    def _named_link(self) -> int | None:
+        name = self._config.interface
+        return self._netlink.find_link(name) if name else None
+
+    def _routes(self) -> Iterator[Route]:
+        """The routes to the IPv6 addresses' own networks, and then the configured ones.
+
+        The kernel would share the first kind with the node's own address, and let it expire. The
+        metric differs between services, so that each can remove its own.
+        """
+        metric = _ON_LINK_METRICS[crc32(self._key.encode()) % len(_ON_LINK_METRICS)]
+        yield from {
+            Route(each.network, each.prefix, metric, MAIN_TABLE, link=each.link)
+            for each in self._addresses
+            if len(each.ip) != IPV4_BYTES and each.prefix < 8 * len(each.ip)
+        }
+        # A gateway may only be reachable by a route without one.
+        yield from map(self._route, sorted(self._config.routes, key=lambda each: bool(each.via)))
+
+    def _route(self, route: RouteConfig) -> Route:
+        to, prefix = route.network.split("/")
+        via, source = (packed(each) if each else b"" for each in (route.via, route.src))
+        link = self._addresses[0].link
+        if via and not is_link_local(via):
+            link = next((each.link for each in self._addresses if each.covers(via)), 0)
+        # For IPv6, 0 would mean 1024, and share the traffic with the node's own route.
+        metric = route.metric or int(":" in to)
+        return Route(packed(to), int(prefix), metric, route.table, via, source, link)
+
+
+class _Service(_Added):
+    """One address service in one tenure."""
+
+    _seen: ClassVar[tuple[float, AddressTable] | None] = None
+    """The last look at the machine's addresses, which all services share."""
+
+    def __init__(self, config: AddressConfig, now: Callable[[], float]) -> None:
+        super().__init__(config)
+        self._now = now
+        self._record = Record(self._key)
+        self._lease: AddressLease | None = None
+        self._lease_end = -math.inf
+        self._is_up = False
+        self._has_routes = False
+        self._without_route: set[bytes] = set()
+        self._lifetime = 0
+        self._refreshed_at = self._looked_at = -math.inf
+        self._announce_at: list[float] = []
+        """The next one is last."""
+        self._trouble: tuple[float, str] | None = None
+        """Since when refreshing fails, and why it failed last."""
+
+    # Starting.
+
+    def clear(self) -> None:
+        remove_abandoned()
+        table = self._table()
+        table.remove(self._netlink, self._copies(table))
+
+    def record(self) -> None:
+        self._record.write(self._config)
+
+    def make_lease(self) -> None:
+        lease = AddressLease(self._key, self._ips)
+        lease.renew(self._lease_end)
+        lease.make()
+        self._lease = lease
+
+    def add(self) -> None:
+        table, link = self._table(), self._named_link()
+        if self._config.interface and link is None:
+            raise OSError(f"there is no interface {self._config.interface}")
+        self._addresses = [
+            Address(each.ip, each.prefix, link or table.link_for(each)) for each in self._addresses
+        ]
+        self._without_route = {each.ip for each in self._addresses if _needs_no_route(each, table)}
+        for index in {each.link for each in self._addresses if len(each.ip) == IPV4_BYTES}:
+            self._netlink.request(promote_secondaries(index))
+        self._is_up = self._has_routes = True
+        self._refresh_addresses(lambda: True)  # The guard has just looked at the lease.
+        try:
+            self._refresh_routes()
+        except _SourceNotReady:
+            self._refreshed_at = -math.inf  # The next renewal tries again.
+        self._announce_soon()
 
     def announce(self) -> None:
-        """Raises OSError: no such interface, or one that carries no Ethernet frames."""
-        raw = _packet_socket()
-        raw.bind((self._interface, 0))
-        mac = raw.getsockname()[4]
-        if len(mac) == _MAC_BYTES:
-            for frame in _frames(self._address.ip, mac):
-                raw.send(frame)
+        by_link: dict[int, list[bytes]] = {}
+        for each in self._addresses:
+            by_link.setdefault(each.link, []).append(each.ip)
+        for link, ips in by_link.items():
+            announce(link, ips, self._has_lease)
 
-    def on_lease(self, _end: float) -> None:
-        if self._to_announce and self._now() >= self._to_announce[-1]:
-            self._to_announce.pop()
-            try:
+    # Running.
+
+    def renew(self, end: float) -> None:
+        self._lease_end = end
+        if self._lease is not None:
+            self._lease.renew(end)
+        if not (self._is_up and self._has_lease()):
+            return
+        now = self._now()
+        try:
+            self._keep_up(now)
+        except OSError as error:
+            self._trouble = (self._trouble[0] if self._trouble else now, str(error))
+        if self._announce_at and now >= self._announce_at[-1]:
+            later = [at for at in self._announce_at if at > now]
+            self._announce_at = later or [now + self._config.announce_interval]
+            with suppress(OSError):  # The next announcement may get through.
                 self.announce()
-            except OSError:
-                # The next one may get through; whether the address is there is not the question.
+
+    def status(self) -> dict[str, Any]:
+        status: dict[str, Any] = {
+            "lease_in_kernel": self._lease is not None and self._lease.is_held,
+            "lifetime_s": self._lifetime,
+        }
+        if self._trouble and self._now() >= self._trouble[0] + PATIENCE_SECONDS:
+            status["failure"] = self._trouble[1]
+        return status
+
+    def _keep_up(self, now: float) -> None:
+        is_broken = False
+        if now >= self._looked_at + LOOK_SECONDS:
+            self._looked_at = now
+            is_broken = self._is_broken(self._recent_table(now))
+        expires_at = self._refreshed_at + self._lifetime
+        is_due = now >= self._refreshed_at + REFRESH_SECONDS
+        if is_broken or is_due or self._lease_end > expires_at - REFRESH_SECONDS:
+            self._refresh_addresses(self._has_lease)
+            if is_broken:
+                self._announce_soon()
+            self._refresh_routes()
+            self._trouble = None
+
+    def _recent_table(self, now: float) -> AddressTable:
+        if _Service._seen is None or now >= _Service._seen[0] + LOOK_SECONDS / 2:
+            _Service._seen = (now, self._table())
+        return _Service._seen[1]
+
+    def _is_broken(self, table: AddressTable) -> bool:
+        """Whether an address is missing, or had to be removed so that it can be added again.
+
+        When a network manager reconfigures the interface, the node's own IPv4 address may come back
+        last. A virtual IP is the primary then, and the source of the node's connections.
+        """
+        present = self._present(table)
+        for own in (each for each in table.own if each.is_secondary):
+            siblings = [each for each in present if _share_network(each, own)]
+            if not all(each.is_secondary for each in siblings):
+                table.remove(self._netlink, siblings)
+                _Service._seen = None
+                return True
+        if len(present) < len(self._addresses):
+            _Service._seen = None
+            return True
+        return False
+
+    def _refresh_addresses(self, may_add: Callable[[], bool]) -> None:
+        """This also creates an address that is missing, so it needs a valid lease."""
+        now = self._now()
+        self._lifetime = math.ceil(max(self._lease_end - now, 0)) + LIFETIME_MARGIN_SECONDS
+        self._refreshed_at = now
+        for ip, prefix, link, _, _ in self._addresses:
+            if not may_add():
                 return
+            address = Address(ip, prefix, link, self._lifetime)
+            request = add_address(address, prefix_route=ip not in self._without_route)
+            try:
+                self._netlink.request(request)
+            except OSError as error:
+                raise OSError(
+                    f"the kernel refuses the address {address}: {error.strerror}"
+                ) from None
+
+    def _refresh_routes(self) -> None:
+        for route in self._routes():
+            try:
+                self._netlink.request(add_route(route))
+            except FileExistsError:
+                pass
+            except OSError as error:
+                is_early = error.errno == errno.EINVAL and route.source in self._ips
+                kind = _SourceNotReady if is_early and len(route.source) != IPV4_BYTES else OSError
+                raise kind(f"the kernel refuses the route to {route}: {error.strerror}") from None
+
+    def _announce_soon(self) -> None:
+        now = self._looked_at = self._now()
+        self._announce_at = [now + after for after in reversed(ANNOUNCED_AFTER_SECONDS)]
+
+    def _has_lease(self) -> bool:
+        return self._now() < self._lease_end
+
+    # Ending.
+
+    def remove(self) -> None:
+        self._is_up = False
+        super().remove()
+        self._has_routes = False
+
+    def fence(self) -> None:
+        # Silent first: removing addresses waits for whoever else is changing the network.
+        self._is_up = False
+        if self._lease is not None:
+            self._lease.silence()
+        self.remove()
+
+    def is_present(self) -> bool:
+        return self._has_routes or super().is_present()
+
+    def release(self) -> None:
+        """Only once the addresses are gone: until then, the lease may be what keeps them silent."""
+        if not self.is_present():
+            if self._lease is not None:
+                self._lease.remove()
+            self._record.delete()
+
+    def _present(self, table: AddressTable) -> list[Address]:
+        """Every copy counts here, since somebody may have made one of ours permanent."""
+        return self._copies(table)
 
 
-@cache
-def _packet_socket() -> socket.socket:
-    """One for the life of the guard, which receives nothing: to close one waits 10 ms and more for
-    the kernel, and the next service with it. Raises OSError."""
-    return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK)
+class _SourceNotReady(OSError):
+    """A new IPv6 address is tentative for a moment, and no route can have it as its source."""
 
 
-def _frames(address: IPv4Address | IPv6Address, mac: bytes) -> tuple[bytes, ...]:
-    if isinstance(address, IPv4Address):
-        return arp_frames(address, mac)
-    return advertisement_frames(address, mac)
+def _share_network(one: Address, other: Address) -> bool:
+    return one.link == other.link and one.prefix == other.prefix and one.covers(other.ip)
+
+
+def _needs_no_route(address: Address, table: AddressTable) -> bool:
+    """Whether the kernel is to add no route for the address's network.
+
+    For IPv6, `_routes` has one instead. Within a larger network of the node's own, an IPv4 route
+    would make the virtual IP the source of the node's connections.
+    """
+    return len(address.ip) != IPV4_BYTES or any(
+        own.link == address.link and own.prefix < address.prefix and own.covers(address.ip)
+        for own in table.own
+    )

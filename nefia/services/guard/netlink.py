@@ -13,7 +13,7 @@ import socket
 import struct
 from collections.abc import Iterator
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
 
@@ -26,12 +26,25 @@ MAX_ANSWER_BYTES = 32 * 1024
 MAX_ANSWER_PIECES = 1000
 """Of one dump; a machine with more addresses than that fill is not one that nefia runs on."""
 
+ROUTE_PROTOCOL = 110
+"""Marks nefia's routes, so that it removes no others. No routing daemon uses this number."""
+MAX_NAME_BYTES = 15
+"""Of an interface's main name. An altname may be longer."""
+IPV4_BYTES = 4
+
 _ERROR, _DONE = 2, 3
-_DELETE_LINK, _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 17, 20, 21, 22
-_LINK_NAME = 3
-_ADDRESS, _LOCAL = 1, 2
+_NEW_LINK, _DELETE_LINK, _GET_LINK, _SET_LINK, _NEW_LINK_PROPERTY = 16, 17, 18, 19, 108
+_NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
+_NEW_ROUTE, _DELETE_ROUTE = 24, 25
+_LINK_NAME, _BY_FAMILY, _PROPERTIES, _ALTNAME = 3, 26, 52, 53
+_INET_SETTINGS, _PROMOTE_SECONDARIES = 1, 20
+_ADDRESS, _LOCAL, _LIFETIMES, _ADDRESS_FLAGS = 1, 2, 6, 8
+_SECONDARY, _NO_PREFIX_ROUTE = 0x01, 0x200
 _NO_DAD = 0x02
 """An IPv6 address is used at once. Its last holder is gone by then, whatever others find."""
+_DESTINATION, _OUTGOING_LINK, _GATEWAY, _METRIC, _SOURCE, _TABLE = 1, 4, 5, 6, 7, 15
+_UNICAST, _SCOPE_UNIVERSE, _SCOPE_LINK = 1, 0, 253
+_NESTED = 0x8000
 
 _SIOCGIFINDEX = 0x8933
 """netdevice(7)."""
@@ -40,8 +53,63 @@ _IFREQ = struct.Struct("16si20x")
 _HEADER = struct.Struct("=IHHII")
 _LINK = struct.Struct("=BxHiII")
 _ADDRESS_HEADER = struct.Struct("=BBBBI")
+_ROUTE_HEADER = struct.Struct("=BBxxxBBB4x")
+_LIFETIME = struct.Struct("=II8x")
+_NUMBER = struct.Struct("=I")
 _ATTRIBUTE = struct.Struct("=HH")
 _ALIGNMENT = 4
+
+
+class Address(NamedTuple):
+    """An address on the interface with the index `link`.
+
+    `ip` is packed, since a thousand objects of `ipaddress` would slow a failover down. `lifetime`
+    is in seconds, and 2**32 - 1 for a permanent address. An IPv4 address `is_secondary` if the
+    interface had another one in the same network before.
+    """
+
+    ip: bytes
+    prefix: int
+    link: int
+    lifetime: int = 0
+    is_secondary: bool = False
+
+    def __str__(self) -> str:
+        return f"{unpacked(self.ip)}/{self.prefix}"
+
+    @property
+    def network(self) -> bytes:
+        host_bits = 8 * len(self.ip) - self.prefix
+        return (int.from_bytes(self.ip) >> host_bits << host_bits).to_bytes(len(self.ip))
+
+    def covers(self, ip: bytes) -> bool:
+        """Whether `ip` is in this address's network."""
+        differing = int.from_bytes(ip) ^ int.from_bytes(self.ip)
+        return len(ip) == len(self.ip) and not differing >> (8 * len(ip) - self.prefix)
+
+
+class Route(NamedTuple):
+    """Addresses are packed, and empty where not given. With `link` 0, the kernel chooses one."""
+
+    to: bytes
+    prefix: int
+    metric: int
+    table: int
+    via: bytes = b""
+    source: bytes = b""
+    link: int = 0
+
+    def __str__(self) -> str:
+        via = f" via {unpacked(self.via)}" if self.via else ""
+        return f"{unpacked(self.to)}/{self.prefix}{via}"
+
+
+def packed(ip: str) -> bytes:
+    return socket.inet_pton(socket.AF_INET6 if ":" in ip else socket.AF_INET, ip)
+
+
+def unpacked(ip: bytes) -> str:
+    return socket.inet_ntop(_family(ip), ip)
 
 
 def attribute(kind: int, value: bytes) -> bytes:
@@ -51,12 +119,23 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 def attributes_in(content: bytes) -> dict[int, bytes]:
     """The values of attributes that follow each other, by their kind."""
-    values, start = {}, 0
+    return dict(_each_attribute(content))
+
+
+def _each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
+    start = 0
     while start < len(content):
         size, kind = _ATTRIBUTE.unpack_from(content, start)
-        values[kind] = content[start + _ATTRIBUTE.size : start + size]
+        yield kind, content[start + _ATTRIBUTE.size : start + size]
         start += size + -size % _ALIGNMENT
-    return values
+
+
+def link_names(attributes: bytes) -> list[str]:
+    """The main name and then the altnames, from the attributes of a link's message."""
+    values = attributes_in(attributes)
+    properties = _each_attribute(values.get(_PROPERTIES | _NESTED, b""))
+    names = [values.get(_LINK_NAME, b""), *(name for kind, name in properties if kind == _ALTNAME)]
+    return [name.rstrip(b"\0").decode(errors="replace") for name in names]
 
 
 def message(kind: int, flags: int, *body: bytes) -> bytes:
@@ -70,26 +149,67 @@ def delete_link(name: str) -> bytes:
     return message(_DELETE_LINK, ACK, body, attribute(_LINK_NAME, name.encode() + b"\0"))
 
 
-def add_address(address: Interface, link: int) -> bytes:
-    """RTM_NEWADDR on the interface of index `link`; right also where it is there already."""
-    return _address_message(_NEW_ADDRESS, ACK | CREATE | REPLACE, address, link)
+def add_altname(link: int, name: str) -> bytes:
+    altname = attribute(_ALTNAME, name.encode() + b"\0")
+    body = _LINK.pack(socket.AF_UNSPEC, 0, link, 0, 0)
+    return message(_NEW_LINK_PROPERTY, ACK, body, attribute(_PROPERTIES | _NESTED, altname))
 
 
-def delete_address(address: Interface, link: int) -> bytes:
-    """RTM_DELADDR on the interface of index `link`."""
-    return _address_message(_DELETE_ADDRESS, ACK, address, link)
+def promote_secondaries(link: int) -> bytes:
+    """Without this setting, the kernel removes the secondary addresses along with their primary."""
+    setting = attribute(_INET_SETTINGS, attribute(_PROMOTE_SECONDARIES, _NUMBER.pack(1)))
+    body = _LINK.pack(socket.AF_UNSPEC, 0, link, 0, 0)
+    return message(_SET_LINK, ACK, body, attribute(_BY_FAMILY, attribute(socket.AF_INET, setting)))
 
 
-def _address_message(kind: int, flags: int, address: Interface, link: int) -> bytes:
-    own_flags = _NO_DAD if address.version == 6 else 0
-    header = (_family(address), address.network.prefixlen, own_flags, 0, link)
-    ip = address.ip.packed
-    both = attribute(_LOCAL, ip) + attribute(_ADDRESS, ip)
-    return message(kind, flags, _ADDRESS_HEADER.pack(*header), both)
+def add_address(address: Address, *, prefix_route: bool) -> bytes:
+    """Add the address, or renew its lifetime.
+
+    An IPv6 address is deprecated from the start, so that the kernel does not choose it as the
+    source of this node's own connections (RFC 6724, section 5, rule 3).
+    """
+    is_v4 = len(address.ip) == IPV4_BYTES
+    flags = (0 if is_v4 else _NO_DAD) | (0 if prefix_route else _NO_PREFIX_ROUTE)
+    lifetimes = _LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime)
+    details = attribute(_ADDRESS_FLAGS, _NUMBER.pack(flags)) + attribute(_LIFETIMES, lifetimes)
+    return message(_NEW_ADDRESS, ACK | CREATE | REPLACE, _address_body(address), details)
 
 
-def _family(address: Interface) -> socket.AddressFamily:
-    return socket.AF_INET if address.version == 4 else socket.AF_INET6
+def delete_address(address: Address) -> bytes:
+    """Without IFA_ADDRESS, this also matches an address that was added with a peer."""
+    return message(_DELETE_ADDRESS, ACK, _address_body(address))
+
+
+def _address_body(address: Address) -> bytes:
+    header = _ADDRESS_HEADER.pack(_family(address.ip), address.prefix, 0, 0, address.link)
+    return header + attribute(_LOCAL, address.ip)
+
+
+def add_route(route: Route) -> bytes:
+    """The route goes before others of the same metric, and replaces none. EEXIST if it is there."""
+    source = attribute(_SOURCE, route.source) if route.source else b""
+    link = attribute(_OUTGOING_LINK, _NUMBER.pack(route.link))
+    return message(_NEW_ROUTE, ACK | CREATE, _route_body(route), source, link)
+
+
+def delete_route(route: Route) -> bytes:
+    """Matches only a route with `ROUTE_PROTOCOL`, on whichever interface."""
+    return message(_DELETE_ROUTE, ACK, _route_body(route))
+
+
+def _route_body(route: Route) -> bytes:
+    scope = _SCOPE_UNIVERSE if route.via else _SCOPE_LINK
+    return (
+        _ROUTE_HEADER.pack(_family(route.to), route.prefix, ROUTE_PROTOCOL, scope, _UNICAST)
+        + attribute(_DESTINATION, route.to)
+        + attribute(_METRIC, _NUMBER.pack(route.metric))
+        + attribute(_TABLE, _NUMBER.pack(route.table))
+        + (attribute(_GATEWAY, route.via) if route.via else b"")
+    )
+
+
+def _family(ip: bytes) -> socket.AddressFamily:
+    return socket.AF_INET if len(ip) == IPV4_BYTES else socket.AF_INET6
 
 
 class Netlink:
@@ -130,11 +250,13 @@ class Netlink:
         try:
             self.request(content)
         except OSError as error:
-            if error.errno not in (errno.ENODEV, errno.EADDRNOTAVAIL, errno.ENOENT):
+            if error.errno not in (errno.ENODEV, errno.EADDRNOTAVAIL, errno.ENOENT, errno.ESRCH):
                 raise
 
     def find_link(self, name: str) -> int | None:
-        """The index of the interface; None if there is none of that name. Raises OSError."""
+        """The index of the interface with that name or altname, or None. Raises OSError."""
+        if len(name.encode()) > MAX_NAME_BYTES:
+            return self._find_by_altname(name)  # The ioctl would cut the name off.
         asked = bytearray(_IFREQ.pack(name.encode(), 0))
         try:
             fcntl.ioctl(self._socket, _SIOCGIFINDEX, asked)
@@ -145,34 +267,33 @@ class Netlink:
         index: int = _IFREQ.unpack(asked)[1]
         return index
 
-    def has_address(self, address: Interface, link: int) -> bool:
-        """Whether the interface of index `link` has the address. Raises OSError."""
-        header = _ADDRESS_HEADER.pack(_family(address), 0, 0, 0, 0)
-        self._socket.send(message(_GET_ADDRESS, DUMP, header))
-        wanted = attribute(_ADDRESS, address.ip.packed)
-        found = False
-        for kind, start, end in self._answers():
-            if kind == _NEW_ADDRESS:
-                _, prefix, _, _, index = _ADDRESS_HEADER.unpack_from(self._answer, start)
-                attributes = bytes(self._answer[start + _ADDRESS_HEADER.size : end])
-                found |= (
-                    index == link and prefix == address.network.prefixlen and wanted in attributes
-                )
-        return found
+    def _find_by_altname(self, name: str) -> int | None:
+        altname = attribute(_ALTNAME, name.encode() + b"\0")
+        self._socket.send(message(_GET_LINK, 0, _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0), altname))
+        index: int | None = None
+        for kind, start, _ in self._answers():
+            if kind == _NEW_LINK:
+                index = _LINK.unpack_from(self._answer, start)[2]
+        return index
 
     def addresses(self) -> list[tuple[int, Interface]]:
         """All of this machine, each behind the index of its interface. Raises OSError."""
+        return [(each.link, ip_interface((each.ip, each.prefix))) for each in self.dump_addresses()]
+
+    def dump_addresses(self) -> list[Address]:
+        """All of this machine, with a primary address before its secondaries. Raises OSError."""
         header = _ADDRESS_HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
         self._socket.send(message(_GET_ADDRESS, DUMP, header))
         found = []
         for kind, start, end in self._answers():
             if kind == _NEW_ADDRESS and self._answer[start] in (socket.AF_INET, socket.AF_INET6):
-                _, prefix, _, _, index = _ADDRESS_HEADER.unpack_from(self._answer, start)
+                _, prefix, flags, _, link = _ADDRESS_HEADER.unpack_from(self._answer, start)
                 values = attributes_in(bytes(self._answer[start + _ADDRESS_HEADER.size : end]))
                 # Where there are both, the second may be the other end's.
-                found.append(
-                    (index, ip_interface((values.get(_LOCAL) or values[_ADDRESS], prefix)))
-                )
+                ip = values.get(_LOCAL) or values[_ADDRESS]
+                _, lifetime = _LIFETIME.unpack(values[_LIFETIMES])
+                is_secondary = len(ip) == IPV4_BYTES and bool(flags & _SECONDARY)
+                found.append(Address(ip, prefix, link, lifetime, is_secondary))
         return found
 
     def _answers(self) -> Iterator[tuple[int, int, int]]:

@@ -12,7 +12,9 @@ from __future__ import annotations
 import errno
 import re
 import struct
+from collections.abc import Iterable
 from contextlib import closing
+from functools import cache
 from typing import Protocol
 
 from nefia.services.guard.kernel import boottime
@@ -31,8 +33,9 @@ MILLISECONDS = 1000
 
 INET, ARP = 1, 3
 """Families of tables."""
-INPUT, OUTPUT, POSTROUTING = 1, 3, 4
+PREROUTING, INPUT, OUTPUT, POSTROUTING = 0, 1, 3, 4
 """Hooks of the family inet."""
+ARP_OUTPUT = 1
 RAW_PRIORITY = -300
 META_FAMILY, META_PROTOCOL = 15, 16
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
@@ -42,7 +45,7 @@ TIMEOUT = struct.Struct(">Q")
 
 _SUBSYSTEM = 10
 _BATCH_BEGIN, _BATCH_END = 16, 17
-_NEW_TABLE, _DELETE_TABLE = 0, 2
+_NEW_TABLE, _GET_TABLE, _DELETE_TABLE = 0, 1, 2
 _NEW_CHAIN, _NEW_RULE, _NEW_SET = 3, 6, 9
 _NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
 _ACCEPT, _DROP = 1, 0
@@ -69,11 +72,29 @@ class Table:
     def delete(self) -> bytes:
         return self._message(_DELETE_TABLE, 0)
 
+    def exists(self, netlink: Netlink) -> bool:
+        """Raises OSError. Asking takes microseconds; a batch that fails waits for RCU."""
+        try:
+            netlink.request(self._message(_GET_TABLE, 0))
+        except FileNotFoundError:
+            return False
+        return True
+
     def add_set(self, name: str, key_type: int, key_bytes: int, set_id: int = 1) -> bytes:
         """A set whose elements time out. `set_id` is unique within the batch."""
         key = number(4, key_type) + number(5, key_bytes)
         details = number(3, _TIMEOUT_FLAG) + key + number(10, set_id)
         return self._message(_NEW_SET, CREATE, attribute(2, _text(name)), details)
+
+    def add_fixed_set(
+        self, name: str, key_type: int, key_bytes: int, keys: Iterable[bytes], set_id: int
+    ) -> bytes:
+        """A set with these elements, which stay. They must fit into 64 KiB, at 12 bytes extra."""
+        named = attribute(2, _text(name))
+        key = number(4, key_type) + number(5, key_bytes)
+        elements = [nest(1, nest(1, attribute(1, each))) for each in keys]
+        create = self._message(_NEW_SET, CREATE, named, key, number(10, set_id))
+        return create + self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements))
 
     def flush_set(self, name: str) -> bytes:
         return self._message(_DELETE_ELEMENT, 0, attribute(2, _text(name)))
@@ -154,9 +175,13 @@ def equals(value: bytes) -> bytes:
     return expression("cmp", number(1, REGISTER), number(2, _EQUAL), nest(3, attribute(1, value)))
 
 
-def not_in_set(name: str, set_id: int = 1) -> bytes:
+def in_set(name: str, set_id: int = 1, flags: int = 0) -> bytes:
     where = attribute(1, _text(name)) + number(4, set_id)
-    return expression("lookup", where, number(2, REGISTER), number(5, _INVERTED))
+    return expression("lookup", where, number(2, REGISTER), number(5, flags))
+
+
+def not_in_set(name: str, set_id: int = 1) -> bytes:
+    return in_set(name, set_id, _INVERTED)
 
 
 def drop() -> bytes:
@@ -178,6 +203,12 @@ class Batches(Protocol):
     def renew(self, milliseconds: int) -> bytes | bytearray: ...
 
 
+@cache
+def _shared_socket() -> Netlink:
+    """One for all leases: closing a socket waits until the kernel has freed the deleted tables."""
+    return Netlink(NETLINK_NETFILTER)
+
+
 class Lease:
     """One service's lease in the kernel. Ends are seconds on CLOCK_BOOTTIME.
 
@@ -185,7 +216,7 @@ class Lease:
     """
 
     def __init__(self, messages: Batches) -> None:
-        self._netlink = Netlink(NETLINK_NETFILTER)
+        self._netlink = _shared_socket()
         self.messages = messages
         self._end = NEVER
         self._is_wanted = False

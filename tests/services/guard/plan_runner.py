@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
 from attrs import evolve
 
@@ -81,7 +82,7 @@ def _perform(steps: Iterable[Step]) -> float:
 def _plan(values: dict[str, Any]) -> Plan:
     kind = values.pop("kind")
     if kind == "address":
-        return address.plan_of(AddressConfig(name="floating", **values))
+        return address.plan_of(msgspec.convert({"name": "floating", **values}, AddressConfig))
     endpoints = values.pop("endpoints", {})
     config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
     hub = read_hub(config.config)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
 from nefia.config.services import AddressConfig
 from nefia.services.guard import address
-from nefia.services.guard.address import ANNOUNCED_AFTER_SECONDS, advertisement_frames, arp_frames
+from nefia.services.guard.address import ANNOUNCED_AFTER_SECONDS
+from nefia.services.guard.address_frames import advertisement_frame, arp_frames
+from nefia.services.guard.netlink import packed
 from nefia.services.guard.plan import Do
 from tests.hosts import Host, Switch, needs_hosts
 from tests.services.guard.plan_runner import Runner
@@ -19,7 +20,6 @@ from tests.services.guard.plan_runner import Runner
 MAC = bytes.fromhex("02aabbccddee")
 FLOATING = "10.231.8.10/24"
 FLOATING_6 = "2001:db8:8::10/64"
-RUNNING_ON = 0.3
 
 
 def hexadecimal(*parts: str) -> str:
@@ -30,7 +30,7 @@ def test_gratuitous_arp_is_a_request_and_a_reply() -> None:
     """RFC 826 for the fields; both have the address as sender's and target's."""
     to_all = "ffffffffffff 02aabbccddee 0806 0001 0800 06 04"
     sender, target = "02aabbccddee c000020a", "c000020a"
-    assert [frame.hex() for frame in arp_frames(IPv4Address("192.0.2.10"), MAC)] == [
+    assert [frame.hex() for frame in arp_frames(packed("192.0.2.10"), MAC)] == [
         hexadecimal(to_all, "0001", sender, "000000000000", target),
         hexadecimal(to_all, "0002", sender, "ffffffffffff", target),
     ]
@@ -39,7 +39,7 @@ def test_gratuitous_arp_is_a_request_and_a_reply() -> None:
 def test_an_unsolicited_advertisement_overrides() -> None:
     """RFC 4861, sections 4.4 and 7.2.6; the checksum worked out by hand."""
     source, everyone = "20010db8000000000000000000000010", "ff020000000000000000000000000001"
-    [frame] = advertisement_frames(IPv6Address("2001:db8::10"), MAC)
+    frame = advertisement_frame(packed("2001:db8::10"), MAC, is_router=False)
     assert frame.hex() == hexadecimal(
         "333300000001 02aabbccddee 86dd",
         f"60000000 0020 3a ff {source} {everyone}",
@@ -55,63 +55,65 @@ def checksum(source: str, everyone: str) -> int:
     return 0xFFFF - total % 0xFFFF
 
 
-def test_it_is_announced_again_with_later_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At growing distances, once each, and only until it is removed."""
-    times: list[float] = []
-    now = 100.0
-    monkeypatch.setattr(address, "Netlink", _Deaf)
-    monkeypatch.setattr(
-        address, "_packet_socket", lambda: _Ethernet(lambda: times.append(now - 100.0))
-    )
-    plan = address.plan_of(
-        AddressConfig(name="floating", address=FLOATING_6, interface="eth0"), lambda: now
-    )
-    plan.renew(0.0)
-    assert times == []
-    add, _ = plan.start
-    assert isinstance(add, Do)
-    add.action()
-    while now < 120.0:
-        now += 0.1
-        plan.renew(0.0)
-    assert len(times) == len(ANNOUNCED_AFTER_SECONDS)
-    assert times == pytest.approx(ANNOUNCED_AFTER_SECONDS, abs=0.11)
-    add.action()
-    plan.fence()
-    now += 1.0
-    plan.renew(0.0)
-    assert len(times) == len(ANNOUNCED_AFTER_SECONDS)
+class Recorded:
+    """A plan on a clock of the test's, whose requests to the kernel are only noted."""
 
+    def __init__(self, monkeypatch, **values):
+        self.now = 0.0
+        self.announced: list[float] = []
+        self.refreshed: list[float] = []
+        monkeypatch.setattr(address, "Netlink", lambda _: self)
+        monkeypatch.setattr(address, "announce", lambda *_: self.announced.append(self.now))
+        monkeypatch.setattr(address._Service, "_is_broken", lambda *_: False)
+        monkeypatch.setattr(address._Service, "_seen", None)
+        config = AddressConfig(name="ip", address="2001:db8::10/128", interface="eth0", **values)
+        self.plan = address.plan_of(config, lambda: self.now)
 
-class _Deaf:
-    """A Netlink that does nothing."""
+    def add(self, lease=0.5):
+        self.plan.renew(self.now + lease)
+        next(s for s in self.plan.start if isinstance(s, Do) and s.what.startswith("add")).action()
 
-    def __init__(self, _subsystem: int) -> None:
-        pass
+    def run(self, seconds, *, lease=0.5, step=0.1):
+        for _ in range(round(seconds / step)):
+            self.now += step
+            self.plan.renew(self.now + lease)
 
-    def find_link(self, _name: str) -> int:
+    def find_link(self, _name):
         return 1
 
-    def request(self, _content: bytes) -> None:
-        pass
+    def dump_addresses(self):
+        return []
 
-    request_gone = request
+    def request(self, _content):
+        self.refreshed.append(self.now)
 
 
-class _Ethernet:
-    """A packet socket that tells of each frame."""
+def test_it_is_announced_often_at_first_and_then_periodically(monkeypatch) -> None:
+    service = Recorded(monkeypatch, announce_interval=15.0)
+    service.add()
+    service.run(45)
+    assert service.announced == pytest.approx([*ANNOUNCED_AFTER_SECONDS, 25, 40], abs=0.35)
 
-    def __init__(self, tell: Callable[[], None]) -> None:
-        self._tell = tell
 
-    def bind(self, _address: tuple[str, int]) -> None:
-        pass
+def test_nothing_is_renewed_or_announced_without_a_lease_or_after_the_fence(monkeypatch) -> None:
+    service = Recorded(monkeypatch)
+    service.run(3)
+    service.add()
+    service.run(3, lease=0)
+    service.plan.fence()
+    service.run(3)
+    assert (service.refreshed, service.announced) == ([pytest.approx(3)], [])
 
-    def getsockname(self) -> tuple[str, int, int, int, bytes]:
-        return "eth0", 0, 0, 0, MAC
 
-    def send(self, _frame: bytes) -> None:
-        self._tell()
+@pytest.mark.parametrize(("lease", "lifetime"), [(0.15, 3), (0.5, 3), (2.9, 5), (59.5, 62)])
+def test_the_lifetime_outlasts_the_lease(monkeypatch, lease, lifetime) -> None:
+    service = Recorded(monkeypatch)
+    service.add(lease)
+    for _ in range(100):
+        service.run(lease / 5, lease=lease, step=lease / 5)
+        assert service.plan.status()["lifetime_s"] == lifetime
+        assert service.refreshed[-1] + lifetime >= service.now + lease + 0.99
+    assert len(service.refreshed) <= service.now + 1
 
 
 @contextmanager
@@ -191,12 +193,14 @@ def test_a_neighbour_follows(floating: str, is_announced: bool) -> None:
     ip = floating.partition("/")[0]
     with three_hosts() as (first, second, neighbour):
         with Runner(first, kind="address", address=floating, interface="eth0") as run:
+            run("renew", "30")
             run("start")
             assert pings(neighbour, ip)
             run("fence")
         assert known_mac(neighbour, ip) == mac_of(first)
         if is_announced:
             with Runner(second, kind="address", address=floating, interface="eth0") as run:
+                run("renew", "30")
                 run("start")
         else:
             second.run("ip", "address", "add", floating, "dev", "eth0", "nodad")

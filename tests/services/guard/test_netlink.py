@@ -15,11 +15,12 @@ from nefia.services.guard.netlink import (
     ACK,
     MAX_ANSWER_BYTES,
     NETLINK_ROUTE,
+    Address,
     Netlink,
-    add_address,
     delete_address,
     delete_link,
     message,
+    packed,
 )
 from tests.hosts import Host, needs_hosts
 
@@ -40,26 +41,14 @@ def test_the_removal_of_a_link_is_by_name() -> None:
 
 
 def test_the_removal_of_an_ipv4_address() -> None:
-    header = "28000000 1500 0500 00000000 00000000"
-    of = "02 18 00 00 07000000"
-    both = "0800 0200 c000020a 0800 0100 c000020a"
-    made = delete_address(ip_interface("192.0.2.10/24"), 7)
-    assert made.hex() == (header + of + both).replace(" ", "")
-
-
-def test_an_ipv6_address_is_used_at_once() -> None:
-    made = add_address(ip_interface("2001:db8::10/64"), 7)
-    header = "40000000 1400 0505 00000000 00000000"
-    assert made.hex().startswith((header + "0a 40 02 00 07000000").replace(" ", ""))
+    header = "20000000 1500 0500 00000000 00000000"
+    made = delete_address(Address(packed("192.0.2.10"), 24, 7))
+    assert made.hex() == (header + "02 18 00 00 07000000 0800 0200 c000020a").replace(" ", "")
 
 
 def test_what_is_there_is_found(netlink: Netlink) -> None:
-    loopback = netlink.find_link("lo")
-    assert loopback == 1
-    assert netlink.has_address(ip_interface("127.0.0.1/8"), loopback)
-    assert not netlink.has_address(ip_interface("127.0.0.1/32"), loopback)
-    assert not netlink.has_address(ip_interface("127.0.0.2/8"), loopback)
-    assert not netlink.has_address(ip_interface("127.0.0.1/8"), loopback + 1)
+    assert netlink.find_link("lo") == 1
+    assert (1, ip_interface("127.0.0.1/8")) in netlink.addresses()
 
 
 def test_what_is_not_there_is_not_found(netlink: Netlink) -> None:
@@ -113,11 +102,11 @@ def test_a_long_list_is_read_to_its_end() -> None:
     lines = "\n".join(f"address add 10.9.{n // 250}.{n % 250}/32 dev lo" for n in range(count))
     last = f"10.9.{(count - 1) // 250}.{(count - 1) % 250}/32"
     program = (
-        "from ipaddress import ip_interface\n"
         "from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink\n"
         "netlink = Netlink(NETLINK_ROUTE)\n"
+        "found = {str(each) for each in netlink.dump_addresses()}\n"
         f"for address in ('127.0.0.1/8', '10.9.0.0/32', '{last}', '10.9.255.255/32'):\n"
-        "    print(netlink.has_address(ip_interface(address), 1))\n"
+        "    print(address in found)\n"
         "print(netlink.find_link('lo'))\n"
     )
     with Host() as host:
