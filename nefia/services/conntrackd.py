@@ -12,7 +12,7 @@ import shutil
 import struct
 import subprocess
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from enum import IntEnum
 from functools import cache
 from hashlib import sha256
@@ -20,15 +20,17 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from pathlib import Path
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from nefia.base.errors import ServiceFailed
 from nefia.config.services import FLOWS_NEED
 from nefia.services.guard.netlink import (
     ACK,
     NETLINK_NETFILTER,
+    NETLINK_ROUTE,
     Interface,
     Netlink,
+    add_altname,
     attribute,
     message,
 )
@@ -52,6 +54,9 @@ NEVER_FORWARDED = ("127.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::1", "fe80
 
 _HEADING = "# Written by nefia for `flows: true`, which undoes any change."
 _GET_TABLE, _INET, _TABLE_NAME = 0xA01, 1, 1  # linux/netfilter/nf_tables.h
+_READABLE_NAME = re.compile(r"(?!ipv[46]_)[a-z][a-z._-]*[0-9][a-z0-9._-]*", re.IGNORECASE)
+"""Its parser has no quotes. It takes no name that begins with a digit, has other characters or is
+one of its keywords, and only those that begin with IPv4_ or IPv6_ have a digit."""
 _STATISTICS = re.compile(
     r"cache internal:\D+(\d+).*cache external:\D+(\d+).*\s(\d+) Pckts recv", re.DOTALL
 )
@@ -197,6 +202,7 @@ def _has_firewall() -> bool:
 
 async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:
     """Have it run so; returns whether that took a restart. Raises ServiceFailed and OSError."""
+    link = await _readably_named(link)
     text = configuration(link, ignored)
     # Written last, so that a restart which was cut short is made up for.
     in_force = CONFIGURATION.with_suffix(".in-force")
@@ -216,6 +222,23 @@ async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:
             await ask(Control.EXIT)
     _write(in_force, text)
     return True
+
+
+async def _readably_named(link: SyncLink) -> SyncLink:
+    """Give the interface an altname where conntrackd could not read its name, such as 10g0."""
+    if _READABLE_NAME.fullmatch(link.interface):
+        return link
+    altname = f"nefia{link.index}"
+
+    def add() -> bool:
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            if netlink.find_link(altname) is None:
+                with suppress(OSError):  # Linux has altnames since 5.5; the name may do without.
+                    netlink.request(add_altname(link.index, altname))
+            return netlink.find_link(altname) == link.index
+
+    has_it = await trio.to_thread.run_sync(add, abandon_on_cancel=True)
+    return evolve(link, interface=altname) if has_it else link
 
 
 def _has_systemd() -> bool:

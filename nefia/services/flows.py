@@ -139,7 +139,7 @@ class Flows:
         me = next((m for m in raft.log.configuration.members if m.id == raft.node_id), None)
         if me is None:
             return None
-        floating = {each.ip for each in self._configs if isinstance(each, AddressConfig)}
+        floating = {ip for e in self._configs if isinstance(e, AddressConfig) for ip in e.ips}
         tunnels = {each.interface for each in self._configs if isinstance(each, WireguardConfig)}
         # In a thread: older kernels answer only when nobody is changing an interface.
         links = await trio.to_thread.run_sync(
@@ -152,6 +152,8 @@ class Flows:
             if each.interface not in tunnels and str(each.address.ip) not in floating
         ]
         named = next(filter(None, (each.flows_interface for each in with_flows(self._configs))), "")
+        if named and all(each.interface != named for each in own):
+            named = await trio.to_thread.run_sync(_main_name, named, abandon_on_cancel=True)
         link = self._link = _link_on(named or await _interface_of(me.address, own), own)
         # A stray answer to a floating address would else pass for a connection of its own, and
         # take the port of the true one at the next commit.
@@ -228,6 +230,13 @@ def _links_here(cluster_id: str) -> list[SyncLink]:
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         found = netlink.addresses()
     return [SyncLink(cluster_id, names[index], index, at) for index, at in found if index in names]
+
+
+def _main_name(name: str) -> str:
+    """Of the interface with that altname, or `name` itself if there is none. Raises OSError."""
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        index = netlink.find_link(name)
+    return name if index is None else socket.if_indextoname(index)
 
 
 async def _interface_of(advertised: str, own: Sequence[SyncLink]) -> str:
