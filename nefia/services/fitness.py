@@ -54,6 +54,8 @@ class SelfExamination:
         """Why the services could not run, by what was looked at; "" where nothing is wrong."""
         self._unseen: set[str] = set()
         """What has not been looked at yet."""
+        self._failures: dict[str, int] = {}
+        """For each service whose `can_run` has ever succeeded, its failures in a row since."""
         self._looks = trio.CapacityLimiter(MAX_HUNG_LOOKS)
         self._taken = trio.Event()
         roster.say(is_examined=not roster.own.may_lead)
@@ -84,8 +86,8 @@ class SelfExamination:
         if files_of(self._configs) or programs_of(self._configs):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         for config in self._configs:
-            if config.can_run:
-                ask = partial(self._health.can_run, config)
+            if config.has_can_run:
+                ask = partial(self._can_run, config)
                 name = f"can_run of {config.name}"
                 yield name, partial(self._repeat, name, ask, config.check_interval)
 
@@ -121,6 +123,17 @@ class SelfExamination:
         while True:
             self._note(what, await look())
             await sleep(self._clock, pause)
+
+    async def _can_run(self, config: ServiceConfig) -> str:
+        """After a success, fewer failures in a row than `can_run_failures` do not count."""
+        error = await self._health.can_run(config)
+        if not error:
+            self._failures[config.name] = 0
+        elif config.name in self._failures:
+            self._failures[config.name] += 1
+            if self._failures[config.name] < config.can_run_failures:
+                return ""
+        return error
 
     async def _unreadable(self) -> str:
         """In a thread, since a disk may hang."""

@@ -11,14 +11,14 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.services.guard.netlink import DUMP, NETLINK_ROUTE, attributes_in, message
+from nefia.services.guard.netlink import DUMP, NETLINK_ROUTE, attributes_in, link_names, message
 
 RETRY_SECONDS = 1.0
 MAX_EVENT_BYTES = 64 * 1024
 
 _LINK_EVENTS = 1  # RTMGRP_LINK
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
-_NAME = 3  # IFLA_IFNAME
+_MAC = 1  # IFLA_ADDRESS
 _UP, _LOWER_UP = 0x1, 0x10000
 _HEADER = struct.Struct("=IHHII")
 _LINK = struct.Struct("=BxHiII")
@@ -35,7 +35,9 @@ class Links:
         """Whether the kernel has told of all that there are."""
         self._clock = clock
         self._flags: dict[str, int] = {}
-        self._names: dict[int, str] = {}
+        """By name and by altname."""
+        self._names: dict[int, list[str]] = {}
+        self._macs: dict[int, bytes] = {}
         self._untold: set[int] = set()
         """Of those, by number, the ones that the present dump has not named yet."""
 
@@ -47,6 +49,19 @@ class Links:
         if not flags & _UP:
             return f"the interface {name} is down"
         return "" if flags & _LOWER_UP else f"the interface {name} has no carrier"
+
+    def name_of(self, index: int) -> str:
+        """The interface's main name; "" if there is no such interface."""
+        return self._names.get(index, [""])[0]
+
+    def has(self, mac: bytes) -> bool:
+        """Whether an interface of this machine has that hardware address."""
+        return mac in self._macs.values()
+
+    def notify(self) -> None:
+        """Wake those that wait for `changed`."""
+        self.changed.set()
+        self.changed = trio.Event()
 
     async def run(self) -> None:
         """For ever. What the kernel could not tell, since too much happened, is asked anew."""
@@ -77,14 +92,16 @@ class Links:
                 continue  # what a bridge has to say of its ports
             self._forget(index)
             if kind == _NEW_LINK:
-                name = self._names[index] = _name_in(body)
-                self._flags[name] = flags
-        self.changed.set()
-        self.changed = trio.Event()
+                names = self._names[index] = link_names(body[_LINK.size :])
+                self._flags |= dict.fromkeys(names, flags)
+                self._macs[index] = attributes_in(body[_LINK.size :]).get(_MAC, b"")
+        self.notify()
 
     def _forget(self, index: int) -> None:
         self._untold.discard(index)
-        self._flags.pop(self._names.pop(index, ""), None)
+        self._macs.pop(index, None)
+        for name in self._names.pop(index, ()):
+            self._flags.pop(name, None)
 
 
 def _messages(data: bytes) -> Iterator[tuple[int, bytes]]:
@@ -93,7 +110,3 @@ def _messages(data: bytes) -> Iterator[tuple[int, bytes]]:
         length, kind, _, _, _ = _HEADER.unpack_from(data, start)
         yield kind, data[start + _HEADER.size : start + length]
         start += length + -length % 4
-
-
-def _name_in(body: bytes) -> str:
-    return attributes_in(body[_LINK.size :]).get(_NAME, b"").rstrip(b"\0").decode(errors="replace")
