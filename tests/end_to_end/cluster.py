@@ -160,7 +160,8 @@ class Cluster(Opened):
     def form(self) -> Self:
         """Exactly SPEC 2: init on the first, daemon on each, add-peer for the others."""
         first, *others = self.daemons
-        assert first.cli("cluster", "init").returncode == 0
+        initialized = first.cli("cluster", "init")
+        assert initialized.returncode == 0, initialized.stderr
         for daemon in self.daemons:
             daemon.start()
         for daemon in self.daemons:

@@ -1,5 +1,5 @@
 # Runs in the guest: the job's output goes to the second serial port, followed by its exit status.
-export PATH=/opt/venv/bin:/usr/local/bin:/usr/sbin:/usr/bin HOME=/root LANG=C.UTF-8
+export PATH=/opt/venv/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin HOME=/root LANG=C.UTF-8
 export NEFIA_TEST_GUEST=1 PYTHONUNBUFFERED=1 SYSTEMD_PAGER=
 cd /opt/src
 stty -F /dev/ttyS1 raw
