@@ -100,12 +100,15 @@ def config() -> None:
 
 
 @config.command()
+@click.argument("file", required=False, type=click.Path())
 @pass_setup
-def check(setup: Setup) -> None:
-    """Check nefia.yaml as the daemon does at its start."""
+def check(setup: Setup, file: str | None) -> None:
+    """Check nefia.yaml, or FILE, as the daemon does at its start."""
     from nefia.cli.invite import note_lacking
     from nefia.config.checks import advice
 
+    if file is not None:
+        setup.config = file
     config = setup.load()
     line(f"{config.path} is correct.")
     note_lacking(config)
