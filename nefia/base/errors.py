@@ -323,9 +323,8 @@ class NoDaemon(NefiaError):
     code = "no_daemon"
 
 
-BY_CODE: dict[str, type[NefiaError]] = {
-    kind.code: kind for kind in (*NefiaError.__subclasses__(), OutOfResources)
-}
+BY_CODE: dict[str, type[NefiaError]] = {kind.code: kind for kind in NefiaError.__subclasses__()}
+BY_CODE[OutOfResources.code] = OutOfResources
 
 
 # Exception groups, as nurseries raise them.
