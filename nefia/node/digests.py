@@ -6,7 +6,7 @@ cluster's are those of every `MARK_ENTRIES`th entry, an idle one's that of the l
 one version are compared, since another may count what older records lack.
 
 Whoever differs from a majority says so, hands over if it leads, and takes its state anew: its own
-snapshots do not count any more, and so the next start heals from the others (`storage.restoring`).
+snapshots do not count any more, so the next start fetches another member's (`snapshot_repair`).
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class Comparing:
         if raft.leader is not None:
             await self._record({raft.node_id: index})
         for info in self._snapshots.found:
-            await self._snapshots.set_aside(info)
+            await self._snapshots.discard(info)
         self._replica.fail(error)
 
     async def _record(self, differ: Mapping[str, int]) -> None:

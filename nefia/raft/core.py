@@ -96,6 +96,7 @@ class Raft:
         hard_state: HardState | None = None,
         log: Log | None = None,
         applied_index: int = 0,
+        lacks_snapshot: bool = False,
     ) -> None:
         self.node_id = node_id
         self.instance = instance
@@ -119,7 +120,7 @@ class Raft:
         self.effects = Effects()
         self._fetching = False
         self.standing = Standing(self)
-        self.healing = SelfHealing(self, random)
+        self.healing = SelfHealing(self, random, lacks_snapshot=lacks_snapshot)
         self.election = Election(self, random)
         self._follower = Follower(self)
         self.healing.persisted()
@@ -315,6 +316,26 @@ class Raft:
         if self._observe(now) and self.leader:
             self.leader.snapshot_sent(node_id, snapshot)
 
+    def snapshot_fetched(self, now: float, snapshot: SnapshotMeta) -> None:
+        """A member has sent a snapshot for a repair; it is durable and its state is ready.
+
+        The entries after it stay if the log has its index and term (paper, figure 13).
+        """
+        if not self._observe(now) or self.leader or snapshot.index < self.log.base_index:
+            return
+        if self.log.term_at(snapshot.index) == snapshot.term:
+            if self.healing.lacks_snapshot:
+                self._go_on_from(snapshot)
+        elif snapshot.index > self.commit_index:
+            if snapshot.term > self.term:
+                self.become_follower(snapshot.term, None, "a snapshot has a newer term")
+            self.restore(snapshot)
+
+    def learn_committed(self, now: float, index: int, term: int) -> None:
+        """A member has compacted its log up to this entry, so the entry is committed."""
+        if self._observe(now) and not self.leader and self.log.term_at(index) == term:
+            self.advance_commit(index)
+
     def connected(self, now: float, node_id: str) -> None:
         """A way to `node_id` has opened: do not wait for the next timer to use it."""
         if not self._observe(now):
@@ -375,7 +396,9 @@ class Raft:
     def _settle(self) -> None:
         """What follows from whatever has happened: hand over commits, forget, check."""
         self._hand_over()
-        self.log.evict(min(self.applied_index, self.durability.durable_index))
+        durable_index = self.durability.durable_index
+        applies = not self.healing.lacks_snapshot
+        self.log.evict(min(self.applied_index, durable_index) if applies else durable_index)
         self.standing.observe()
         self._check_invariants()
 
@@ -416,7 +439,8 @@ class Raft:
 
     @property
     def _hand_over_due(self) -> bool:
-        return self.applied_index < self.commit_index and not self._fetching
+        waits = self._fetching or self.healing.lacks_snapshot
+        return self.applied_index < self.commit_index and not waits
 
     def _require_leader(self, now: float) -> Leader:
         if self._observe(now) and self.leader:
@@ -441,6 +465,11 @@ class Raft:
         self.standing.replaced_by(snapshot)
         self.log.reset(snapshot)
         self.durability.log_replaced(snapshot)
+        self._go_on_from(snapshot)
+
+    def _go_on_from(self, snapshot: SnapshotMeta) -> None:
+        """Have the state replaced by that of `snapshot`, which the log reaches."""
+        self.healing.snapshot_installed()
         self._fetching = False
         self.effects.committed.clear()
         self.effects.restore = snapshot
@@ -517,7 +546,8 @@ class Raft:
     def healed(self) -> None:
         """The log has what it had lost, or what came of it."""
         self.keep(healing=None)
-        self.notice(LogWhole(self.node_id))
+        if not self.healing.lacks_snapshot:
+            self.notice(LogWhole(self.node_id))
 
     def keep(self, **changes: Any) -> None:
         """Have these fields of `HardState` written before any message that rests on them."""

@@ -14,6 +14,10 @@ was not so is of one of two kinds, and notes it durably before it does anything 
   which heals, has committed it, the node holds it too, and the tenures of all earlier leaders are
   over, the leader says that it has healed.
 
+A node may also have its log but no sound snapshot of what came before it (`lacks_snapshot`). It
+votes and stores entries like any follower, but applies none and does not stand for election until
+a member has sent it a snapshot. Nothing is noted for that: each start finds it again.
+
 Why an entry that was proposed later, and not simply to be level with the leader? Because that
 leader may be a deposed one, without what the node had acknowledged to its successor. For the entry
 of a deposed leader there is no majority: one of it would have gone over to the successor with the
@@ -68,6 +72,14 @@ def noted(hard_state: HardState, damage: Damage, last_term: int, generation: int
     return evolve(hard_state, term=term, vote=vote, healing=Healing(generation))
 
 
+def gap_before(healing: Healing | None, last_index: int) -> Gap | None:
+    """The entries that a log which ends at `last_index` has lost at its end, if any are known."""
+    if healing is None or healing.index <= last_index:
+        return None
+    place = healing.index, healing.term
+    return Gap(last_index + 1, place, place)
+
+
 @define
 class _Doubt:
     """Of this node's own log. A leader gives cause all the time; a message or two may be old, or
@@ -89,9 +101,11 @@ class _Doubt:
 class SelfHealing:
     """What a node may do whose log was damaged. Its state is `HardState.healing`."""
 
-    def __init__(self, raft: Raft, random: Random) -> None:
+    def __init__(self, raft: Raft, random: Random, *, lacks_snapshot: bool) -> None:
         self._raft = raft
         self._random = random
+        self.lacks_snapshot = lacks_snapshot
+        self._snapshot_generation = self._generation() if lacks_snapshot else 0
         self._contradicted, self._left_behind = _Doubt(), _Doubt()
 
     @property
@@ -102,7 +116,7 @@ class SelfHealing:
 
     @property
     def may_campaign(self) -> bool:
-        return self._raft.hard_state.healing is None
+        return self._raft.hard_state.healing is None and not self.lacks_snapshot
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """As `Log.is_up_to_date`, with what the log once had (paper 5.4.1)."""
@@ -118,6 +132,11 @@ class SelfHealing:
         durable_index = self._raft.durability.durable_index
         if (log.term_at_or_before(durable_index), durable_index) >= healing.place:
             self._raft.healed()
+
+    def snapshot_installed(self) -> None:
+        if self.lacks_snapshot and self._raft.hard_state.healing is None:
+            self._raft.notice(LogWhole(self._raft.node_id))
+        self.lacks_snapshot = False
 
     def on_healed(self, message: Healed) -> None:
         healing = self._raft.hard_state.healing
@@ -160,11 +179,12 @@ class SelfHealing:
     ) -> AppendReply | InstallSnapshotReply:
         """`reply` as a node says it while it heals."""
         healing = self._raft.hard_state.healing
-        if healing is None:
+        if healing is None and not self.lacks_snapshot:
             return reply
         said = asdict(reply, recurse=False)
         said.setdefault("success", True)
-        return HealingReply(**said, generation=healing.generation, forgotten=healing.forgotten)
+        generation = healing.generation if healing else self._snapshot_generation
+        return HealingReply(**said, generation=generation, forgotten=self.forgotten)
 
 
 @frozen

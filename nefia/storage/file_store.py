@@ -50,8 +50,8 @@ async def open_store(
     """Open, or create with a new instance id, the store of `node_id` in `data_dir`.
 
     Without a `node_id`, whosever it is; it has to be there then. Raises `DataInUse`, `DataDamaged`,
-    `OldFormat`, `NewerFormat`, `OtherNode`, `Permission`, `DiskFailed`; none of them changes
-    anything in the directory.
+    `OldFormat`, `NewerFormat`, `OtherNode`, `Permission`, `DiskFailed`, `Undecodable`; none of
+    them changes anything in the directory.
     """
     store = FileStore(data_dir, node_id, clock or TrioNodeClock())
     try:
@@ -189,6 +189,9 @@ class FileStore:
     async def fill(self, entries: Sequence[Entry]) -> None:
         await self._do(self._writer, partial(self._files.fill, entries))
 
+    async def salvageable(self) -> Sequence[Entry]:
+        return await self._do(self._reader, self._files.salvageable)
+
     async def join(self, cluster_id: str, lineage: str = "") -> None:
         if self.identity.cluster_id == cluster_id:
             return
@@ -283,15 +286,15 @@ class FileStore:
             raise
         except PermissionError as error:
             raise errors.Permission(f"{error.filename}: {error.strerror}") from error
-        except OSError as error:
+        except (OSError, MemoryError) as error:
             raise files.disk_failed(self._data_dir, error) from error
 
     def _how_to_rejoin(self) -> str:
         node_id = self._node_id or "ID"
         return (
             "Nothing was repaired, since what is missing may have been acknowledged. To rejoin:"
-            f" on the leader `nefia cluster remove-peer --id {node_id}`, then empty"
-            f" {self._data_dir} on this node, then on the leader"
+            f" on the leader `nefia cluster remove-peer --id {node_id}`, then move"
+            f" {self._data_dir} away on this node, then on the leader"
             f" `nefia cluster add-peer --id {node_id} --addr ADDRESS`."
         )
 

@@ -7,7 +7,9 @@ import mmap
 import os
 import shutil
 import stat
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -22,6 +24,10 @@ _ZEROS = bytes(256 * 1024)
 _NO_FILE = (errno.ELOOP, errno.ENOTDIR, errno.ENXIO, errno.ENODEV)
 """Of open(2), where there is something, but neither a file nor a link to one."""
 ASIDE_PREFIX = "damaged-"
+DISCARDED_PREFIX = "discarded-"
+"""Names files whose checksums hold, but whose content must not be used."""
+READ_RETRY_SECONDS = (0.1, 0.9, 4.0)
+"""The pauses between attempts to read what fails with EIO. Only then does it count as lost."""
 
 T = TypeVar("T")
 
@@ -131,28 +137,31 @@ def read_past_cache(path: Path) -> Iterator[bytes]:
 
 
 def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
-    """How many bytes there were."""
-    try:
-        return os.preadv(fd, [buffer], offset)
-    except OSError as error:
-        if error.errno != errno.EIO:
-            raise
+    """How many bytes there were. Bad sectors are local: a wholly unreadable part raises EIO."""
+    with suppress(Lost):
+        return read_surely(partial(os.preadv, fd, [buffer], offset), directory)
     count = min(PART_BYTES, os.fstat(fd).st_size - offset)
+    lost_bytes = 0
     for begin in range(0, count, mmap.PAGESIZE):
         page = memoryview(buffer)[begin : begin + mmap.PAGESIZE]
         try:
-            read_surely(partial(os.preadv, fd, [page], offset + begin), directory)
+            read_surely(partial(os.preadv, fd, [page], offset + begin), directory, pauses=(0,))
         except Lost:
             page[:] = UNREADABLE
+            lost_bytes += mmap.PAGESIZE
+    if lost_bytes == PART_BYTES:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
     return count
 
 
-def read_surely(read: Callable[[], T], directory: Path) -> T:
+def read_surely(read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
     """What `read` returns. Raises Lost if the disk of `directory` works, but for that place.
 
     If it fails altogether, what it says instead is raised: nothing is lost yet then.
     """
-    for _ in range(2):  # it may have failed until just now
+    for seconds in (0, *(pauses or READ_RETRY_SECONDS)):
+        if seconds:
+            time.sleep(seconds)
         try:
             return read()
         except OSError as error:
@@ -209,7 +218,29 @@ def remove(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def disk_failed(path: Path, error: OSError) -> errors.DiskFailed:
+def disk_failed(path: Path, error: OSError | MemoryError) -> errors.DiskFailed:
+    """The error for an operation on `path` that the environment refused, with its true cause."""
+    if isinstance(error, MemoryError) or error.errno == errno.ENOMEM:
+        return errors.out_of_memory()
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return errors.OutOfResources(
+            f"Cannot use {path}: {error.strerror}. The stored data are not affected.",
+            hint="Raise the limit on open files (LimitNOFILE=, ulimit -n, fs.file-max).",
+            full=False,
+        )
+    if isinstance(error, PermissionError):
+        return errors.DiskFailed(
+            f"Cannot use {error.filename or path}: {error.strerror}",
+            hint="Check the owner and the mode of the data directory and its files.",
+            full=False,
+        )
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return errors.DiskFailed(f"No room left on the disk of {path}", full=True)
     return errors.DiskFailed(f"The disk of {path} failed: {error}", full=False)
+
+
+def undecodable(what: str, reason: object) -> errors.Undecodable:
+    return errors.Undecodable(
+        f"{what} matches its checksums, but this nefia cannot load it: {reason}",
+        hint="Keep the data directory. Run the release that wrote it, and report this as a bug.",
+    )

@@ -11,10 +11,11 @@ durable, to a new one, and goes on there.
 
 from __future__ import annotations
 
+import math
 import os
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -23,12 +24,13 @@ from outcome import Outcome, Value
 
 from nefia.base import errors
 from nefia.raft.effects import Write
-from nefia.raft.entries import Damage, Entry, Gap, SnapshotMeta
+from nefia.raft.entries import NOTHING, Damage, Entry, Gap, SnapshotMeta
+from nefia.raft.healing import gap_before
 from nefia.state import wire
-from nefia.storage import files, pieces, state_files
+from nefia.storage import files, pieces, set_aside, state_files
 from nefia.storage.direct_writer import File, open_file
 from nefia.storage.log_index import Place, Runs
-from nefia.storage.log_reading import STATE_MISSING, LogReader, is_foreign, replay
+from nefia.storage.log_reading import STATE_MISSING, LogReader, is_foreign, replay, replay_set_aside
 from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES, Head
 from nefia.storage.state_files import FORMAT_VERSION, Segment, State, StateFiles, name_of
 from nefia.storage.store import Identity, Stored
@@ -91,7 +93,7 @@ class LogFiles:
     def __init__(self, path: Path) -> None:
         """Reads and checks all there is, and changes nothing. To be followed by `begin`."""
         self._path = path
-        self._failure: errors.NefiaError | None = None
+        self._failure: errors.DiskFailed | None = None
         self._noted = state_files.read_identity(path)
         state = state_files.read(path)
         if state is not None and self._noted is not None and is_foreign(path, state, self._noted):
@@ -107,8 +109,9 @@ class LogFiles:
         self._sector = 0
         """Where in the open segment the next piece begins, at the earliest."""
         self._reader = LogReader(path, self.identity.instance_id)
-        self._runs, self._course, found = replay(self._reader, self._state)
+        self._runs, self._course, found, is_corrupt = replay(self._reader, self._state)
         self._found = found if state is not None else STATE_MISSING
+        self._must_set_aside = state is None or (found is not None and is_corrupt)
 
     @property
     def identity(self) -> Identity:
@@ -135,12 +138,16 @@ class LogFiles:
     def begin(self, added: Sequence[Entry] = (), **changes: Any) -> None:
         """Go on in new files, with what is `added` to the log, and with `changes` of the state.
 
-        Of a damaged log all that can be read goes there, that behind a gap too.
+        Of a damaged log all that can be read goes there, that behind a gap too, and its files are
+        set aside first.
         """
         with self._writing():
             if not self._path.is_dir():
                 files.make_directory(self._path)
                 files.sync_directory(self._path.parent)
+            if self._must_set_aside:
+                set_aside.keep_log(self._path, files.ASIDE_PREFIX)
+                self._must_set_aside = False
             log, behind = self._runs.log, self._runs.behind
             in_use = [each for each in self._state.segments if each.number in self._course.begun]
             kept = in_use[:-1] if self.damage is None else []
@@ -148,6 +155,9 @@ class LogFiles:
             there = tuple(self._reader.entries(spans))
             rest = self._reader.entries([span for run in behind for span in run.spans()])
             self._renew(kept, (*there, *added, *rest), **changes)
+        if self._runs.behind and not isinstance(self._found, Gap):
+            # The state records what is forgotten. What remains to be repaired here is a gap.
+            self._found = self._runs.gap(self._runs.last.last_place)
 
     def _renew(self, kept: Sequence[Segment], entries: Sequence[Entry], **changes: Any) -> None:
         """Write `entries` to a new segment behind those that are `kept`. From one moment on these
@@ -279,6 +289,8 @@ class LogFiles:
             if self._state_files is None:  # there is damage, which stood until now
                 self.begin(**changes)
             if write.snapshot is not None:
+                if write.snapshot == NOTHING and self._runs.last.last_index:
+                    self._discard()
                 if write.entries:
                     self._runs.cut(write.entries[0].index)
                 behind = tuple(self._reader.entries(self._runs.spans_after(write.snapshot)))
@@ -291,6 +303,13 @@ class LogFiles:
                     self._append(write.entries)
             if write.compact is not None:
                 self._compact(write.compact)
+
+    def _discard(self) -> None:
+        """Set the whole log aside. The next state goes to new files, since these are kept."""
+        set_aside.keep_log(self._path, files.DISCARDED_PREFIX)
+        self.close()
+        self._state_files = None
+        self._runs.cut(self._runs.log.first_index)
 
     def addition(self, write: Write) -> Addition | None:
         """What has to be added to a file, and nothing else, to make `write` durable.
@@ -380,10 +399,27 @@ class LogFiles:
 
     def fill(self, entries: Sequence[Entry]) -> None:
         """See `LogStore.fill`."""
-        gap, log = self.damage, self._runs.log
-        assert isinstance(gap, Gap), "there is none"
-        end = gap.behind[0] if self._runs.behind else gap.behind[0] + 1
-        self.begin([each for each in entries if log.last_index < each.index < end])
+        log, behind = self._runs.log, self._runs.behind
+        end = behind[0].first_index if behind else math.inf
+        added = [each for each in entries if log.last_index < each.index < end]
+        hard_state = self._state.hard_state
+        if added and added[-1].term > hard_state.term:  # The node has forgotten its term too.
+            hard_state = evolve(hard_state, term=added[-1].term, vote=None)
+        self.begin(added, hard_state=hard_state)
+
+    def salvageable(self) -> Sequence[Entry]:
+        """See `LogStore.salvageable`."""
+        healing, log = self._state.hard_state.healing, self._runs.log
+        gap = self.damage if isinstance(self.damage, Gap) else gap_before(healing, log.last_index)
+        if healing is None or not (gap or healing.forgotten):
+            return ()
+        # Without a known entry to lead to, an older log could bring back replaced entries.
+        for path in set_aside.damaged_logs(self._path)[: None if gap else 1]:
+            with suppress(OSError):  # It was set aside because it may be unreadable.
+                reader, runs = replay_set_aside(path, self.identity)
+                if spans := runs.continuation(log, gap.behind if gap else None):
+                    return tuple(reader.entries(spans))
+        return ()
 
     def recover(self, lineage: str, write: Write) -> None:
         """See `FileStore.recover`: all of it from one moment on."""
@@ -398,15 +434,21 @@ class LogFiles:
     def _writing(self) -> Iterator[None]:
         """Refuse whatever comes after a failure."""
         if self._failure is not None:
-            raise errors.DiskFailed(
+            raise type(self._failure)(
                 f"Refused, since an earlier write failed. {self._failure.message}",
                 full=self._failure.details["full"],
             )
         try:
             yield
-        except OSError as error:
+        except (OSError, MemoryError) as error:
             self._failure = files.disk_failed(self._path, error)
             raise self._failure from error
+        except errors.DiskFailed:
+            raise  # An inner block has recorded it.
+        except Exception as error:
+            # The index in memory may be ahead of the files, and must not be written to the state.
+            self._failure = errors.DiskFailed(str(error), full=False)
+            raise
 
     # Chores, for the writing thread while the event loop may go on with additions.
 
@@ -430,7 +472,7 @@ class LogFiles:
         """
         try:
             self._make_spare(0)
-        except OSError:
+        except (OSError, MemoryError):
             self._spare_refused = True
 
     def _make_spare(self, needed_bytes: int) -> None:

@@ -54,17 +54,41 @@ class Runs:
         self.last.cut(first)
 
     def spans_after(self, place: SnapshotMeta) -> list[Span]:
-        """What a gap has cut off and `place` reaches: the entries that follow on it.
+        """The entries behind a gap that come after the snapshot at `place`, unless they conflict.
 
-        Two entries of one term that follow each other are of one leader: so the next one tells as
-        well as the entry at `place` itself, should that be missing.
+        If the entry at `place` is itself missing, only an older term shows a conflict. Any other
+        entries that do not descend from `place` are harmless: they are older than the term that
+        committed it, so they win no election, and a leader replaces them.
         """
-        for number, run in enumerate(self.behind):
-            if run.first_index - 1 <= place.index <= run.last_index:
-                if run.term_at(max(place.index, run.first_index)) != place.term:
-                    break
-                later = [span for each in self.behind[number + 1 :] for span in each.spans()]
-                return run.spans(place.index + 1) + later
+        later = [run for run in self.behind if run.last_index >= place.index]
+        if not later:
+            return []
+        if later[0].first_index <= place.index:
+            conflicts = later[0].term_at(place.index) != place.term
+        else:
+            conflicts = later[0].first_place[1] < place.term
+        if conflicts:
+            return []
+        return [span for run in later for span in run.spans(max(place.index + 1, run.first_index))]
+
+    def continuation(self, log: LogIndex, through: tuple[int, int] | None) -> list[Span]:
+        """The entries here that continue `log`, which is another copy of the same log.
+
+        With `through`, an index and its term, they must lead to that entry, and end with it.
+        """
+        index, term = log.last_place
+        for run in (self.log, *self.behind):
+            if not run.first_index <= index + 1 <= run.last_index:
+                continue
+            # Neighbouring entries of one term are of one leader. For a snapshot see `spans_after`.
+            nearest = run.term_at(max(index, run.first_index))
+            follows_base = run.first_index == log.first_index == index + 1 and nearest > term
+            if nearest != term and not follows_base:
+                return []
+            if through is None:
+                return run.spans(index + 1)
+            if through[0] <= run.last_index and run.term_at(through[0]) == through[1]:
+                return run.spans(index + 1, through[0])
         return []
 
     def gap(self, reached: tuple[int, int]) -> Gap | None:

@@ -11,7 +11,7 @@ from attrs import define, field
 from nefia.base import errors
 from nefia.raft.entries import Damage, Entry, Forgotten
 from nefia.state import wire
-from nefia.storage import files, pieces
+from nefia.storage import files, pieces, state_files
 from nefia.storage.log_index import Place, Runs, Span
 from nefia.storage.pieces import SECTOR_BYTES, Found, Head, Scanned
 from nefia.storage.state_files import Segment, State, name_of
@@ -44,6 +44,8 @@ class Replayed(NamedTuple):
     runs: Runs
     course: Course
     damage: Damage | None
+    is_corrupt: bool
+    """Whether the files themselves have a flaw. A gap that was copied to sound files is none."""
 
 
 class LogReader:
@@ -60,7 +62,8 @@ class LogReader:
 
     def numbers(self) -> Sequence[int]:
         """Of the segments that are there, whether they count or not."""
-        stems = [each.stem for each in self._path.glob("*.log")]
+        # Not `glob`, which takes a directory that it cannot open for an empty one.
+        stems = [each.stem for each in self._path.iterdir() if each.suffix == ".log"]
         return [int(stem) for stem in stems if stem.isdecimal()]
 
     def scan(self, number: int, sectors: int = 0, known: dict[int, Head] | None = None) -> Scanned:
@@ -105,7 +108,10 @@ class LogReader:
 
 def decoded(found: Found) -> Sequence[Entry]:
     assert found.entries is not None
-    return wire.decode_entries(found.entries)
+    try:
+        return wire.decode_entries(found.entries)
+    except wire.Malformed as error:
+        raise files.undecodable(f"entry {found.head.first} of the log", error) from error
 
 
 def replay(reader: LogReader, state: State) -> Replayed:
@@ -113,12 +119,13 @@ def replay(reader: LogReader, state: State) -> Replayed:
     base, runs = state.base, Runs(state.base)
     course = Course(state.first_sequence)
     last: Found | None = None
-    ends_clean = True
+    ends_clean, is_corrupt = True, False
     for segment in state.segments:
         scanned = reader.scan(segment.number, segment.sectors, _known(state, segment))
         ends_clean = scanned.ends_clean and (ends_clean or bool(scanned.pieces))
         for found in scanned.pieces:
             last, head = found, found.head
+            is_corrupt |= found.entries is None or head.sequence != course.sequence
             if found.entries is None:
                 course.begun.setdefault(segment.number, head.sequence)
                 continue
@@ -133,7 +140,22 @@ def replay(reader: LogReader, state: State) -> Replayed:
     damage = _missing(runs, last, course, state) if ends_clean else END_DAMAGED
     if _is_old(reader, state, course, last):
         damage = STATE_OLD
-    return Replayed(runs, course, damage)
+    return Replayed(runs, course, damage, is_corrupt or isinstance(damage, Forgotten))
+
+
+def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:
+    """All entries that can be read in the log that was set aside at `path`.
+
+    If its state files are lost or outdated, every segment there counts.
+    """
+    reader = LogReader(path, identity.instance_id)
+    state = state_files.read(path)
+    if state is not None and state.identity.instance_id == identity.instance_id:
+        replayed = replay(reader, state)
+        if replayed.damage != STATE_OLD:
+            return reader, replayed.runs
+    segments = tuple(Segment(number, 0) for number in sorted(reader.numbers()))
+    return reader, replay(reader, State(identity, segments=segments)).runs
 
 
 END_DAMAGED = Forgotten("the end of the log is damaged")

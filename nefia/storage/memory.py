@@ -7,6 +7,7 @@ for a thread to be idle.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -19,7 +20,7 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import Damage, Entry, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import NOTHING, Damage, Entry, Gap, HardState, SnapshotMeta
 from nefia.storage.log_reading import END_MISSING
 from nefia.storage.snapshot_memory import MemorySnapshots, SnapshotShelf
 from nefia.storage.store import Ended, Identity, Room, Stored
@@ -167,9 +168,9 @@ class Disk:
             reason = "No room left on the disk" if self._full else "The disk failed"
             raise errors.DiskFailed(f"{reason} (simulated)", full=self._full)
 
-    def fill(self, entries: Sequence[Entry], gap: Gap) -> None:
+    def fill(self, entries: Sequence[Entry]) -> None:
         """See `LogStore.fill`."""
-        end = gap.behind[0] + (not self.behind)
+        end = self.behind[0].index if self.behind else math.inf
         found = [each for each in entries if self.last_index < each.index < end]
         self.entries += found
         del self.lost[: len(found)]
@@ -178,25 +179,37 @@ class Disk:
 
     def _apply(self, write: Write) -> None:
         self.end_is_missing = False
-        behind = self.behind
+        lost, behind = self.lost, self.behind
         if write.entries or write.snapshot or not behind:
             self.lost, self.behind = [], []
         if write.hard_state is not None:
             self.hard_state = write.hard_state
         if write.snapshot is not None:
-            self.base = write.snapshot
-            index, term = self.base.index, self.base.term
-            reaches = any(e.term == term and e.index in (index, index + 1) for e in behind)
-            self.entries = [e for e in behind if reaches and e.index > self.base.index]
+            self.base, self.entries = write.snapshot, []
+            if write.snapshot != NOTHING:
+                self._keep_after(write.snapshot, lost, behind)
         if write.entries:
             first = write.entries[0].index
             assert self.base_index < first <= self.last_index + 1, "a log has no gaps"
             del self.entries[first - self.base_index - 1 :]
+            self.lost, self.behind = [], []
             self.entries.extend(write.entries)
         if write.compact is not None:
             assert self.base_index <= write.compact.index <= self.last_index
             del self.entries[: write.compact.index - self.base_index]
             self.base = write.compact
+
+    def _keep_after(self, place: SnapshotMeta, lost: list[Entry], behind: list[Entry]) -> None:
+        """As `Runs.spans_after`."""
+        nearest = next((each for each in behind if each.index >= place.index), None)
+        if nearest is None or nearest.term < place.term:
+            return
+        if nearest.index == place.index and nearest.term != place.term:
+            return
+        self.lost = [each for each in lost if each.index > place.index]
+        self.behind = [each for each in behind if each.index > place.index]
+        if not self.lost:
+            self.mend()
 
 
 async def open_memory(
@@ -307,9 +320,12 @@ class MemoryStore:
 
     async def fill(self, entries: Sequence[Entry]) -> None:
         await self.step()
-        gap = self._still_missing(self._disk)
-        assert isinstance(gap, Gap), "there is none"
-        self._disk.fill(entries, gap)
+        self._disk.fill(entries)
+
+    async def salvageable(self) -> Sequence[Entry]:
+        """What this disk loses never comes back."""
+        await self._read_disk()
+        return ()
 
     async def join(self, cluster_id: str, lineage: str = "") -> None:
         if self._identity.cluster_id == cluster_id:

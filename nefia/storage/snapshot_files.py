@@ -3,13 +3,16 @@
 A directory under such a name is whole and durable: it is written beside, synced, renamed, and the
 rename is synced too. Names that begin with a dot are of what is not, or no longer, a snapshot, and
 are removed when the store is opened, but for `.incoming`, which a broken transfer goes on with.
+
+A corrupt snapshot is renamed to `damaged-<term>-<index>`, a sound one that must not be used to
+`discarded-<term>-<index>`. One that the disk fails to read keeps its name, since that may pass.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -32,7 +35,13 @@ from nefia.storage.snapshot_format import (
     read_metadata,
     read_records,
 )
-from nefia.storage.snapshots import Build, SnapshotReader, SnapshotWriter, collector_off
+from nefia.storage.snapshots import (
+    MAX_SET_ASIDE,
+    Build,
+    SnapshotReader,
+    SnapshotWriter,
+    collector_off,
+)
 
 SNAPSHOTS_DIRECTORY = "snapshots"
 DATA_FILE = "data"
@@ -46,6 +55,7 @@ hold up those of the log, which share the disk."""
 READ_BUFFER_BYTES = 1024 * 1024
 
 _ID = re.compile(r"[0-9]+-[0-9]+")
+_SET_ASIDE = re.compile(rf"({DAMAGED_PREFIX}|{files.DISCARDED_PREFIX})[0-9]+-([0-9]+)")
 _log = structlog.get_logger("nefia.storage")
 
 T = TypeVar("T")
@@ -99,6 +109,7 @@ class SnapshotDirectory:
         self._incoming: tuple[SnapshotInfo, _DataFile] | None = None
         self.found: tuple[SnapshotInfo, ...] = ()
         """Replaced, never changed: any thread may read it."""
+        self._unreadable: set[Path] = set()
         if not path.is_dir():
             files.make_directory(path)
             files.sync_directory(path.parent)
@@ -114,7 +125,7 @@ class SnapshotDirectory:
 
     def _find(self, path: Path) -> None:
         try:
-            info = _described_in(path)
+            info = self._described_in(path)
             if info.id != path.name or _size_of(path / DATA_FILE) != info.data_bytes:
                 raise damaged(str(path), "its data are not those that its metadata describe")
         except (FileNotFoundError, errors.DataDamaged) as error:
@@ -141,7 +152,9 @@ class SnapshotDirectory:
         """`path` holds the synced data of `info`: make it a snapshot."""
         _write_metadata(path, info)
         files.sync_directory(path)
-        files.remove(self.place_of(info))  # of the same state, and known to be of no use
+        self._unreadable.discard(self.place_of(info))
+        if os.path.lexists(self.place_of(info)):
+            self._rename_aside(self.place_of(info), files.DISCARDED_PREFIX)
         files.rename(path, self.place_of(info))
         files.sync_directory(self._path)
         self._add(info)
@@ -153,20 +166,63 @@ class SnapshotDirectory:
             files.remove(old)
             files.rename(self.place_of(info), old)  # so that no half of it is ever found
             files.remove(old)
+        matches = filter(None, [_SET_ASIDE.fullmatch(each.name) for each in self._path.iterdir()])
+        for match in sorted(matches, key=lambda each: -int(each[2]))[MAX_SET_ASIDE:]:
+            files.remove(self._path / match[0])
+
+    # Those that count no more.
 
     def set_aside(self, info: SnapshotInfo) -> None:
-        if info not in self.found:
-            return
-        self.found = tuple([each for each in self.found if each.id != info.id])
-        self._set_aside(self.place_of(info), "its data are damaged")
+        if self._forget(info):
+            self._set_aside(self.place_of(info), "its data are damaged")
+
+    def discard(self, info: SnapshotInfo) -> None:
+        if self._forget(info):
+            kept = self._rename_aside(self.place_of(info), files.DISCARDED_PREFIX)
+            _log.warning("snapshot_discarded", snapshot=info.id, kept_as=str(kept))
+
+    def _forget(self, info: SnapshotInfo) -> bool:
+        """False if it was no longer there."""
+        before, self.found = self.found, tuple([each for each in self.found if each != info])
+        return self.found != before
 
     def _set_aside(self, path: Path, reason: str) -> None:
-        """One damaged snapshot is kept at a time, so that they do not fill the disk."""
-        for earlier in self._path.glob(f"{DAMAGED_PREFIX}*"):
-            files.remove(earlier)
-        kept = self._path / f"{DAMAGED_PREFIX}{path.name}"
+        kept = path if path in self._unreadable else self._rename_aside(path, DAMAGED_PREFIX)
         _log.error("snapshot_damaged", snapshot=path.name, kept_as=str(kept), reason=reason)
+
+    def _rename_aside(self, path: Path, prefix: str) -> Path:
+        kept = path.with_name(f"{prefix}{path.name}")
+        files.remove(kept)  # It was an earlier copy of the same snapshot.
         files.rename(path, kept)
+        return kept
+
+    def sound_among(self, prefix: str) -> list[SnapshotInfo]:
+        """Those that count no more, are named with `prefix`, and match their checksums."""
+        sound = []
+        for path in sorted(self._path.iterdir()):
+            snapshot_id = path.name.removeprefix(prefix)
+            if not (path.name.startswith(prefix) and _ID.fullmatch(snapshot_id)):
+                continue
+            if any(each.id == snapshot_id for each in self.found):
+                continue
+            with suppress(FileNotFoundError, errors.DataDamaged):
+                info = self._described_in(path)
+                if info.id == snapshot_id and _is_whole(path / DATA_FILE, info):
+                    sound.append(info)
+        return sound
+
+    def reinstate(self, prefixes: Sequence[str]) -> bool:
+        before = self.found
+        for prefix in prefixes:
+            for info in self.sound_among(prefix):
+                self._unreadable.discard(self.place_of(info))
+                if prefix:
+                    files.remove(self.place_of(info))  # Any copy there is unreadable.
+                    files.rename(self._path / f"{prefix}{info.id}", self.place_of(info))
+                    files.sync_directory(self._path)
+                self._add(info)
+                _log.info("snapshot_reinstated", snapshot=info.id)
+        return self.found != before
 
     # Reading one.
 
@@ -183,9 +239,32 @@ class SnapshotDirectory:
         def read() -> T:
             data = self.open_data(info)
             with open(data.fd, "rb", READ_BUFFER_BYTES, closefd=False) as file, collector_off():
-                return build(read_records(file, info, str(where)))
+                try:
+                    return build(read_records(file, info, str(where)))
+                except errors.DataDamaged as error:
+                    # The checksum alone decides that data are corrupt, never a decoder.
+                    os.posix_fadvise(data.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                    if _is_whole(where, info):
+                        reason = error.message.removeprefix(f"{where} is damaged: ")
+                        raise files.undecodable(str(where), reason) from error
+                    raise
 
-        return _read(read, where)
+        return self.read(read, where)
+
+    def read(self, read: Callable[[], T], path: Path) -> T:
+        """What `read` returns. Raises DataDamaged if the disk has lost just that."""
+        try:
+            return files.read_surely(read, path.parent)
+        except files.Lost as error:
+            self._unreadable.add(path.parent)
+            raise damaged(str(path), "the disk does not give all of it back") from error
+
+    def _described_in(self, path: Path) -> SnapshotInfo:
+        def read() -> SnapshotInfo:
+            with open(files.open_regular(path / METADATA_FILE), "rb") as file:
+                return read_metadata(file, str(path))
+
+        return self.read(read, path / METADATA_FILE)
 
     # Taking one in.
 
@@ -196,13 +275,23 @@ class SnapshotDirectory:
         path = self._path / INCOMING
         if self._incoming is None or self._incoming[0] != info:
             self._drop_incoming()
-            if not _is_staged(path, info):
+            if not self._is_staged(path, info):
                 files.remove(path)
                 files.make_directory(path)
                 _write_metadata(path, info)
                 files.sync_directory(path)
             self._incoming = info, _DataFile(files.open_end(path / DATA_FILE))
         return self._incoming[1].size_bytes
+
+    def _is_staged(self, path: Path, info: SnapshotInfo) -> bool:
+        data = path / DATA_FILE
+        with suppress(
+            FileNotFoundError, errors.DataDamaged, errors.NewerFormat, errors.Undecodable
+        ):
+            return self._described_in(path) == info and (
+                data.is_file() or not os.path.lexists(data)
+            )
+        return False
 
     def add_staged(self, data: bytes) -> int:
         with self._receiving() as file:
@@ -242,36 +331,12 @@ class SnapshotDirectory:
             self._incoming = None
 
 
-def _read(read: Callable[[], T], path: Path) -> T:
-    """What `read` returns. Raises DataDamaged if the disk has lost just that."""
-    try:
-        return files.read_surely(read, path.parent)
-    except files.Lost as error:
-        raise damaged(str(path), "the disk does not give all of it back") from error
-
-
-def _described_in(path: Path) -> SnapshotInfo:
-    def read() -> SnapshotInfo:
-        with open(files.open_regular(path / METADATA_FILE), "rb") as file:
-            return read_metadata(file, str(path))
-
-    return _read(read, path / METADATA_FILE)
-
-
 def _size_of(data: Path) -> int:
     fd = files.open_regular(data)
     try:
         return os.fstat(fd).st_size
     finally:
         os.close(fd)
-
-
-def _is_staged(path: Path, info: SnapshotInfo) -> bool:
-    try:
-        data = path / DATA_FILE
-        return _described_in(path) == info and (data.is_file() or not os.path.lexists(data))
-    except (FileNotFoundError, errors.DataDamaged, errors.NewerFormat):
-        return False
 
 
 def _is_whole(data: Path, info: SnapshotInfo) -> bool:
@@ -313,7 +378,7 @@ class FileSnapshots:
         """What `job` returns or raises, done in the thread; OSError becomes DiskFailed."""
         try:
             return await self._thread.run(job)
-        except OSError as error:
+        except (OSError, MemoryError) as error:
             raise files.disk_failed(self._path, error) from error
 
     @property
@@ -327,13 +392,27 @@ class FileSnapshots:
 
     async def reader(self, info: SnapshotInfo) -> SnapshotReader:
         data = await self.do(partial(self._directory.open_data, info))
-        return _FileReader(self, self._directory.place_of(info) / DATA_FILE, data)
+        return _FileReader(self, self._directory, info, data)
 
     async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
         return await self.do(lambda: self._directory.restore(info, build))
 
     async def set_aside(self, info: SnapshotInfo) -> None:
         await self.do(partial(self._directory.set_aside, info))
+
+    async def discard(self, info: SnapshotInfo) -> None:
+        await self.do(partial(self._directory.discard, info))
+
+    async def reinstate(self) -> bool:
+        return await self.do(partial(self._directory.reinstate, ("", DAMAGED_PREFIX)))
+
+    async def discarded(self) -> list[SnapshotInfo]:
+        """Those that `reinstate_discarded` would take back."""
+        return await self.do(partial(self._directory.sound_among, files.DISCARDED_PREFIX))
+
+    async def reinstate_discarded(self) -> None:
+        """For `recover`, when no other snapshot is left."""
+        await self.do(partial(self._directory.reinstate, (files.DISCARDED_PREFIX,)))
 
     async def prune(self, retain: int) -> None:
         await self.do(partial(self._directory.prune, retain))
@@ -398,14 +477,21 @@ class _FileWriter:
 
 
 class _FileReader:
-    def __init__(self, store: FileSnapshots, path: Path, data: _Descriptor) -> None:
+    def __init__(
+        self,
+        store: FileSnapshots,
+        directory: SnapshotDirectory,
+        info: SnapshotInfo,
+        data: _Descriptor,
+    ) -> None:
         self._store = store
-        self._path = path
+        self._directory = directory
+        self._path = directory.place_of(info) / DATA_FILE
         self._data = data
 
     async def read(self, offset: int, size_bytes: int) -> bytes:
         read = partial(os.pread, self._data.fd, size_bytes, offset)
-        return await self._store.do(partial(_read, read, self._path))
+        return await self._store.do(partial(self._directory.read, read, self._path))
 
     def close(self) -> None:
         self._data.close()

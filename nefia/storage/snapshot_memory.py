@@ -6,6 +6,8 @@ from io import BytesIO
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
+from nefia.base.errors import DataDamaged
+from nefia.storage.files import undecodable
 from nefia.storage.snapshot_format import (
     Described,
     KindSize,
@@ -22,6 +24,12 @@ if TYPE_CHECKING:
     from nefia.storage.memory import MemoryStore
 
 T = TypeVar("T")
+
+
+def is_sound(info: SnapshotInfo, data: bytes) -> bool:
+    hasher = data_hasher()
+    hasher.update(data)
+    return hasher.digest() == info.data_checksum
 
 
 class SnapshotShelf:
@@ -70,7 +78,13 @@ class MemorySnapshots:
 
     async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
         await self.step()
-        return build(read_records(BytesIO(self._data(info)), info, f"the snapshot {info.id}"))
+        data, where = self._data(info), f"the snapshot {info.id}"
+        try:
+            return build(read_records(BytesIO(data), info, where))
+        except DataDamaged as error:
+            if is_sound(info, data):
+                raise undecodable(where, error.message) from error
+            raise
 
     def _data(self, info: SnapshotInfo) -> bytes:
         if info.id not in self._shelf.snapshots:
@@ -80,6 +94,13 @@ class MemorySnapshots:
     async def set_aside(self, info: SnapshotInfo) -> None:
         await self.step()
         self._shelf.snapshots.pop(info.id, None)
+
+    discard = set_aside
+
+    async def reinstate(self) -> bool:
+        """What this disk corrupts stays corrupt."""
+        await self.step()
+        return False
 
     async def prune(self, retain: int) -> None:
         await self.step()
@@ -110,9 +131,7 @@ class MemorySnapshots:
         staged, data = self._shelf.staged
         assert staged == info
         self._shelf.staged = None
-        hasher = data_hasher()
-        hasher.update(data)
-        if hasher.digest() != info.data_checksum:
+        if not is_sound(info, bytes(data)):
             raise damaged(f"the snapshot {info.id} from another node", "its checksum does not fit")
         self._shelf.snapshots[info.id] = info, bytes(data)
 

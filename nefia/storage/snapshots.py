@@ -15,6 +15,8 @@ from typing import Protocol, TypeVar
 from nefia.state.consistency import checked
 from nefia.storage.snapshot_format import Described, KindSize, Records, SnapshotInfo
 
+MAX_SET_ASIDE = 2
+
 T = TypeVar("T")
 
 Build = Callable[[Records], T]
@@ -67,22 +69,36 @@ class SnapshotStore(Protocol):
         ...
 
     async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
-        """`build(records)`; every record is checked. Raises DataDamaged and what `build` raises,
-        and NotFound if it has been pruned or set aside meanwhile.
+        """`build(records)`; every record is checked. Raises what `build` raises, and NotFound if it
+        has been pruned or set aside meanwhile.
+
+        Raises DataDamaged only if the data do not match their checksum or cannot be read. If they
+        match and cannot be loaded all the same, it raises Undecodable.
 
         A real store calls it in its thread, without the garbage collector.
         """
         ...
 
     async def set_aside(self, info: SnapshotInfo) -> None:
-        """It is damaged: it counts no more, and is kept for whoever wants to look at it.
+        """It is corrupt: it counts no more, and is kept for `reinstate`.
 
         Nothing happens if it is no longer there.
         """
         ...
 
+    async def discard(self, info: SnapshotInfo) -> None:
+        """As `set_aside`, for one whose checksum holds. Only `recover` uses it again."""
+        ...
+
+    async def reinstate(self) -> bool:
+        """Take back those that were set aside and match their checksum after all; False if none."""
+        ...
+
     async def prune(self, retain: int) -> None:
-        """Keep the newest `retain`."""
+        """Keep the newest `retain`, and the newest `MAX_SET_ASIDE` of those that count no more.
+
+        It is called only when a new snapshot is durable.
+        """
         ...
 
     async def stage(self, info: SnapshotInfo) -> int:

@@ -79,7 +79,7 @@ def name_of(number: int) -> str:
 def read(path: Path) -> State | None:
     """The state of the log in the directory `path`; None if all of it is lost.
 
-    Raises NewerFormat and OSError.
+    Raises NewerFormat, Undecodable and OSError.
     """
     found = [_read(path / name) for name in NAMES]
     whole = [state for state in found if isinstance(state, State)]
@@ -90,6 +90,9 @@ def read(path: Path) -> State | None:
         if len(whole) < len(NAMES):
             _log.warning("log_damaged", what=f"one of the two files of the state in {path}")
         return max(whole, key=lambda state: state.version)
+    for each in found:
+        if isinstance(each, files.Lost):  # It may be the only record of a vote, and be read later.
+            raise each
     newer = max([version for version in found if isinstance(version, int)], default=0)
     if newer > FORMAT_VERSION:
         raise errors.NewerFormat(
@@ -126,12 +129,14 @@ def _write_new(path: Path, data: bytes) -> int:
     return fd
 
 
-def _read(path: Path) -> State | int:
-    """The format version, or 0, if this one says nothing that can be relied on."""
+def _read(path: Path) -> State | int | files.Lost:
+    """The state; else the error of reading it; else its format version, or 0 if it has none."""
     try:
         data = files.read_surely(partial(files.read_regular, path), path.parent)
-    except (FileNotFoundError, files.Lost):
+    except FileNotFoundError:
         return 0
+    except files.Lost as error:
+        return error
     if (line := _VERSION.match(data)) is None:
         return 0
     version = int(line[1])
@@ -142,8 +147,8 @@ def _read(path: Path) -> State | int:
         return version
     try:
         return _STATES.decode(sealed[LENGTH_BYTES:])
-    except Malformed:
-        return 0
+    except Malformed as error:
+        raise files.undecodable(str(path), error) from error
 
 
 def _checksum(sealed: bytes) -> bytes:

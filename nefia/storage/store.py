@@ -111,8 +111,8 @@ class LogStore(Protocol):
     async def write(self, write: Write) -> None:
         """Durable and whole when it returns; if it fails, all of it is there or nothing.
 
-        Of a log with a gap (`Stored.damage`), a `snapshot` that stands for an entry behind the gap
-        keeps what follows on that entry.
+        Of a log with a gap (`Stored.damage`), a `snapshot` keeps the later entries behind the gap,
+        unless they conflict with it.
 
         A caller that is cancelled stops waiting; the write is still carried out, in its turn.
         """
@@ -135,6 +135,10 @@ class LogStore(Protocol):
         `entries` begin with the first that is missing. What is still there behind the gap stays;
         what is then the log, and what is still missing, says `load`. Durable.
         """
+        ...
+
+    async def salvageable(self) -> Sequence[Entry]:
+        """Missing entries that a log which was set aside still has, for `fill`; else nothing."""
         ...
 
     async def close(self) -> None: ...

@@ -50,7 +50,7 @@ STATE_MUTANTS = (
         NUMBER,
         "a state that differs keeps its own snapshots",
         "nefia/node/digests.py",
-        "            await self._snapshots.set_aside(info)\n",
+        "            await self._snapshots.discard(info)\n",
         "            pass\n",
         DIGESTS,
         simulated=False,

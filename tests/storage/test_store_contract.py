@@ -387,7 +387,7 @@ async def test_what_a_leader_sends_into_a_gap_replaces_the_rest(place: Place) ->
 
 
 @pytest.mark.parametrize(
-    ("at", "term", "kept"), [(7, 1, 9), (7, 2, 7), (5, 1, 9), (5, 2, 5), (4, 1, 4), (12, 1, 12)]
+    ("at", "term", "kept"), [(7, 1, 9), (7, 2, 7), (5, 1, 9), (5, 2, 5), (12, 1, 12)]
 )
 async def test_a_snapshot_that_reaches_over_a_gap_loses_nothing(
     place: Place, at: int, term: int, kept: int
@@ -404,6 +404,19 @@ async def test_a_snapshot_that_reaches_over_a_gap_loses_nothing(
     stored = await contents(store)
     assert (stored.snapshot, stored.damage) == (base(at, term), None)
     assert stored.tail == commands(at + 1, kept)
+    await store.close()
+
+
+async def test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap(place: Place) -> None:
+    await one_by_one(place, 9)
+    place.spoil(4, 5)
+    store = await place.open()
+    await store.write(Write(1, hard_state=HardState(3)))
+    await store.write(Write(2, snapshot=base(4)))
+    store = await reopened(place, store)
+    assert (await contents(store)).damage == Gap(5, place=(9, 1), behind=(6, 1))
+    await store.fill(commands(5, 6))
+    assert (await contents(store)).tail == commands(5, 9)
     await store.close()
 
 
