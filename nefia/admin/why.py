@@ -55,6 +55,8 @@ def degradations(status: Status) -> list[str]:
         found.append("no leader is known")
     found += [f"{_who(peer)} {_silence(peer)}" for peer in _silent_voters(status)]
     found += [f"{healing} heals from a damage of its log" for healing in _who_heal(status)]
+    if _lacks_snapshot(status):
+        found.append(f"{node} has no sound snapshot and waits for one from a member")
     if not status["healthy"] and not found:
         found.append("not all voters answer")
     if _disk_hangs(status):
@@ -156,7 +158,13 @@ def _leaderless(status: Status) -> Iterator[str]:
         )
         return
     yield from _voters_that_are_silent(status)
-    if not obstacles and evidence["election"] is None:
+    if waiting := _repair(status).get("waiting"):
+        yield (
+            f"Corrupt data keep {_listed(waiting)} from leading, and {status['node_id']} may lack "
+            "entries that a leader needs. Run nefia cluster why there: it says what is missing, "
+            "and whether nefia cluster recover is needed."
+        )
+    elif not obstacles and evidence["election"] is None:
         timeout = _duration(evidence["heartbeat_timeout_ms"])
         yield f"A majority is in contact, so an election is due within about {timeout}."
 
@@ -180,9 +188,10 @@ def _obstacles(status: Status) -> Iterator[str]:
     elif because := _fitness(status)["unfit_because"]:
         yield f"{node} leads only while no other node can serve: {because}."
     yield from _damage(status)
+    yield from _repair_progress(status)
     yield from _disk_sentence(status, "it can neither vote nor lead")
     behind = status["commit_index"] - status["applied_index"]
-    if behind > LAG_ENTRIES:
+    if behind > LAG_ENTRIES and not _lacks_snapshot(status):
         yield f"{node} has still to apply {behind} committed entries."
     reached = _reached(status)
     if len(reached) < evidence["quorum"]:
@@ -228,6 +237,59 @@ def _damage(status: Status) -> Iterator[str]:
         )
     elif silent and status["leader_id"] is None:
         yield f"For that {_listed(silent)} may have to come back."
+
+
+def _repair(status: Status) -> Mapping[str, Any]:
+    """The evidence of `node.snapshot_repair`; empty while no node waits for a repair."""
+    repair: Mapping[str, Any] = status["evidence"].get("repair", {})
+    return repair
+
+
+def _lacks_snapshot(status: Status) -> bool:
+    return bool(_repair(status).get("lacks_snapshot"))
+
+
+def _repair_progress(status: Status) -> Iterator[str]:
+    """What this node asks the members for, what each of them has, and what to do if none helps."""
+    node, repair = status["node_id"], _repair(status)
+    wanted, members = repair.get("wanted_index") or 0, repair.get("members", [])
+    if repair.get("lacks_snapshot"):
+        last = status["last_index"]
+        kept = f"Its log is kept, with entries {wanted + 1} to {last}. " if last > wanted else ""
+        yield (
+            f"{node} has no sound snapshot of entries 1 to {wanted}. {kept}It votes, and can lead "
+            f"once a member has sent it a snapshot that reaches entry {wanted}."
+        )
+    elif not members:
+        return
+    yield from (_holdings(member) for member in members)
+    if status["leader_id"] is not None or any(member.get("sending") for member in members):
+        return
+    if len(members) < len(set(status["evidence"]["voters"]) - {node}):
+        return  # Not all have been asked yet.
+    reach = max([member.get("state_index", 0) for member in members], default=0)
+    if repair["lacks_snapshot"] and reach < wanted:
+        yield f"No member that answers has entries {reach + 1} to {wanted}, or a snapshot of them."
+    yield (
+        "Start every member that is down, and delete nothing: suspect files are kept in the data "
+        "directory. If that brings no leader, stop the daemons and run nefia cluster recover, "
+        "which continues with what is left."
+    )
+
+
+def _holdings(member: Mapping[str, Any]) -> str:
+    name = member["id"]
+    if member.get("sending"):
+        return f"{name} is sending a snapshot."
+    if member["problem"]:
+        return _sentence(f"{name} sends no snapshot: {member['problem']}")
+    reach, first, last = member["state_index"], member["first_index"], member["last_index"]
+    if reach >= last:
+        return f"{name} has everything up to entry {reach}." if reach else f"{name} has nothing."
+    snapshot = f"only a snapshot of entry {reach}" if reach else "no sound snapshot"
+    return f"{name} has {snapshot}, and " + (
+        f"entries {first} to {last}." if first <= last else "no entries."
+    )
 
 
 def _votes(status: Status) -> Iterator[str]:

@@ -3,11 +3,12 @@
 A node with a gap may be needed to elect one: where nobody else who is there has its last entries,
 only this node can lead, and it may not before it is whole. Any member that has an entry of equal
 index and term behind the gap has, up to there, just what is missing (log matching, paper 5.3).
+Entries that the members have compacted come as a snapshot instead (`snapshot_repair`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 import structlog
 from attrs import frozen
@@ -17,6 +18,7 @@ from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
 from nefia.node.replica import FETCH_BYTES, Replica
 from nefia.raft.bounds import why_unknown
 from nefia.raft.entries import Entry, Gap
+from nefia.raft.healing import gap_before
 from nefia.state.wire import Codec, Malformed, decode_entries, encode_entries
 from nefia.storage.store import LogStore
 
@@ -44,7 +46,10 @@ _QUESTIONS: Codec[MissingEntries] = Codec({1: MissingEntries}, MAX_QUESTION_BYTE
 
 
 class Gaps:
-    """Asks for what this node's log lacks, and answers others. `ask` is the mesh's."""
+    """Asks for what this node's log lacks, and answers others. `ask` is the mesh's.
+
+    `linked()` names the nodes that this one is connected to: its log may have lost some members.
+    """
 
     def __init__(
         self,
@@ -52,7 +57,11 @@ class Gaps:
         store: LogStore,
         clock: NodeClock,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
+        linked: Callable[[], Iterable[str]] = tuple,
     ) -> None:
+        self.unfilled_index = 0
+        """The first missing entry, if no member could supply it in the last round."""
+        self._linked = linked
         self._replica = replica
         self._store = store
         self._clock = clock
@@ -66,20 +75,40 @@ class Gaps:
             if raft.election.hears_leader or raft.write_is_out:
                 continue
             end = raft.log.last_index, raft.log.last_term
-            gap = (await self._store.load(0)).damage
+            stored = await self._store.load(0)
+            if stored.last_index > end[0] and await self._stop(end):
+                self._replica.end(DataDamaged("a snapshot has closed the gap; reloading the log"))
+                return
+            gap = stored.damage
             if not isinstance(gap, Gap):
-                continue
-            for peer in sorted(raft.log.configuration.ids - {raft.node_id}):
-                entries = await self._missing(peer, gap)
+                gap = gap_before(raft.hard_state.healing, end[0])
+            peers = {*raft.log.configuration.ids, *self._linked()} - {raft.node_id}
+            for peer in sorted(peers):
+                entries = await self._missing(peer, gap, end) if gap else []
                 if entries and await self._stop(end):
                     await self._fill(peer, entries)
                     return
+            self.unfilled_index = end[0] + 1
 
-    async def _missing(self, peer: str, gap: Gap) -> list[Entry]:
-        """What `peer` has of it, from its beginning on."""
+    async def _missing(self, peer: str, gap: Gap, end: tuple[int, int]) -> list[Entry]:
+        """What `peer` has of it, from its beginning on. This log ends with `end` before the gap."""
+        (last, term), first = gap.behind, end[0] + 1
+        # At the end of the log, a leader may have put other entries before the gap since it arose.
+        if gap.behind == gap.place and end[0] > self._replica.raft.commit_index:
+            first -= 1
+        found = await self._entries(peer, first, last, term)
+        if not found and last > end[0] + 1:
+            # Neighbouring entries of one term are of one leader, so the one before proves as much.
+            found = await self._entries(peer, first, last - 1, term)
+        if found and first == end[0] and found.pop(0).term != end[1]:
+            return []
+        return found if found and found[0].term >= end[1] else []
+
+    async def _entries(self, peer: str, begin: int, last: int, term: int) -> list[Entry]:
+        """Those from `begin` on, if `peer` has entry `last` with `term`."""
         found: list[Entry] = []
-        size_bytes, (last, term) = 0, gap.behind
-        while size_bytes < MAX_FILL_BYTES and (first := gap.first + len(found)) <= last:
+        size_bytes = 0
+        while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= last:
             question = _QUESTIONS.encode(MissingEntries(first, last, term))
             try:
                 entries = decode_entries(await self._ask(peer, question, ASK_SECONDS))

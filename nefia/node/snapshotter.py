@@ -26,6 +26,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
@@ -40,8 +41,8 @@ from nefia.base.errors import (
     DiskFailed,
     MachineFailed,
     NefiaError,
-    NotFound,
     NotInitialized,
+    out_of_memory,
 )
 from nefia.net.transfer import Read
 from nefia.node.replica import Replica
@@ -131,6 +132,11 @@ class Snapshotter:
         after which all is as it was.
         """
         wanted_index = self._applied_index
+        if self.replica.raft.healing.lacks_snapshot:
+            raise ChangeInProgress(
+                "this node has no state until a member has sent it a snapshot",
+                hint="see nefia cluster why",
+            )
         if wanted_index == 0:
             raise NotInitialized(
                 "there is nothing to take a snapshot of: this node belongs to no cluster yet",
@@ -144,7 +150,10 @@ class Snapshotter:
             found = self.snapshots.found
             if found and found[0].place.index >= wanted_index:
                 return found[0]  # somebody else has asked for it meanwhile, or nothing has changed
-            info = await self._write()
+            try:
+                info = await self._write()
+            except MemoryError:
+                raise out_of_memory() from None
             self.replica.post(partial(self._compact, info.place.index))
             await self.snapshots.prune(self._settings.retain)
             return info
@@ -161,7 +170,7 @@ class Snapshotter:
             while records := encoder.next_chunk():
                 await writer.add(records)
             info = await writer.finish(encoder.kinds)
-        except (DiskFailed, MachineFailed):
+        except (DiskFailed, MachineFailed, MemoryError):
             await writer.abandon()
             raise
         self._logged_bytes = logged_bytes
@@ -228,11 +237,32 @@ class SnapshotSender:
                     del self._scopes[peer]
                     self._snapshotter.held.pop(peer, None)
 
+    def is_sending(self, peer: str) -> bool:
+        """Whether `send` is under way for `peer`."""
+        return peer in self._scopes
+
     async def _send(self, leader: Leader, peer: str, minimum_index: int) -> None:
+        try:
+            info = await self.transfer(peer, minimum_index, leader)
+        except NefiaError:
+            await sleep(self._clock, SEND_AGAIN_SECONDS)
+            self._replica.post(partial(self._failed, peer))
+            return
+        self._replica.post(lambda now: self._replica.raft.snapshot_sent(now, peer, info.place))
+        await self._follow(leader, peer, info.place.index)
+
+    async def transfer(
+        self, peer: str, minimum_index: int, leader: Leader | None = None
+    ) -> SnapshotInfo:
+        """Bring `peer` a snapshot that reaches `minimum_index`. Raises NefiaError.
+
+        With `leader`, the entries behind it are held, and the transfer ends with that leadership.
+        """
         info: SnapshotInfo | None = None
         try:
             info = await self._choose(minimum_index)
-            self._snapshotter.held[peer] = info.place.index
+            if leader is not None:
+                self._snapshotter.held[peer] = info.place.index
             _log.info("snapshot_sending", peer=peer, snapshot=info.id, bytes=info.data_bytes)
             began = self._clock.now()
             await self._transfer(leader, peer, info)
@@ -240,13 +270,10 @@ class SnapshotSender:
             _log.warning("snapshot_not_sent", peer=peer, reason=error.message)
             if isinstance(error, DataDamaged) and info is not None:
                 await self._examine(info)
-            await sleep(self._clock, SEND_AGAIN_SECONDS)
-            self._replica.post(partial(self._failed, peer))
-            return
+            raise
         seconds = round(self._clock.now() - began, 3)
         _log.info("snapshot_sent", peer=peer, snapshot=info.id, seconds=seconds)
-        self._replica.post(lambda now: self._replica.raft.snapshot_sent(now, peer, info.place))
-        await self._follow(leader, peer, info.place.index)
+        return info
 
     def _failed(self, peer: str, now: float) -> None:
         self._replica.raft.snapshot_sent(now, peer, None)
@@ -257,11 +284,11 @@ class SnapshotSender:
             return found[0]
         return await self._snapshotter.take()  # the newest was damaged
 
-    async def _transfer(self, leader: Leader, peer: str, info: SnapshotInfo) -> None:
+    async def _transfer(self, leader: Leader | None, peer: str, info: SnapshotInfo) -> None:
         reader = await self._snapshots.reader(info)
 
         async def read(offset: int, size_bytes: int) -> bytes:
-            if self._replica.raft.leader is not leader:
+            if leader is not None and self._replica.raft.leader is not leader:
                 raise self._replica.not_leader()
             return await reader.read(offset, size_bytes)
 
@@ -272,12 +299,12 @@ class SnapshotSender:
 
     async def _examine(self, info: SnapshotInfo) -> None:
         """The follower says that the data are damaged. If they are so here, take another."""
-        try:
-            await self._snapshots.restore(info, read_through)
-        except DataDamaged:
-            await self._snapshots.set_aside(info)
-        except NotFound:
-            pass  # so another is taken anyway
+        with suppress(NefiaError):  # The next attempt meets the same error and reports it.
+            try:
+                await self._snapshots.restore(info, read_through)
+            except DataDamaged:
+                await self._snapshots.set_aside(info)
+                await self._snapshotter.take()  # Until then the state is only in memory.
 
     async def _follow(self, leader: Leader, peer: str, index: int) -> None:
         """Until it has installed the snapshot and caught up, or stands still."""
