@@ -43,6 +43,8 @@ class Log:
         self._tail = list(tail)
         self._tail_bytes = sum(entry.size_bytes for entry in self._tail)
         self._dropped_bytes = 0
+        self.memory_bytes = MEMORY_BYTES
+        """A node with a small state limit lowers this, to keep less than `MEMORY_BYTES`."""
         self.last_index = self.base_index if last_index is None else last_index
         self._tail_first = self._tail[0].index if self._tail else self.last_index + 1
         assert self._tail_first + len(self._tail) == self.last_index + 1
@@ -205,9 +207,10 @@ class Log:
 
     def evict(self, through: int) -> None:
         """Keep about `MEMORY_BYTES` of the entries up to `through`, which storage has too."""
-        if self._tail_bytes <= MEMORY_BYTES + EVICTED_BYTES:
+        excess = self._tail_bytes - min(MEMORY_BYTES, self.memory_bytes)
+        if excess <= EVICTED_BYTES:
             return
-        excess, last = self._tail_bytes - MEMORY_BYTES, self._tail_first - 1
+        last = self._tail_first - 1
         for entry in self._tail:
             if excess <= 0 or entry.index > through:
                 break
