@@ -21,6 +21,7 @@ from nefia.raft.effects import ConfigurationChanged, Notice
 from nefia.tls.keystore import write_file
 
 FILE_NAME = "members.json"
+"""The name is the version: another format needs another name, such as `members.2.json`."""
 FILE_MODE = 0o600
 MAX_COMPANIONS = 16
 

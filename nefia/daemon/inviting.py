@@ -46,6 +46,7 @@ from nefia.tls.certificates import NODE_LIFETIME, KeyPair, in_pem, private_key, 
 from nefia.tls.credentials import tls_files
 from nefia.tls.invitation import (
     EXCHANGE_SECONDS,
+    EXCHANGE_VERSION,
     JOIN,
     MAX_QUESTION_BYTES,
     WELCOME,
@@ -60,6 +61,7 @@ from nefia.tls.keystore import CA_KEY, KEY, MODES, read_file, read_secret, write
 from nefia.tls.openssl import ec, serialization
 
 FILE_NAME = "invitations.json"
+"""The name is the version: another format needs another name, such as `invitations.2.json`."""
 PORTS_ABOVE = 50
 """New machines are answered so far above the cluster's own port: 9750 for 9700."""
 GOOD_SECONDS = 3600.0
@@ -306,7 +308,7 @@ class Inviter:
     async def _answer(self, tls: trio.SSLStream[trio.SocketStream], proof: Proof) -> dict[str, Any]:
         """Raises NefiaError for who is not invited, and ValueError for what is no question."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
-        await _send(tls, {"presented": proof.presented, "port": port})
+        await _send(tls, {"version": EXCHANGE_VERSION, "presented": proof.presented, "port": port})
         question = Question.parse(await _receive_line(tls))
         said = (proof.leaf, question.request.encode(), question.address.encode())
         invitation = next(

@@ -26,7 +26,7 @@ from typing import Any
 
 from attrs import field, frozen
 
-from nefia.base.errors import InvalidArgument, TLSFailed
+from nefia.base.errors import InvalidArgument, NewerFormat, TLSFailed
 from nefia.tls.certificates import KeyPair, describe, in_pem, private_key, untrusted, why_no_node
 from nefia.tls.credentials import path_to_authority, trust_store
 from nefia.tls.openssl import crypto, ec, hashes, serialization, x509
@@ -38,6 +38,8 @@ MAX_GREETING_BYTES = 256 * 1024
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
 EXCHANGE_SECONDS = 15.0
 """From the first byte to the last."""
+EXCHANGE_VERSION = 1
+"""The member's greeting names it. A greeting of nefia 0.1.0 names none, and has version 1."""
 
 JOIN, WELCOME = b"join", b"welcome"
 """What is proved: a question and its answer."""
@@ -106,6 +108,16 @@ def require_authority(token: Token, leaf: bytes, presented: Sequence[bytes]) -> 
             f"who answers there is no member of the cluster that has invited this machine: its "
             f"certificate {why_not}",
             hint="the token was not shown to it. Is the address right, and is anybody in between?",
+        )
+
+
+def require_version(greeting: dict[str, Any]) -> None:
+    """Raise NewerFormat if the member speaks a later version of the exchange."""
+    if (version := int(greeting.get("version", 1))) > EXCHANGE_VERSION:
+        raise NewerFormat(
+            f"the inviting member speaks version {version} of the join exchange, and this nefia "
+            f"knows up to {EXCHANGE_VERSION}",
+            hint="install the version of nefia that the member runs, and run the line again",
         )
 
 

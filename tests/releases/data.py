@@ -1,0 +1,117 @@
+"""Reads the fixtures of a release, and checks today's code against what that release answered."""
+
+from __future__ import annotations
+
+import json
+import re
+import tarfile
+from contextlib import closing
+
+import msgspec
+
+from nefia.base.errors import NefiaError
+from nefia.node.proposals import Applier
+from nefia.state import wire
+from nefia.state.machine import Machine
+from nefia.storage import snapshot_saved
+from nefia.storage.log_files import DIRECTORY, LogFiles
+from tests.end_to_end.cluster import all_tasks
+from tests.releases import FIXTURES
+from tests.releases.record import TAIL_QUEUES
+
+ALL_BYTES = 1 << 30
+_INSTANT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+
+
+def unpack(release, directory):
+    with tarfile.open(FIXTURES / release / "cluster.tar.xz") as archive:
+        archive.extractall(directory, filter="data")
+
+
+def answers(release):
+    return json.loads((FIXTURES / release / "answers.json").read_text())
+
+
+def machine_of(snapshot):
+    with snapshot_saved.opened(snapshot) as (_, records):
+        return Machine.from_records(records)
+
+
+def records_of(machine):
+    return [record for _, record in machine.snapshot_records()]
+
+
+def stored_in(data_dir):
+    with closing(LogFiles(data_dir / DIRECTORY)) as log:
+        return log.load(ALL_BYTES)
+
+
+def replay(machine, entries):
+    """Apply those of `entries` that follow the machine's state."""
+    applier = Applier(machine, wire.FEATURES)
+    for entry in entries:
+        if entry.index > machine.applied_index:
+            assert applier.decoder.why_unknown(entry.index, entry.payload) == ""
+            applier.apply_to(machine, entry)
+    return machine
+
+
+def batch_byte(release):
+    """The type byte that the release's entries have in today's log."""
+    return wire.FORMAT3_BATCH_BYTE if release == "e82f0cb" else wire.BATCH_BYTE
+
+
+def check_stories(encoded, type_byte):
+    """Replay each story from the start, and from each state that the release wrote.
+
+    Returns how many states were compared.
+    """
+    compared = 0
+    for story in msgspec.msgpack.decode(encoded):
+        machines = [Machine()]
+        for index, (payload, written) in enumerate(story, 1):
+            changes = wire.decode_batch(type_byte + payload[1:]).changes
+            for machine in machines:
+                machine.apply(index, changes)
+            if written is not None:
+                expected = wire.RECORDS.decode_all(written)
+                resumed = Machine.from_records([("", record) for record in expected])
+                for machine in machines:
+                    assert records_of(machine) == expected, f"after entry {index}"
+                    assert machine.digest() == resumed.digest()
+                    compared += 1
+                machines[1:] = [resumed]
+    return compared
+
+
+def without_instants(value):
+    """Instants are shown as wall-clock time, which moves while the cluster is stopped."""
+    return json.loads(_INSTANT.sub("instant", json.dumps(value)))
+
+
+def check_listings(daemon, expected):
+    """The daemon lists the release's sessions and tasks, besides those of an uncommitted tail."""
+    tasks = [task for task in all_tasks(daemon) if task["queue"] not in TAIL_QUEUES]
+    sessions = daemon.call("session_list", consistency="local")["sessions"]
+    assert without_instants(tasks) == without_instants(expected["tasks"])
+    assert without_instants(sessions) == without_instants(expected["sessions"])
+
+
+def check_requests(leader, expected):
+    """Every request that is repeated under its id gets the answer that the release gave."""
+    for request in expected["requests"]:
+        try:
+            answer = leader.call(request["action"], **request["params"])
+        except NefiaError as error:
+            answer = {"error": error.code}
+        assert without_instants(answer) == without_instants(request["answer"]), request
+
+
+def check_tokens(leader, expected):
+    """Workers can finish what they claimed from the release."""
+    leased = [task for task in expected["tasks"] if task["state"] == "leased"]
+    assert leased
+    for task in leased:
+        assert (
+            leader.call("queue_ack", id=task["id"], token=task["token"])["task"]["state"] == "done"
+        )

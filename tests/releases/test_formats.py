@@ -1,0 +1,54 @@
+"""Each format has a version, so that older code says "newer" and never "corrupt"."""
+
+import json
+from io import BytesIO
+from typing import get_args
+
+import pytest
+
+from nefia.base.errors import NewerFormat
+from nefia.config import load
+from nefia.daemon.companions import known_peers
+from nefia.state import records
+from nefia.storage import snapshot_format
+from nefia.storage.snapshot_format import FORMAT_1_KINDS, KindSize, SnapshotInfo
+from nefia.tls.invitation import EXCHANGE_VERSION, require_version
+from tests.releases import data
+from tests.releases.record import cluster_of
+from tests.storage.snapshots_made import described
+
+
+@pytest.mark.parametrize("kind", records.KINDS)
+def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypatch):
+    info = SnapshotInfo(described(9), (KindSize("counters", 1, 9), KindSize(kind, 1, 9)), 0, b"")
+    metadata = snapshot_format.encode_metadata(info)
+    assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
+    monkeypatch.setattr(snapshot_format, "SNAPSHOT_FORMAT", 1)
+    if kind in FORMAT_1_KINDS:
+        assert json.loads(metadata.splitlines()[0])["format"] == 1
+        assert snapshot_format.read_metadata(BytesIO(metadata), "file") == info
+    else:
+        with pytest.raises(NewerFormat, match="has format 2"):
+            snapshot_format.read_metadata(BytesIO(metadata), "file")
+
+
+def test_a_request_record_holds_only_outcomes_of_format_1():
+    """Only the kinds of its records decide a snapshot's format, so a new outcome needs a kind."""
+    tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
+    assert tags == {1, 2, 3, 4, 5, 6, 10}
+
+
+def test_a_join_is_refused_if_the_member_speaks_a_newer_exchange():
+    require_version({})
+    require_version({"version": EXCHANGE_VERSION})
+    with pytest.raises(NewerFormat, match="version 2 of the join exchange"):
+        require_version({"version": 2})
+
+
+def test_the_members_file_of_the_previous_release_is_read(tmp_path):
+    data.unpack("c22b662", tmp_path)
+    first, *others = cluster_of("c22b662", tmp_path).daemons
+    config = load(first.config, state_dir=str(first.state_dir), environ={}, is_root=False)
+    assert [(peer.id, peer.address) for peer in known_peers(config)] == [
+        (other.node_id, other.address) for other in others
+    ]
