@@ -91,7 +91,7 @@ class LeaderServices:
         """Have it stopped and started again. Raises NotFound and ServiceFailed."""
         raise _none_configured()
 
-    async def reload(self, name: str) -> None:
+    async def reload(self, name: str) -> str | None:
         """Have it take up its files anew. Raises NotFound and ServiceFailed."""
         raise _none_configured()
 

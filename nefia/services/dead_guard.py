@@ -6,6 +6,7 @@ makes way for another after a second.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -14,7 +15,12 @@ import structlog
 
 from nefia.config import ServiceConfig
 from nefia.config.services import AddressConfig
-from nefia.services.guard.children import MAX_KILL_PASSES, guard_mark, kill_marked
+from nefia.services.guard.children import (
+    MAX_KILL_PASSES,
+    guard_mark,
+    kill_leftovers,
+    recorded_cgroup,
+)
 from nefia.services.guard.kinds import cleaning_of
 
 _log = structlog.get_logger("nefia.services.guard")
@@ -24,6 +30,7 @@ def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
     """Floating addresses and processes, each whatever becomes of the others. Blocks.
 
     A tunnel falls silent by its lease in the kernel; its link tells the next guard to run PostDown.
+    A unit of systemd is killed by its fence unit.
     """
     steps = [partial(_remove, each) for each in services if isinstance(each, AddressConfig)]
     steps.append(partial(_kill_processes, state_dir))
@@ -39,7 +46,9 @@ def _remove(address: AddressConfig) -> None:
 
 
 def _kill_processes(state_dir: Path) -> None:
-    mark = guard_mark(state_dir)
+    mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
+    if group is not None and not os.access(group, os.W_OK):
+        group = None  # It is gone, or this is a sandboxed unit, and then systemd empties it.
     for _ in range(MAX_KILL_PASSES):
-        if not kill_marked(mark):
+        if not kill_leftovers(mark, group):
             return

@@ -23,8 +23,10 @@ from msgspec.structs import replace
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
-from nefia.config.services import AddressConfig, ProgramBase, WireguardConfig
+from nefia.config.services import AddressConfig, HookConfig, ProgramBase, WireguardConfig
+from nefia.config.systemd import SystemdConfig
 from nefia.config.wg_quick import read_hub
+from nefia.services import fencing, units
 from nefia.services.dead_guard import fence_after
 from nefia.services.guard.children import still_runs
 from nefia.services.guard.ipc import (
@@ -53,7 +55,7 @@ from nefia.services.guard.ipc import (
     ToGuard,
 )
 from nefia.services.guard.kinds import cleaning_of, to_section
-from nefia.services.guard.tenure import FENCE_AT
+from nefia.services.guard.tenure import FENCE_AT, FORCE_TAKES
 from nefia.services.guard_connection import GuardConnection, connect_guard, start_guard
 from nefia.services.interface import Tenure
 from nefia.services.tunnel.script import facts_of
@@ -75,8 +77,6 @@ LOOK_SECONDS = 3.0
 """How often it is looked whether what a service has brought up is still there."""
 MAX_READS = 2
 """Threads that may wait for a tunnel's file on a hung disk, each left by an attempt to start."""
-FORCE_TAKES = 0.25
-"""Which part of the stop budget a guard has for its force. The rest is for this daemon's own."""
 HEARING_SECONDS = 0.02
 """What the daemon needs to hear what has been said to it."""
 
@@ -95,7 +95,8 @@ class GuardClient:
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.lease_end = -math.inf
-        self._sections = _sections(services)
+        self._configs = services
+        self.units = units.Units(state_dir, self._units)
         self._state_dir = state_dir
         self._clock = clock
         self._environment = environment
@@ -114,6 +115,10 @@ class GuardClient:
         self._services: dict[str, ExternalService] = {}
         self.started: dict[str, ServiceConfig] = {}
         """By name, what the guard was asked to run since it last said that nothing does."""
+        self.undemoted: dict[str, Start] = {}
+        """By name, the hooks that the present guard has started and not stopped."""
+        self._unfinished: tuple[Start, ...] = ()
+        """Those of a guard that has died, until another one has run their `on_demote`."""
         self._is_fenced = True
         """Not so from the beginning of a tenure until the guard says that it is."""
         self._stop_budget = 0.0
@@ -175,12 +180,14 @@ class GuardClient:
         return self._loss
 
     def service(self, config: ServiceConfig) -> ExternalService:
-        service = self._services[config.name] = ExternalService(config, self)
+        kind = UnitService if isinstance(config, SystemdConfig) else ExternalService
+        service = self._services[config.name] = kind(config, self)
         return service
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Other services than before: leftovers of these are removed once nothing runs."""
-        self._sections = _sections(services)
+        self._configs = services
+        self.units.reconfigured()
         if self._connection is not None:
             self._configure(self._connection)
 
@@ -201,6 +208,11 @@ class GuardClient:
         if self._connection is not None:
             self._connection.send(message)
 
+    def _units(self) -> set[str]:
+        """One that still runs keeps its gate, even if a reload has taken it out of the file."""
+        services = (*self._configs, *self.started.values())
+        return {each.unit for each in services if isinstance(each, SystemdConfig)}
+
     # One guard after the other.
 
     async def run(self) -> None:
@@ -216,7 +228,9 @@ class GuardClient:
                 self._lose(error)
                 self._silence, self._silent_until, self._is_fenced = None, math.inf, True
                 pid, self._pid = self._pid, None
+                undemoted, self.undemoted = self.undemoted, {}
                 if pid is not None and not still_runs(pid):
+                    self._unfinished += tuple(undemoted.values())
                     await self._fence_after_it()
                 if not had_one:
                     await sleep(self._clock, RETRY_SECONDS)
@@ -294,7 +308,11 @@ class GuardClient:
             self._clock.move_deadline(self._silence, when)
 
     def _configure(self, connection: GuardConnection) -> None:
-        connection.send(Configure(self._until_over(connection.next_seq()), self._sections))
+        seq = self._until_over(connection.next_seq())
+        try:
+            connection.send(Configure(seq, _sections(self._configs), self._unfinished))
+        except GuardMessageMalformed as error:
+            connection.close(f"the services of nefia.yaml are too large: {error.message}")
 
     def _until_over(self, seq: int) -> int:
         """From here on only the `Over` that comes of this `seq` says that nothing runs."""
@@ -333,7 +351,9 @@ class GuardClient:
             case Pledged(pledge):
                 self._pledge, self._is_fenced = pledge, False
             case Over(seq):
+                self.undemoted.clear()
                 if seq == self._over_seq and self._loss is None:
+                    self._unfinished = ()
                     self.started.clear()
                     self._over.set()
                     self._set_available(True)
@@ -345,8 +365,8 @@ class GuardClient:
             case Fenced():
                 self._is_fenced = True
                 self._expect_word_by(math.inf)
-            case Statuses(services):
-                self._heed_statuses(services)
+            case Statuses():
+                self._heed_statuses(message)
             case _:
                 raise AssertionError(f"answers are not for here: {message}")
 
@@ -359,11 +379,14 @@ class GuardClient:
         if leaving:
             self._lose(GuardLost(f"the guard ends: {reason}"))
 
-    def _heed_statuses(self, services: Mapping[str, dict[str, Any]]) -> None:
+    def _heed_statuses(self, statuses: Statuses) -> None:
         if self._is_fenced:
             self._expect_word_by(math.inf)  # else the end of the lease says by when
-        for name in services.keys() & self._services.keys():
-            self._services[name].shown = services[name]
+        for name, detail in statuses.services.items():
+            if service := self._services.get(name):
+                kind = service.config.kind
+                fences = fencing.describe(kind, detail, statuses.means, self._stop_budget)
+                service.shown = fences | detail
 
     def _lease_held(self, lease_end: float) -> None:
         self.lease_end = lease_end
@@ -387,18 +410,25 @@ class ExternalService:
         self.shown = {}
         self._failed = trio.Event()
         self.started_with = self._guard.started[self.config.name] = self.config
-        section = to_section(self.config)
-        environment = tenure.environment("leader")
         try:
-            hub = await self._hub_facts()
-            account = await self._account()
-            error = await self._guard.ask(
-                lambda seq: Start(seq, section, environment, hub, account)
-            )
-        except (GuardLost, GuardMessageMalformed, InvalidConfiguration) as failure:
+            start = Start(0, to_section(self.config), tenure.environment("leader"))
+            start = replace(start, hub=await self._hub_facts(), account=await self._account())
+            error = await self._start(start)
+        except (GuardLost, GuardMessageMalformed, InvalidConfiguration, ServiceFailed) as failure:
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
+        self._guard.tell(Ask(self.config.name))
+
+    async def _start(self, start: Start) -> str:
+        """Why it did not start; empty if it did."""
+
+        def numbered(seq: int) -> Start:
+            if isinstance(self.started_with, HookConfig):
+                self._guard.undemoted[self.config.name] = start
+            return replace(start, seq=seq)
+
+        return await self._guard.ask(numbered)
 
     async def finish(self) -> None:
         """Have the guard run the rest of the start. Raises ServiceFailed."""
@@ -450,6 +480,7 @@ class ExternalService:
     async def stop(self, reason: str) -> None:
         try:
             await self._guard.ask(lambda seq: Stop(seq, self.config.name, reason))
+            self._guard.undemoted.pop(self.config.name, None)
         except GuardLost:
             await self._guard.over()  # which it does without being asked, or the next one does
 
@@ -459,13 +490,17 @@ class ExternalService:
     def take(self, config: ServiceConfig) -> None:
         self.config = config
 
-    async def reload(self) -> None:
+    async def reload(self) -> str | None:
         if self.config != self.started_with:
             raise ServiceFailed(
                 f"{self.config.name} runs with the settings that it was started with; those in "
                 "nefia.yaml are others",
                 hint=f"run `nefia service restart {self.config.name}`",
             )
+        return await self._reload()
+
+    async def _reload(self) -> str | None:
+        return f"a service of kind {self.config.kind} has nothing to reload"
 
     def status(self) -> dict[str, Any]:
         return self.shown
@@ -473,6 +508,27 @@ class ExternalService:
     def has_failed(self, detail: str) -> None:
         self._detail = detail
         self._failed.set()
+
+
+class UnitService(ExternalService):
+    """A unit of systemd. The guard starts and ends it; the daemon asks systemd how it is."""
+
+    @property
+    def _unit(self) -> str:
+        assert isinstance(self.started_with, SystemdConfig)
+        return self.started_with.unit
+
+    async def _start(self, start: Start) -> str:
+        triggers = await self._guard.units.prepare(self._unit)
+        error = await super()._start(replace(start, triggers=triggers))
+        # systemctl reports success for a start that a condition has skipped.
+        return error or (await units.why_ended(self._unit))[0]
+
+    async def _look_after_it(self) -> None:
+        self.has_failed(await self._guard.units.end_of(self._unit))
+
+    async def _reload(self) -> str | None:
+        return await units.reload(self._unit)
 
 
 def is_gone(service: ServiceConfig) -> bool:
@@ -499,6 +555,7 @@ async def open_guard(
     client = GuardClient(services, state_dir, clock, environment or {})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.run)
+        nursery.start_soon(client.units.run, clock)
         yield client
         nursery.cancel_scope.cancel()
 

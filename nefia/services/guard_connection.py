@@ -33,7 +33,7 @@ from nefia.services.guard.ipc import (
 
 HELLO_SECONDS = PATIENCE_SECONDS + 10.0
 """A guard says hello once the one before it has ended."""
-MAX_WAITING = 128
+MAX_WAITING = 512
 """Messages that the guard has not taken yet. It takes them at once, unless it is stopped."""
 
 

@@ -91,8 +91,11 @@ class Service(Protocol):
     def take(self, config: ServiceConfig) -> None:
         """Another configuration of the same name and kind: for its next `reload` or `start`."""
 
-    async def reload(self) -> None:
-        """Take up changed files without an interruption. Raises ServiceFailed."""
+    async def reload(self) -> str | None:
+        """Take up changed files without an interruption. Raises ServiceFailed.
+
+        Returns None, or the reason why it has done nothing.
+        """
 
     def status(self) -> dict[str, Any]:
         """What its kind has to show besides its state, for status and `service list`."""

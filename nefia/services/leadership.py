@@ -166,8 +166,8 @@ class Leadership(LeaderServices):
     def restart(self, name: str) -> None:
         self.supervisor.restart(name)
 
-    async def reload(self, name: str) -> None:
-        await self.supervisor.reload(name)
+    async def reload(self, name: str) -> str | None:
+        return await self.supervisor.reload(name)
 
     async def reconfigure(
         self, configs: Sequence[ServiceConfig], make: Callable[[ServiceConfig], Service]
@@ -190,8 +190,8 @@ class Leadership(LeaderServices):
             each.service.take(config)
             if each.state is ServiceState.RUNNING:
                 try:
-                    await each.service.reload()
-                    _log.info("service_reloaded", service=each.name)
+                    if await each.service.reload() is None:
+                        _log.info("service_reloaded", service=each.name)
                 except ServiceFailed as error:
                     why = {"error": error.message, "hint": error.hint}
                     _log.error("service_not_reloaded", service=each.name, **why)

@@ -125,8 +125,8 @@ class Program:
     def take(self, config: ServiceConfig) -> None:
         raise AssertionError("nefia.yaml says nothing about it")
 
-    async def reload(self) -> None:
-        pass
+    async def reload(self) -> str | None:
+        return "a program's own service has nothing to reload"
 
     def status(self) -> dict[str, Any]:
         return {}

@@ -134,12 +134,12 @@ class Supervisor:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         each.restart.set()
 
-    async def reload(self, name: str) -> None:
-        """Have a running service take up its files anew. Raises NotFound and ServiceFailed."""
+    async def reload(self, name: str) -> str | None:
+        """Reload a running service, as `Service.reload` does. Raises NotFound and ServiceFailed."""
         each = self.find(name)
         if each.state is not ServiceState.RUNNING:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
-        await each.service.reload()
+        return await each.service.reload()
 
     # Running.
 

@@ -41,20 +41,20 @@ MUTANTS = {
     ),
     "the guard does not act at the end of the lease": Mutant(
         "nefia/services/guard/tenure.py",
-        "if tenure and not tenure.has_ended and now >= tenure.lease_end:",
-        "if False:",
+        "tenure.lease_end = self._lives.lease_end = lease_end",
+        "tenure.lease_end = self._lives.lease_end = lease_end + 60",
         "freeze",
     ),
     "the guard uses no force": Mutant(
-        "nefia/services/guard/children.py",
-        "os.kill(pid, number)",
-        "os.kill(pid, 0 if number == signal.SIGKILL else number)",
+        "nefia/services/guard/tenure.py",
+        "FENCE_AT = 0.5",
+        "FENCE_AT = 50",
         "kill_stubborn",
     ),
     "nobody sweeps behind a killed guard": Mutant(
         "nefia/services/guard/children.py",
-        "left = marked(mark)",
-        "left: list[int] = []",
+        "    if group is not None and cgroups.is_populated(group):",
+        "    return False\n    if False:",
         "guard",
     ),
 }

@@ -13,6 +13,7 @@ from nefia.config.services import AddressConfig
 from nefia.services import dead_guard
 from nefia.services.guard import address
 from nefia.services.guard.children import guard_mark
+from nefia.services.guard.ipc import LOCK_NAME
 
 
 def test_without_a_netlink_socket_all_else_is_still_tried(
@@ -23,7 +24,8 @@ def test_without_a_netlink_socket_all_else_is_still_tried(
 
     killed: list[object] = []
     monkeypatch.setattr(address, "Netlink", no_socket)
-    monkeypatch.setattr(dead_guard, "kill_marked", killed.append)
+    monkeypatch.setattr(dead_guard, "kill_leftovers", lambda mark, group: killed.append(mark))
+    (tmp_path / LOCK_NAME).touch()
     floating = [
         AddressConfig(name=f"ip{host}", address=f"192.0.2.{host}/32", interface="lo")
         for host in (1, 2)

@@ -26,9 +26,16 @@ import msgspec
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
-from nefia.services.guard.children import exiting, guard_mark, kill_marked
-from nefia.services.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, Section
-from nefia.services.guard.kernel import become_subreaper, become_urgent, lock_memory
+from nefia.services.guard import cgroups, systemd
+from nefia.services.guard.children import (
+    Children,
+    exiting,
+    guard_mark,
+    kill_leftovers,
+    recorded_cgroup,
+)
+from nefia.services.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, Means, Section
+from nefia.services.guard.kernel import become_subreaper, become_urgent, lock_memory, try_timers
 from nefia.services.guard.kinds import from_section
 from nefia.services.guard.logger import GuardLog
 from nefia.services.guard.loop import GuardLoop
@@ -64,12 +71,15 @@ def main(arguments: Sequence[str]) -> int:
     log = GuardLog(os.environ)
     try:
         lock = _prepare(state_dir, log, connection)
+        try_timers()
+        children, no_cgroup = _children(guard_mark(state_dir), lock, log)
     except (NotAlone, OSError) as error:
         log.warning("guard_ends", reason=str(error))
         return EXIT_FAILED
     _settle_in(log)
     listener = None if connection else _listen(state_dir / SOCKET_NAME)
-    guard = GuardLoop(guard_mark(state_dir), log, listener=listener, connection=connection)
+    means = Means(no_cgroup, systemd.own_unit())
+    guard = GuardLoop(children, means, log, listener=listener, connection=connection)
     guard.clean(services)
     log.info("guard_ready", pid=os.getpid())
     if listener is not None:
@@ -110,18 +120,34 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
         return False
 
     _wait_until(is_alone, "another guard of this directory still runs", log, connection)
-    mark = guard_mark(state_dir)
-    awaits_exits_until = time.monotonic() + EXIT_SECONDS
+    mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
+    # A cgroup counts the processes that exit too.
+    awaits_exits_until = time.monotonic() + (0 if group else EXIT_SECONDS)
 
     def is_swept() -> bool:
-        left = kill_marked(mark)
+        left = kill_leftovers(mark, group)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
     # On a busy machine some process or other exits all the time: that is worth no warning.
     trouble = "processes that an earlier guard left do not end"
     _wait_until(is_swept, trouble, log, connection, quiet_seconds=EXIT_SECONDS)
+    if group is not None:
+        cgroups.remove(group)
     become_subreaper()
     return lock
+
+
+def _children(mark: str, lock: int, log: GuardLog) -> tuple[Children, str]:
+    """With cgroups if it can have them; the text says why not. Raises OSError."""
+    os.ftruncate(lock, 0)
+    try:
+        groups = cgroups.ServiceGroups(mark)
+    except OSError as error:
+        log.info("no_cgroup", reason=str(error))
+        return Children(mark), str(error)
+    with suppress(OSError):  # With a full disk, the next guard searches /proc.
+        os.write(lock, os.fsencode(groups.directory))  # See `recorded_cgroup`.
+    return Children(mark, groups), ""
 
 
 def _wait_until(

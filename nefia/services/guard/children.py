@@ -1,9 +1,13 @@
 """The guard's descendants: begun, found however they detached, and ended.
 
+Each service runs in a cgroup of its own (`cgroups`). /proc is searched for the processes that are
+in none: all of them where the guard can have no cgroups, otherwise those that have moved
+themselves out, as `su` does through pam_systemd.
+
 The guard is child subreaper: what outlives its parent becomes the guard's own child, so all that
-its services ever begin stays below it. Which service a process belongs to shows by its parent, by
-its session, or by what it was found to be before; for an orphan that was never seen, by a variable
-in its environment.
+its services ever begin stays below it. In /proc, which service a process belongs to shows by its
+parent, by its session, or by what it was found to be before; for an orphan that was never seen, by
+a variable in its environment.
 """
 
 from __future__ import annotations
@@ -18,8 +22,9 @@ from typing import NoReturn
 from attrs import define, field, frozen
 
 from nefia.base.system import signal_name
-from nefia.services.guard import INHERITED
-from nefia.services.guard.ipc import Account
+from nefia.services.guard import INHERITED, cgroups
+from nefia.services.guard.cgroups import ServiceGroups
+from nefia.services.guard.ipc import LOCK_NAME, Account
 from nefia.services.guard.kernel import Tether, boottime, die_with
 from nefia.services.guard.plan import Spawn
 
@@ -93,10 +98,11 @@ class Child:
 
 
 class Children:
-    """`mark` is this guard's, from `guard_mark`."""
+    """`mark` is this guard's, from `guard_mark`. `groups` is None if it can have no cgroups."""
 
-    def __init__(self, mark: str) -> None:
+    def __init__(self, mark: str, groups: ServiceGroups | None = None) -> None:
         self._mark = mark
+        self._groups = groups
         self._pid = os.getpid()
         self.by_pid: dict[int, Child] = {}
         self._known: dict[tuple[int, int], int] = {}
@@ -113,6 +119,7 @@ class Children:
         for group in self._tethers.keys() - self.by_pid.keys():
             if _is_empty(group):
                 self._tethers.pop(group).close()
+        cgroup = self._groups.make(spawn.run, spawn.service) if self._groups else None
         output_read, output_write = os.pipe()
         exec_read, exec_write = os.pipe()
         tether = Tether()
@@ -127,7 +134,13 @@ class Children:
             pid = os.fork()
             if pid == 0:
                 _execute(
-                    spawn, environment, self._pid, tether, output=output_write, execed=exec_write
+                    spawn,
+                    environment,
+                    self._pid,
+                    tether,
+                    cgroup=cgroup,
+                    output=output_write,
+                    execed=exec_write,
                 )
         except OSError:
             tether.close()
@@ -167,18 +180,24 @@ class Children:
 
     def send(self, number: signal.Signals, run: int) -> None:
         """To all processes of a run, once."""
-        for process in self._of_run(run):
-            _signal(process.pid, number)
+        outside = {process.pid for process in self._of_run(run)}
+        for pid in outside.union(self._groups.members(run) if self._groups else ()):
+            _signal(pid, number)
 
     def kill(self, run: int) -> None:
+        # /proc comes first here and below: a new command moves from there into its cgroup.
         for pid in _with_groups(self._of_run(run)):
             _signal(pid, signal.SIGKILL)
+        if self._groups:
+            self._groups.kill(run)
 
     def kill_all(self) -> None:
         # What they belong to does not matter here, and to find it out might take long.
         killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
         for pid in killed:
             _signal(pid, signal.SIGKILL)
+        if self._groups:
+            self._groups.kill_all()
         for _ in range(MAX_KILL_PASSES):
             new = _with_groups(list(self._descendants())) - killed
             if not new:
@@ -190,7 +209,9 @@ class Children:
 
     def census(self) -> tuple[frozenset[int], bool]:
         """The runs that have a process, and whether there is one of none."""
-        runs = self._attributed().values()
+        runs = set(self._attributed().values())
+        if self._groups:
+            runs |= self._groups.populated(keep={each.spawn.run for each in self.by_pid.values()})
         # /proc misses who is forked while it is read: that nobody is left, only the kernel knows.
         strangers = None in runs if runs else has_children()
         return frozenset(run for run in runs if run is not None), strangers
@@ -201,7 +222,7 @@ class Children:
         return [process for process, of in self._targets.items() if of == run]
 
     def _descendants(self) -> Iterator[_Process]:
-        """All that live, parents before their children."""
+        """All that live outside of the services' cgroups, parents before their children."""
         children_of = _children_of if _LISTS_CHILDREN else _children_by_scan()
         seen = {self._pid}
         parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
@@ -210,6 +231,8 @@ class Children:
                 # Reaped since it was listed, it has no parent and no group, or is a stranger.
                 if process.parent in seen and process.pid not in seen:
                     seen.add(process.pid)
+                    if self._groups and self._groups.holds(process.pid):
+                        continue
                     if not process.has_ended:
                         parents.append(process.pid)
                     yield process
@@ -251,16 +274,32 @@ def guard_mark(state_dir: Path) -> str:
     return f"{status.st_dev:x}:{status.st_ino:x}"
 
 
-def marked(mark: str) -> list[int]:
-    """Processes that a guard of this mark has left, wherever they are now."""
-    pids = (process.pid for process in _processes() if not process.has_ended)
+def recorded_cgroup(state_dir: Path) -> Path | None:
+    """The cgroup of the last guard's services, which it has written into the lock file. The next
+    guard may run in another cgroup. None if it had none. Raises OSError."""
+    group = Path(os.fsdecode((state_dir / LOCK_NAME).read_bytes()))
+    return group if group.name == cgroups.name_for(guard_mark(state_dir)) else None
+
+
+def marked(mark: str, *, skips_hung: bool = False) -> list[int]:
+    """Processes that a guard of this mark has left, wherever they are now.
+
+    To read the environment of a process that hangs in the kernel may take for ever.
+    """
+    pids = (p.pid for p in _processes() if not (p.has_ended or (skips_hung and p.hangs)))
     own = os.getpid()
     return [pid for pid in pids if pid != own and mark_of(pid).rpartition("/")[0] == mark]
 
 
-def kill_marked(mark: str) -> bool:
-    """Whether there were any."""
-    left = marked(mark)
+def kill_leftovers(mark: str, group: Path | None) -> bool:
+    """Kill the processes that a dead guard has left; returns whether there were any.
+
+    `group`: see `recorded_cgroup`. Raises OSError.
+    """
+    if group is not None and cgroups.is_populated(group):
+        cgroups.kill(group)
+        return True
+    left = marked(mark, skips_hung=group is not None)
     for pid in left:
         _signal(pid, signal.SIGKILL)
     return bool(left)
@@ -401,6 +440,7 @@ def _execute(
     parent: int,
     tether: Tether,
     *,
+    cgroup: Path | None,
     output: int,
     execed: int,
 ) -> NoReturn:
@@ -408,6 +448,9 @@ def _execute(
     try:
         os.setsid()
         tether.tie()
+        if cgroup is not None:
+            with suppress(OSError):  # Then it is found in /proc.
+                cgroups.join(cgroup)
         if spawn.account is not None:
             os.fchown(output, spawn.account.uid, -1)  # so that it may open /dev/stdout
             _become(spawn.account)

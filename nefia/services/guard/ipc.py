@@ -46,11 +46,13 @@ class _Message(Struct, frozen=True, tag_field="is", forbid_unknown_fields=True, 
 class Configure(_Message, frozen=True, tag="configure"):
     """The services that may come: what an earlier guard left of them is removed, then `Over`.
 
-    Waits for a tenure that is still being ended.
+    Waits for a tenure that is still being ended. `unfinished` are the hooks that a guard has
+    started and died without demoting: this one runs their `on_demote`.
     """
 
     seq: int
     services: list[Section]
+    unfinished: tuple[Start, ...] = ()
 
 
 class Begin(_Message, frozen=True, tag="begin"):
@@ -104,7 +106,8 @@ class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 class Start(_Message, frozen=True, tag="start"):
     """Answered when it is ready or has failed to start.
 
-    `hub` is there for a tunnel, and `account` for a `command` or `hook`.
+    `hub` is there for a tunnel, and `account` for a `command` or `hook`. `triggers` are the socket,
+    path and timer units of a `systemd` service that have failed at its start gate: they start too.
     """
 
     seq: int
@@ -112,6 +115,7 @@ class Start(_Message, frozen=True, tag="start"):
     environment: dict[str, str]
     hub: HubFacts | None = None
     account: Account | None = None
+    triggers: tuple[str, ...] = ()
 
 
 class Finish(_Message, frozen=True, tag="finish"):
@@ -135,7 +139,9 @@ class Fence(_Message, frozen=True, tag="fence"):
 
 
 class Ask(_Message, frozen=True, tag="ask"):
-    """For the status of the services that run."""
+    """For the status of the services that run: of the one with this name, or of all."""
+
+    name: str = ""
 
 
 ToGuard: TypeAlias = (
@@ -198,10 +204,20 @@ class Over(_Message, frozen=True, tag="over"):
     seq: int
 
 
+class Means(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """What a guard has on this machine to end processes with."""
+
+    no_cgroup: str = ""
+    """Why its services have no cgroups; empty if they have."""
+    unit: str = ""
+    """The unit of systemd whose main process it is; empty if there is none."""
+
+
 class Statuses(_Message, frozen=True, tag="statuses"):
     """By service, what its kind has to show."""
 
     services: dict[str, Section]
+    means: Means = Means()
 
 
 FromGuard: TypeAlias = (

@@ -6,6 +6,7 @@ import ctypes
 import fcntl
 import math
 import os
+import select
 import signal
 import struct
 import time
@@ -24,10 +25,22 @@ _SCHED_RESET_ON_FORK = 0x40000000
 
 URGENT_NICENESS = -20
 NANOSECONDS = 1_000_000_000
-_ITIMERSPEC = struct.Struct("qqqq")
-_SIGEVENT = struct.Struct("Pii48x")
+TRIAL_SECONDS = 0.001
+TRIAL_PATIENCE_SECONDS = 2.0
+"""A timer that has not fired so long after its time never will."""
+
+_SIGEVENT_HEAD, _SIGEVENT_BYTES = struct.Struct("Pii"), 64
 
 _libc = ctypes.CDLL(None, use_errno=True)
+
+# On 32-bit machines the plain names take times as `long`. glibc from 2.34 and musl from 1.2 also
+# have functions for 64-bit times, and musl gives those out under the plain names too.
+if hasattr(_libc, "__timer_settime64"):
+    _ITIMERSPEC = struct.Struct("qqqq")
+    _timer_settime, _timerfd_settime = _libc.__timer_settime64, _libc.__timerfd_settime64
+else:
+    _ITIMERSPEC = struct.Struct("llll")
+    _timer_settime, _timerfd_settime = _libc.timer_settime, _libc.timerfd_settime
 
 
 def boottime() -> float:
@@ -47,7 +60,7 @@ class BootTimer:
         if when == self._set_to:
             return
         self._set_to = when
-        checked(_libc.timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
+        checked(_timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
 
     def clear(self) -> None:
         """To be called once `fd` was readable."""
@@ -65,12 +78,12 @@ class KillTimer:
 
     def __init__(self) -> None:
         self._timer = ctypes.c_void_p()
-        event = _SIGEVENT.pack(0, signal.SIGKILL, _SIGEV_SIGNAL)
+        event = _SIGEVENT_HEAD.pack(0, signal.SIGKILL, _SIGEV_SIGNAL).ljust(_SIGEVENT_BYTES, b"\0")
         checked(_libc.timer_create(time.CLOCK_BOOTTIME, event, ctypes.byref(self._timer)))
 
     def set(self, when: float) -> None:
         """Infinity: never."""
-        checked(_libc.timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
+        checked(_timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
 
     def close(self) -> None:
         checked(_libc.timer_delete(self._timer))
@@ -80,6 +93,28 @@ def _once_at(when: float) -> bytes:
     # 0 would mean never.
     at = 0 if when == math.inf else math.ceil(max(when * NANOSECONDS, 1))
     return _ITIMERSPEC.pack(0, 0, *divmod(at, NANOSECONDS))
+
+
+def try_timers() -> None:
+    """Prove that both kinds of timer fire, since every promise rests on them. Raises OSError."""
+    timer = BootTimer()
+    try:
+        timer.set(boottime() + TRIAL_SECONDS)
+        poll = select.poll()
+        poll.register(timer.fd, select.POLLIN)
+        if not poll.poll(TRIAL_PATIENCE_SECONDS * 1000):
+            raise OSError("the timer for the end of the lease does not fire on this machine")
+    finally:
+        os.close(timer.fd)
+    pid = os.fork()
+    if pid == 0:
+        try:
+            KillTimer().set(boottime() + TRIAL_SECONDS)
+            time.sleep(TRIAL_PATIENCE_SECONDS)
+        finally:
+            os._exit(0)
+    if os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) != -signal.SIGKILL:
+        raise OSError("the timer that kills a frozen guard does not fire on this machine")
 
 
 def become_subreaper() -> None:

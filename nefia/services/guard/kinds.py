@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
+from attrs import evolve, fields
 
 from nefia.config import ServiceConfig
 from nefia.config.reactor import ReactorConfig
 from nefia.config.schema import KINDS
 from nefia.config.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
-from nefia.services.guard import address, wireguard
-from nefia.services.guard.ipc import Account, GuardMessageMalformed, HubFacts, Section
+from nefia.config.systemd import SystemdConfig
+from nefia.services.guard import REASON, address, systemd, wireguard
+from nefia.services.guard.ipc import Account, GuardMessageMalformed, HubFacts, Section, Start
 from nefia.services.guard.plan import Plan, Run
 
 
 def to_section(config: ServiceConfig) -> Section:
+    """Without the keys that have their defaults, so that all services fit into one message."""
     section: Section = msgspec.to_builtins(config, enc_hook=str)
+    for each in fields(type(config)):
+        if each.name != "kind" and getattr(config, each.name) == each.default:
+            del section[each.name]
     return section
 
 
@@ -37,9 +44,14 @@ def _decoded(kind: type, value: Any) -> Any:
 
 
 def plan_of(
-    config: ServiceConfig, hub: HubFacts | None = None, account: Account | None = None
+    config: ServiceConfig,
+    hub: HubFacts | None = None,
+    account: Account | None = None,
+    *,
+    environment: Mapping[str, str] | None = None,
+    triggers: Sequence[str] = (),
 ) -> Plan:
-    """`hub` and `account`: see `Start`. Reads no file: the guard never waits for a disk (SPEC 9).
+    """For the arguments see `Start`. Reads no file: the guard never waits for a disk (SPEC 9).
 
     Raises OSError where the plan cannot be made.
     """
@@ -53,6 +65,8 @@ def plan_of(
             return wireguard.plan_of(config, hub or HubFacts())
         case AddressConfig():
             return address.plan_of(config)
+        case SystemdConfig():
+            return systemd.plan_of(config, {**(environment or {}), **dict(config.env)}, triggers)
         case ReactorConfig():
             raise AssertionError("the daemon's own kind never comes here")
 
@@ -61,7 +75,27 @@ def cleaning_of(config: ServiceConfig) -> Plan:
     """As `plan_of`, but for its leftovers alone, for which nothing else has to be known."""
     if isinstance(config, WireguardConfig):
         return wireguard.removal_of(config)
+    if isinstance(config, SystemdConfig):
+        return systemd.removal_of(config)
     return plan_of(config)
+
+
+def with_env(plan: Plan, config: ServiceConfig) -> Plan:
+    """The plan with the service's `env`. A unit gets that itself, not its systemctl."""
+    return plan if isinstance(config, SystemdConfig) else evolve(plan, environment=dict(config.env))
+
+
+def demotion_of(start: Start) -> tuple[str, Plan]:
+    """The name of a hook that a dead guard has started, and its clean-up as leftovers.
+
+    Raises GuardMessageMalformed.
+    """
+    config = from_section(start.service)
+    if not isinstance(config, HookConfig):
+        raise GuardMessageMalformed(f"{config.name} is no hook")
+    environment = {**start.environment, REASON: "its guard has died", **dict(config.env)}
+    plan = Plan(leftovers=_runs(config.on_demote), account=start.account, environment=environment)
+    return config.name, plan
 
 
 def _runs(argv: tuple[str, ...]) -> tuple[Run, ...]:

@@ -35,7 +35,7 @@ from nefia.services.guard.plan import (
     Terminate,
 )
 
-MAX_SERVICES = 32
+MAX_SERVICES = 128
 MAX_STOPS_WAITING = 4
 """Requests that may wait for the end of one service."""
 
@@ -280,7 +280,9 @@ class Lives:
         return next((life for life in self._lives.values() if life.owns(number)), None)
 
     def _add(self, order: StartOrder, phase: Phase) -> Life:
-        life = Life(next(self._numbers), order, phase, dict(order.environment))
+        life = Life(
+            next(self._numbers), order, phase, {**order.environment, **order.plan.environment}
+        )
         self._lives[order.name] = life
         return life
 

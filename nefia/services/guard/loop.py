@@ -18,6 +18,7 @@ from typing import Any, assert_never
 from nefia.base.errors import NefiaError
 from nefia.base.pledge import SECRET_BYTES
 from nefia.config import ServiceConfig
+from nefia.services.guard import sandbox
 from nefia.services.guard.children import CLOSED, Child, Children
 from nefia.services.guard.herald import Herald, has_ended, process_behind
 from nefia.services.guard.ipc import (
@@ -33,6 +34,7 @@ from nefia.services.guard.ipc import (
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
+    Means,
     Recipients,
     Renew,
     Start,
@@ -42,8 +44,8 @@ from nefia.services.guard.ipc import (
     decode_to_guard,
     encode,
 )
-from nefia.services.guard.kernel import BootTimer, boottime
-from nefia.services.guard.kinds import cleaning_of, from_section, plan_of
+from nefia.services.guard.kernel import BootTimer, KillTimer, boottime
+from nefia.services.guard.kinds import cleaning_of, demotion_of, from_section, plan_of, with_env
 from nefia.services.guard.lives import StartOrder
 from nefia.services.guard.logger import GuardLog
 from nefia.services.guard.plan import (
@@ -58,6 +60,7 @@ from nefia.services.guard.plan import (
     Plan,
     Prove,
     RenewPlan,
+    SetKillTimer,
     Spawn,
     Tell,
     Terminate,
@@ -72,7 +75,7 @@ MAX_LINES_AT_ONCE = 50
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 MAX_RECEIVED_AT_ONCE = 32
 """Messages taken before timers and processes have their turn."""
-MAX_WAITING = 256
+MAX_WAITING = 1024
 """Messages for a daemon that does not read them; it is cut off then."""
 
 
@@ -82,14 +85,17 @@ class GuardLoop:
 
     def __init__(
         self,
-        mark: str,
+        children: Children,
+        means: Means,
         log: GuardLog,
         *,
         listener: socket.socket | None,
         connection: socket.socket | None,
     ) -> None:
         self._log = log
-        self._children = Children(mark)
+        self._children = children
+        self._means = means
+        self._kill_timer = KillTimer()
         self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
         self._herald = Herald(log)
         self._peer: Peer | None = None
@@ -233,8 +239,8 @@ class GuardLoop:
         match message:
             case Renew(lease_end):
                 machine.renew(now, lease_end)
-            case Configure(seq, services):
-                self._clean(seq, [from_section(section) for section in services])
+            case Configure(seq, services, unfinished):
+                self._clean(seq, [from_section(section) for section in services], unfinished)
             case Recipients(addresses):
                 self._herald.know(addresses)
             case Begin(seq, term, lease_end, stop_budget):
@@ -249,9 +255,10 @@ class GuardLoop:
                 machine.stop(now, seq, name, reason)
             case Fence(name):
                 machine.fence(now, name)
-            case Ask():
-                plans = machine.running.items()
-                self._say(Statuses({name: self._status(plan) for name, plan in plans}))
+            case Ask(only):
+                plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
+                shown = {name: self._status(plan) for name, plan in plans.items()}
+                self._say(Statuses(shown, self._means))
             case _:
                 assert_never(message)
         self._settle()
@@ -259,23 +266,38 @@ class GuardLoop:
     def _start(self, message: Start) -> None:
         config = from_section(message.service)
         try:
-            plan = plan_of(config, message.hub, message.account)
+            plan = plan_of(
+                config,
+                message.hub,
+                message.account,
+                environment=message.environment,
+                triggers=message.triggers,
+            )
         except OSError as error:
             self._say(Answered(message.seq, str(error)))
             return
         order = StartOrder(
-            config.name, plan, message.environment, config.start_timeout, config.stop_timeout
+            config.name,
+            with_env(plan, config),
+            message.environment,
+            config.start_timeout,
+            config.stop_timeout,
         )
         self._machine.start(boottime(), message.seq, order)
 
-    def _clean(self, seq: int, services: Sequence[ServiceConfig]) -> None:
+    def _clean(
+        self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start] = ()
+    ) -> None:
         plans: dict[str, Plan] = {}
         for config in services:
             try:
-                plans[config.name] = cleaning_of(config)
+                plans[config.name] = with_env(cleaning_of(config), config)
             except OSError as error:
                 # It cannot be started either, and says why when it is to be.
                 self._log.warning("no_plan", service=config.name, reason=str(error))
+        for name, plan in map(demotion_of, unfinished):
+            # Another kind of service may have the name by now.
+            plans[f"{name}+" if plans.get(name, Plan()).leftovers else name] = plan
         self._machine.clean(boottime(), seq, plans)
 
     # Effects.
@@ -293,7 +315,7 @@ class GuardLoop:
                 self._perform(effect)
         return False
 
-    def _perform(self, effect: Effect) -> None:
+    def _perform(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
         match effect:
             case Spawn():
                 self._spawn(effect)
@@ -305,6 +327,8 @@ class GuardLoop:
                 self._children.kill(run)
             case KillAll():
                 self._children.kill_all()
+            case SetKillTimer(when):
+                self._kill_timer.set(when)
             case FenceOff(_, plan):
                 self._fence(plan)
             case RenewPlan(_, plan, lease_end):
@@ -355,8 +379,10 @@ class GuardLoop:
             self._read(child)  # of what holds the pipe open beyond its end, nothing is heard
             self._close(child.output)
         self._close(child.execed)
-        number = child.spawn.number
-        self._machine.done(boottime(), number, failed=code != 0, detail=child.account(code))
+        detail = child.account(code)
+        if code != 0:
+            detail += sandbox.hint(detail, self._means.unit)
+        self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
 
     def _close(self, fd: int) -> None:
         if self._handlers.pop(fd, None):

@@ -81,6 +81,7 @@ class Plan:
     the kernel can enforce by itself.
     `status` and `is_present` are asked from the guard's only thread: neither may wait.
     `account`: whom its commands run as, in an environment of their own; None: as the guard.
+    `environment`: variables that all of its commands get in addition.
     """
 
     leftovers: Iterable[Step] = ()
@@ -94,6 +95,7 @@ class Plan:
     renew: Callable[[float], None] = _no_lease
     status: Callable[[], dict[str, Any]] = _no_status
     account: Account | None = None
+    environment: Mapping[str, str] = field(factory=dict)
 
 
 # What the machine asks its driver for: frozen values, performed in their order.
@@ -148,6 +150,13 @@ class KillAll:
 
 
 @frozen
+class SetKillTimer:
+    """Have the kernel kill the guard at this time, unless it is set again. Infinity: never."""
+
+    when: float
+
+
+@frozen
 class FenceOff:
     """End by force what is not a process."""
 
@@ -194,7 +203,18 @@ class LogEvent:
 
 
 Effect: TypeAlias = (
-    Spawn | Act | Terminate | Kill | KillAll | FenceOff | RenewPlan | Look | Prove | Tell | LogEvent
+    Spawn
+    | Act
+    | Terminate
+    | Kill
+    | KillAll
+    | SetKillTimer
+    | FenceOff
+    | RenewPlan
+    | Look
+    | Prove
+    | Tell
+    | LogEvent
 )
 
 

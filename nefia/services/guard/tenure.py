@@ -7,6 +7,7 @@ their order; `deadline` says when `tick` is due. What must hold, whatever the or
 * A daemon never begins a term again, nor an older one.
 * At half of the stop budget after the tenure's end, whatever is left is ended by force. The end is
   that of the lease, or an earlier word of the daemon, or the end of its connection.
+* Until that is done a timer is set, by which the kernel kills a guard that is too late for it.
 * The tenure is over, and another may begin, only when a census finds nothing.
 * Its secret goes out only then, and only once the daemon's process has ended (`guard.proof`).
 """
@@ -20,11 +21,13 @@ from attrs import define
 
 from nefia.services.guard.ipc import MAX_LEASE_SECONDS, Ending, Fenced, LeaseHeld, Over, Pledged
 from nefia.services.guard.lives import Lives, StartOrder
-from nefia.services.guard.plan import Census, Effect, KillAll, Look, Output, Plan
+from nefia.services.guard.plan import Census, Effect, KillAll, Look, Output, Plan, SetKillTimer
 from nefia.services.guard.proof import TenureProof
 
 FENCE_AT = 0.5
 """Which part of the stop budget is for a service's own manners."""
+FORCE_TAKES = 0.25
+"""Which part of the stop budget a guard has for its force. The rest is for its death to act in."""
 LEFTOVERS_SECONDS = 10.0
 """How long the steps that remove one service's leftovers may take."""
 
@@ -49,6 +52,15 @@ class _Tenure:
         if not self.has_ended:
             return self.lease_end
         return math.inf if self.is_fenced else self.fence_at
+
+    @property
+    def kill_timer(self) -> SetKillTimer:
+        """A guard that has not noticed the end when force is due is frozen. One that has noticed it
+        gets the time to use that force."""
+        if self.is_fenced:
+            return SetKillTimer(math.inf)
+        part = FENCE_AT + FORCE_TAKES if self.has_ended else FENCE_AT
+        return SetKillTimer(self.lease_end + part * self.stop_budget)
 
 
 class TenureMachine:
@@ -139,6 +151,7 @@ class TenureMachine:
         if not refusal:
             self.newest_term = term
             self._tenure = _Tenure(term, lease_end, stop_budget)
+            self._out.add(self._tenure.kill_timer)
             self._lives.lease_end = lease_end
             self._out.note("tenure_begins", term=term)
             self._out.tell(Pledged(self._proof.tenure_begins()))
@@ -151,6 +164,7 @@ class TenureMachine:
             return
         if lease_end > tenure.lease_end:
             tenure.lease_end = self._lives.lease_end = lease_end
+            self._out.add(tenure.kill_timer)
             self._lives.renew()
         self._out.tell(LeaseHeld(tenure.lease_end))
 
@@ -268,6 +282,7 @@ class TenureMachine:
             return
         ended_at = min(self._out.now, tenure.lease_end)
         tenure.fence_at = ended_at + FENCE_AT * tenure.stop_budget
+        self._out.add(tenure.kill_timer)
         self._lives.lease_end = -math.inf
         self._out.note("tenure_ends", term=tenure.term, reason=reason)
         self._out.tell(Ending(reason, self.leaving))
@@ -278,6 +293,7 @@ class TenureMachine:
         tenure.is_fenced = True
         self._out.add(KillAll())
         left = self._lives.fence_all()
+        self._out.add(tenure.kill_timer)
         self._out.tell(Fenced())
         if left:
             self._out.note("fenced", term=tenure.term, services=left)
@@ -291,6 +307,7 @@ class TenureMachine:
             if not tenure.is_fenced:
                 self._out.tell(Fenced())
             tenure.is_cleaning = tenure.is_fenced = True
+            self._out.add(tenure.kill_timer)
             self._lives.clean_up_all()
             self._out.look_soon()
         elif not self._lives and census.is_empty:

@@ -204,6 +204,7 @@ class Running:
         """A configuration with what is in its files, all in one step."""
         self.listener.config, self.listener.gate = config, gate
         self.rules = Rules(config.rules)
+        self._env = dict(config.env)
         self._alerts.secrets = secrets
         self._outbox.serve(self.rules.targets)
 
@@ -306,7 +307,9 @@ class Running:
         raise InvalidArgument(f'the action "{order.do}" is none for the outbox')
 
     def _environment(self, order: Order, task: Task, event: HostEvent) -> dict[str, str]:
-        return self.tenure.environment("leader") | {
+        return {
+            **self._env,
+            **self.tenure.environment("leader"),
             "NEFIA_RULE": order.rule,
             "NEFIA_EVENT_ID": event.id,
             "NEFIA_EVENT_TYPE": event.type,

@@ -50,6 +50,17 @@ os.execve("/bin/sh", ["sh", "-c", script], environment)
 """Becomes a daemon of its own, as in days of old, and writes its number."""
 
 
+NO_CGROUPS = "launch.cgroups.directory_of = lambda pid: open('/no/cgroup')"
+"""For `without`."""
+
+
+@pytest.fixture(params=["cgroups", "proc"])
+def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Guards use cgroups if they can, and then again the search through /proc."""
+    if request.param == "proc":
+        without(monkeypatch, NO_CGROUPS)
+
+
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[GuardProcess]:
     """A guard in a long tenure."""
@@ -64,6 +75,7 @@ def detaching(path: Path, how: str = "marked", *, name: str = "app") -> str:
     return f"{sys.executable} -S {program} {path} {how}; echo $$ > {path}.main; exec sleep 1000"
 
 
+@pytest.mark.usefixtures("either_way")
 @pytest.mark.parametrize("how", ["marked", "unmarked"])
 def test_who_detaches_ends_with_the_tenure(running: GuardProcess, tmp_path: Path, how: str) -> None:
     assert running.start(shell(detaching(tmp_path / "pid", how))) == ""
@@ -73,6 +85,7 @@ def test_who_detaches_ends_with_the_tenure(running: GuardProcess, tmp_path: Path
     assert not lives(pid)
 
 
+@pytest.mark.usefixtures("either_way")
 def test_who_detaches_ends_with_its_service_and_other_services_stay(
     running: GuardProcess, tmp_path: Path
 ) -> None:
@@ -115,6 +128,7 @@ def test_the_end_of_one_service_closes_no_pipe_of_another(
     assert [running.receive(Failed).detail for _ in "abc"] == ["exit code 3: heard"] * 3
 
 
+@pytest.mark.usefixtures("either_way")
 def test_who_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         assert process.begin(lease=0.3) == ""
@@ -210,6 +224,7 @@ def left_by_a_killed_guard(state_dir: Path) -> tuple[int, int]:
     return pids
 
 
+@pytest.mark.usefixtures("either_way")
 def test_what_a_killed_guard_leaves_is_gone_before_the_next_one_is_there(tmp_path: Path) -> None:
     orphan, child = left_by_a_killed_guard(tmp_path)
     until(lambda: not lives(child), "the end of the killed guard's child")
@@ -439,7 +454,7 @@ class TestOneThatListens:
 def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
     """Guards begun from here on lack it."""
     program = (
-        "import sys; from nefia.services.guard import __main__ as launch, children; "
+        "import sys; from nefia.services.guard import __main__ as launch, children, kernel, loop; "
         f"{mechanism}; sys.exit(launch.main(sys.argv[1:]))"
     )
     monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", program))
@@ -464,7 +479,7 @@ class TestTheseTestsNotice:
     def test_that_orphans_become_the_guards(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "launch.become_subreaper = lambda: None")
+        without(monkeypatch, f"{NO_CGROUPS}; launch.become_subreaper = lambda: None")
         with guard(tmp_path) as process:
             assert process.begin() == ""
             assert process.start(shell(detaching(tmp_path / "pid", "unmarked"))) == ""
@@ -477,7 +492,7 @@ class TestTheseTestsNotice:
     def test_that_what_a_killed_guard_leaves_is_looked_for(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "children.marked = lambda mark: []")
+        without(monkeypatch, f"{NO_CGROUPS}; children.marked = lambda mark, **_: []")
         orphan, _ = left_by_a_killed_guard(tmp_path)
         with guard(tmp_path):
             assert lives(orphan)
