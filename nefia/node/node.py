@@ -51,6 +51,7 @@ from nefia.node.replica import Replica
 from nefia.node.rivals import Rivals
 from nefia.node.roster import Readiness, Roster
 from nefia.node.settings import Settings
+from nefia.node.snapshot_repair import SnapshotRepair
 from nefia.node.snapshotter import SnapshotSender, Snapshotter
 from nefia.node.steward import Steward
 from nefia.node.waiters import Waiters
@@ -101,6 +102,7 @@ async def open_node(
         hard_state=hard_state,
         log=log,
         applied_index=machine.applied_index,
+        lacks_snapshot=machine.applied_index < log.base_index,
     )
     return Node(
         settings=settings,
@@ -186,13 +188,11 @@ class Node:
         self.snapshotter = Snapshotter(
             self.replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
         )
-        self.replica.send_snapshot = SnapshotSender(
-            self.snapshotter, self._mesh.send_snapshot, settings.transport_timeout
-        ).send
+        self._gaps = Gaps(self.replica, store, clock, self._mesh.ask, self._mesh.status)
+        self._repair = self._wire_snapshots()
         self.proofs = Proofs(self.replica, clock)
         self.chronicle = Chronicle(self.replica, clock, _utc_ms)
         self.membership = self._make_membership()
-        self._gaps = Gaps(self.replica, store, clock, self._mesh.ask)
         self._comparing = Comparing(self.chronicle, store.snapshots, self._mesh.ask)
         own = Readiness(priority=settings.priority, may_lead=self.may_lead)
         self.roster = Roster(self.replica, clock, self._mesh.ask, self._mesh.met, own)
@@ -200,6 +200,20 @@ class Node:
         self._caretaker = Caretaker(self.membership, settings.features, settings.dead_peer_cleanup)
         self.lookout = Lookout(self._caretaker, self.roster, store)
         self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
+
+    def _wire_snapshots(self) -> SnapshotRepair:
+        patience_seconds = self._settings.transport_timeout
+        sender = SnapshotSender(self.snapshotter, self._mesh.send_snapshot, patience_seconds)
+        self.replica.send_snapshot = sender.send
+        return SnapshotRepair(
+            self.replica,
+            self._store,
+            self._clock,
+            self._mesh,
+            self._installer,
+            sender,
+            lambda: self._gaps.unfilled_index,
+        )
 
     def _make_membership(self) -> Membership:
         return Membership(
@@ -241,6 +255,7 @@ class Node:
             nursery.start_soon(self.watching.run)
             nursery.start_soon(self.snapshotter.run)
             nursery.start_soon(self._gaps.run)
+            nursery.start_soon(self._repair.run)
             nursery.start_soon(self._comparing.run)
             nursery.start_soon(self.likeness.run)
             nursery.start_soon(self.roster.run)
@@ -337,6 +352,7 @@ class Node:
             report.pass_on_remarks(services, shown)
         if left_out := {*self.roster.left_out_by(self.roster.own)} - self.roster.duty.stopped:
             shown["services_left_out"] = sorted(left_out)
+        self._repair.annotate(shown)
         self.annotate(shown)
         return shown
 
@@ -475,6 +491,8 @@ class Node:
             return await self._comparing.answer(peer, request)
         if Gaps.is_question(request):
             return await self._gaps.answer(request)
+        if SnapshotRepair.is_question(request):
+            return self._repair.answer(peer, request)
         if Roster.is_question(request):
             return self.roster.answer(peer, request)
         return await self._answer(received_from(peer, request))
