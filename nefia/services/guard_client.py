@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
-from nefia.config.services import AddressConfig, HookConfig, ProgramBase, WireguardConfig
+from nefia.config.services import HookConfig, ProgramBase, WireguardConfig
 from nefia.config.systemd import SystemdConfig
 from nefia.config.wg_quick import read_hub
 from nefia.services import fencing, units
@@ -470,12 +470,17 @@ class ExternalService:
         return ServiceFailed(f"{self.config.name} has ended by itself: {self._detail}")
 
     async def _look_after_it(self) -> None:
-        """The guard hears of processes that end, but not of a link or address that is removed."""
+        """The guard hears of processes that end, but not of a link that is removed.
+
+        It puts addresses and routes back itself, and reports a `failure` if it cannot.
+        """
         while True:
             await self._guard.sleep(LOOK_SECONDS)
             with suppress(OSError):
                 if is_gone(self.started_with):
-                    self.has_failed("somebody else has removed its link or address")
+                    self.has_failed("somebody else has removed its link")
+            if failure := self.shown.get("failure"):
+                self.has_failed(failure)
 
     async def stop(self, reason: str) -> None:
         try:
@@ -532,9 +537,8 @@ class UnitService(ExternalService):
 
 
 def is_gone(service: ServiceConfig) -> bool:
-    """Whether the link or address of a service that runs here is not there. Raises OSError."""
-    has_one = isinstance(service, WireguardConfig | AddressConfig)
-    return has_one and not cleaning_of(service).is_present()
+    """Whether the link of a tunnel that runs here is not there. Raises OSError."""
+    return isinstance(service, WireguardConfig) and not cleaning_of(service).is_present()
 
 
 def _sections(services: Sequence[ServiceConfig]) -> list[Section]:

@@ -10,9 +10,9 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.streams import Network
-from nefia.config import EXTERNAL_KINDS, ServiceConfig
+from nefia.config import ServiceConfig
 from nefia.config.reactor import ReactorConfig
-from nefia.config.services import AddressConfig, WireguardConfig
+from nefia.config.services import WireguardConfig
 from nefia.node.node import Node
 from nefia.services.fitness import SelfExamination
 from nefia.services.flows import Flows
@@ -55,6 +55,8 @@ class Equipment:
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
         self._health = Health(node.replica.raft.node_id, clock)
+        self.addresses = self._health.addresses
+        self.addresses.take(services)  # A witness must not have a virtual IP either.
         self.flows = Flows(node, clock, self._configs)
         self._leadership = node.services = Leadership(
             node,
@@ -66,12 +68,13 @@ class Equipment:
             prelude=self.flows.serve,
         )
         self._examination = SelfExamination(node.roster, clock, self._configs, guard, self._health)
+        nursery.start_soon(self._health.run)
         if node.may_lead:
             self._introduce()
-            nursery.start_soon(self._health.run)
             nursery.start_soon(self._examination.run)
             nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)
+        nursery.start_soon(self.addresses.run, lambda: self._leadership.is_serving)
         if guard is not None:
             nursery.start_soon(keep_recipients, node, guard, clock)
 
@@ -86,6 +89,7 @@ class Equipment:
     async def reload(self, services: Sequence[ServiceConfig]) -> None:
         """For daemons, which have nothing of their own. External ones only if there is a guard."""
         assert not self._own
+        self.addresses.take(services)
         if not self._node.may_lead:
             return
         self._configs = services
@@ -131,28 +135,18 @@ class Equipment:
 
 
 def strays(services: Iterable[ServiceConfig]) -> list[str]:
-    """One sentence for each tunnel and address that is up here. Raises OSError.
+    """One sentence for each tunnel that is up here. Raises OSError.
 
     To be asked only where this node's own services have ended. A few system calls.
     """
-    external = [each for each in services if each.kind in EXTERNAL_KINDS]
-    if not external:
+    tunnels = [each for each in services if isinstance(each, WireguardConfig)]
+    if not tunnels:
         return []
     from nefia.services.guard.kinds import cleaning_of  # there already, with the guard's client
 
-    return [_advice(each) for each in external if cleaning_of(each).is_present()]
-
-
-def _advice(service: ServiceConfig) -> str:
-    match service:
-        case WireguardConfig(interface=interface):
-            return (
-                f"{interface} is up on this node, which does not lead; find out who brings it "
-                f"up, and run ip link delete {interface}"
-            )
-        case AddressConfig(address=address, interface=interface):
-            return (
-                f"{interface} of this node has {address} although it does not lead; find out "
-                f"who adds it, and run ip address delete {address} dev {interface}"
-            )
-    raise AssertionError("other kinds are processes, which end with their guard")
+    return [
+        f"{each.interface} is up on this node, which does not lead; find out who brings it "
+        f"up, and run ip link delete {each.interface}"
+        for each in tunnels
+        if cleaning_of(each).is_present()
+    ]

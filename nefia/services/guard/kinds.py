@@ -73,6 +73,8 @@ def plan_of(
 
 def cleaning_of(config: ServiceConfig) -> Plan:
     """As `plan_of`, but for its leftovers alone, for which nothing else has to be known."""
+    if isinstance(config, AddressConfig):
+        return address.removal_of(config)
     if isinstance(config, WireguardConfig):
         return wireguard.removal_of(config)
     if isinstance(config, SystemdConfig):
