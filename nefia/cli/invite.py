@@ -231,6 +231,7 @@ def ask(
         is_proved,
         prove,
         require_authority,
+        require_version,
     )
 
     request = ask_for_certificate(key)
@@ -239,6 +240,7 @@ def ask(
         greeting = talk.receive(MAX_GREETING_BYTES)
         leaf = tls.getpeercert(binary_form=True) or b""
         require_authority(token, leaf, [str(pem).encode() for pem in greeting["presented"]])
+        require_version(greeting)
         if own_address is None:
             own_address = format_address(tls.getsockname()[0], int(greeting["port"]))
         said = (leaf, request, own_address.encode())
