@@ -19,8 +19,8 @@ from nefia.config import ServiceConfig
 from nefia.config.services import AddressConfig
 from nefia.services import address_claims
 from nefia.services.address_claims import Claim
-from nefia.services.guard.address import remove_abandoned
 from nefia.services.guard.address_frames import ETH_ARP, ETH_IPV6, announce, probe
+from nefia.services.guard.address_records import DIRECTORY
 from nefia.services.guard.address_table import AddressTable, configured, is_leased, is_link_local
 from nefia.services.guard.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.services.links import Links
@@ -140,7 +140,9 @@ class AddressMonitor:
         self, configs: Sequence[AddressConfig], is_serving: bool
     ) -> tuple[list[Address], dict[str, list[int] | str]]:
         """Remove the stray copies. Returns them, and the new `_chosen`. Raises OSError."""
-        if not is_serving:
+        if not is_serving and DIRECTORY.exists():
+            from nefia.services.guard.address import remove_abandoned  # It slows a start down.
+
             remove_abandoned()
         if not configs:
             return [], {}
