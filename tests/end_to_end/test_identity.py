@@ -30,8 +30,12 @@ BEGINS_NOW = Recipe(usages=("serverAuth", "clientAuth"), valid=(0, 24))
 """Others have begun an hour ago."""
 WEB_SERVER, MEMBER = "a web server of the same authority", "a member"
 REQUESTS: dict[str, dict[str, object]] = {
-    "remove_peer": {"id": "node-3", "force": True},
-    "add_peer": {"id": "node-9", "addr": "127.0.0.1:1", "preflight": False},
+    "remove_peer": {"id": "node-3", "dry_run": True},
+    "remove_peer by force": {"id": "node-3", "force": True},
+    "remove_peer and revoke": {"id": "node-3", "revoke": True},
+    "add_peer": {"id": "node-9", "addr": "127.0.0.1:1"},
+    "add_peer unchecked": {"id": "node-9", "addr": "127.0.0.1:1", "preflight": False},
+    "add_peer and lock out": {"id": "node-9", "addr": "127.0.0.1:1", "first_second": 1},
     "queue_push": {"payload": 1},
 }
 
@@ -46,8 +50,12 @@ class Row:
 EXPECTED = (
     Row(WEB_SERVER, "queue_push", "names no node"),
     Row(WEB_SERVER, "queue_push, of a node without tls_require_names", "not_leader"),
-    Row(MEMBER, "remove_peer", "no member can ask another for remove_peer"),
-    Row(MEMBER, "add_peer", "no member can ask another for add_peer"),
+    Row(MEMBER, "remove_peer", '"after":'),
+    Row(MEMBER, "remove_peer by force", "no member can ask another for remove_peer"),
+    Row(MEMBER, "remove_peer and revoke", "no member can ask another for remove_peer"),
+    Row(MEMBER, "add_peer", "peer_unreachable"),
+    Row(MEMBER, "add_peer unchecked", "no member can ask another for add_peer"),
+    Row(MEMBER, "add_peer and lock out", "no member can ask another for add_peer"),
     Row(MEMBER, "queue_push", '"state":"pending"'),
     Row(MEMBER, "add_peer of node-9 by its invitation", '"after":'),
     Row(MEMBER, "add_peer of node-8 by that of node-9", "no member can ask another"),
@@ -102,7 +110,8 @@ def test_who_may_speak(place: Path) -> None:
         found.append(Row(WEB_SERVER, "queue_push, of a node without tls_require_names", heard))
         own = TlsFiles(*(place / "node-2-tls" / name for name in ("cert.pem", "key.pem", "ca.pem")))
         found += [
-            Row(MEMBER, a, ask_as("node-2", own, leader, a, **p)) for a, p in REQUESTS.items()
+            Row(MEMBER, tries, ask_as("node-2", own, leader, tries.split()[0], **params))
+            for tries, params in REQUESTS.items()
         ]
         found += invited(leader, own)
         found += away(leader, other, "removed")
