@@ -242,7 +242,8 @@ class Actions:
     async def service_reload(self, request: AdminRequest) -> dict[str, Any]:
         self._node.replica.require_leader()
         _log_asked(request)
-        await self._node.services.reload(request.params.name)
+        if reason := await self._node.services.reload(request.params.name):
+            return {"not_reloaded": reason}
         await self._node.chronicle.tell_of_service(request.params.name, "reloaded")
         return {}
 

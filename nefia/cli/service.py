@@ -30,13 +30,27 @@ def service() -> None:
 @reading_state
 @pass_setup
 def list_(setup: Setup, form: str, timeout: float | None, consistency: str | None) -> None:
-    """Show the services on the leader, in the order in which they start."""
+    """Show the services on the leader, in starting order; with -o wide also what fences them."""
     result = setup.read("service_list", timeout=timeout, consistency=consistency)
     if form in STRUCTURED:
         STRUCTURED[form](result)
         return
     headers = ["NAME", "KIND", "STATE", "NODE", "SINCE", "TERM", "FAILURES", "ERROR"]
-    show_table(headers, (_row(each, result["node_id"]) for each in result["services"]))
+    rows = [_row(each, result["node_id"]) for each in result["services"]]
+    if form == "wide":
+        headers.insert(-1, "FENCING")
+        for row, each in zip(rows, result["services"], strict=True):
+            row.insert(-1, _fencing(each))
+    show_table(headers, rows)
+
+
+def _fencing(service: dict[str, Any]) -> str | None:
+    """Such as `guard,nftables,lifetime(too_slow)`."""
+    names = (
+        each["by"] if each["state"] == "ok" else f"{each['by']}({each['state']})"
+        for each in service.get("detail", {}).get("fencing", ())
+    )
+    return ",".join(names) or None
 
 
 def _row(each: dict[str, Any], node_id: str) -> list[object]:
@@ -85,5 +99,8 @@ def restart(setup: Setup, /, name: str, **common: Any) -> None:
 @pass_setup
 def reload(setup: Setup, /, name: str, **common: Any) -> None:
     """Have a service take up its files anew, without dropping anyone."""
-    setup.change("service_reload", name=name, **common)
-    line(f"{name} has been reloaded.")
+    reason = setup.change("service_reload", name=name, **common).get("not_reloaded")
+    if reason:
+        line(f"Nothing was done: {reason}. To restart it, run nefia service restart {name}.")
+    else:
+        line(f"{name} has been reloaded.")

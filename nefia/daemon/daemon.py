@@ -71,6 +71,7 @@ from nefia.node.joining import first_configuration, found_cluster, require_none
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
 from nefia.services.program import PROGRAM_STOP_SECONDS, Program, Serve
+from nefia.services.units import remove_gates
 from nefia.services.wiring import Equipment
 from nefia.storage.file_store import FileStore, open_store
 
@@ -277,6 +278,7 @@ class Daemon:
         """It outlives the node, which begins anew when its disk fails."""
         services = self._config.services
         if not any(each.kind in EXTERNAL_KINDS for each in services):
+            await remove_gates(self._config.state_dir)
             yield None
             return
         from nefia.services.guard import NODE_ID
