@@ -12,8 +12,9 @@ import json
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from hashlib import blake2b
-from typing import BinaryIO, TypeAlias
+from typing import Any, BinaryIO, TypeAlias
 
 import zstandard
 from attrs import frozen
@@ -127,8 +128,20 @@ def kind_of(record: Record) -> str:
 
 def seal_chunk(number: int, records: bytes) -> bytes:
     """The chunk `number`, counted from 0, of encoded records. Compresses: for a thread."""
-    body = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL).compress(records)
+    with _allocating():
+        body = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL).compress(records)
     return _CHUNK.pack(len(body), _chunk_checksum(number, body)) + body
+
+
+@contextmanager
+def _allocating() -> Iterator[None]:
+    """Zstandard reports a lack of memory with the same exception as bad data."""
+    try:
+        yield
+    except zstandard.ZstdError as error:
+        if "not enough memory" in str(error):
+            raise MemoryError(str(error)) from error
+        raise
 
 
 def _chunk_checksum(number: int, body: bytes) -> bytes:
@@ -157,7 +170,8 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
         try:
             if not 0 <= zstandard.frame_content_size(body) <= MAX_CHUNK_BYTES:
                 raise damaged(where, f"chunk {number} is too large")
-            records = _records_of(decompressor.decompress(body))
+            with _allocating():
+                records = _records_of(decompressor.decompress(body))
         except (zstandard.ZstdError, struct.error, Malformed) as error:
             raise damaged(where, f"chunk {number} does not decode: {error}") from error
         number += 1
@@ -190,8 +204,8 @@ def _records_of(raw: bytes) -> list[Record]:
     return RECORDS.decode_all(encoded)
 
 
-def damaged(where: str, what: str) -> DataDamaged:
-    return DataDamaged(f"{where} is damaged: {what}")
+def damaged(where: str, what: str, **details: Any) -> DataDamaged:
+    return DataDamaged(f"{where} is damaged: {what}", **details)
 
 
 def gone(info: SnapshotInfo) -> NotFound:
@@ -239,7 +253,8 @@ def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
             )
         return INFOS.decode(bytes.fromhex(value["info"]))
     except (LookupError, TypeError, ValueError, RecursionError) as error:
-        raise damaged(where, f"its metadata do not decode: {error!r}") from error
+        what = f"its metadata do not decode: {error!r}"
+        raise damaged(where, what, checksum_holds=True) from error
 
 
 class Encoder:
