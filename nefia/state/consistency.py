@@ -17,6 +17,7 @@ from nefia.state.records import (
     Record,
     Request,
     Session,
+    StateLimit,
     Task,
     TaskState,
     TunnelPeer,
@@ -87,7 +88,7 @@ def _checked(
     records: Iterable[tuple[str, Record]], counters: Counters
 ) -> Iterator[tuple[str, Record]]:
     consistency = Consistency(counters.time_ms, counters.last_task, counters.last_token)
-    names: set[object] = set()
+    names: set[object] = {Counters}
     peers: dict[tuple[str, str], TunnelPeer] = {}
     newest_event, last_expiry_ms = 0, 0
     for kind, record in records:
@@ -116,10 +117,18 @@ def _checked(
                 names.add((record.service, record.key))
             case TunnelPeer():
                 heed_peer(record, peers)
-            case Counters():
-                raise InvalidArgument("There are counters twice.")
+            case Counters() | StateLimit():
+                _heed_single(kind, record, names)
         yield kind, record
     _require_together(peers.values(), counters.time_ms)
+
+
+def _heed_single(kind: str, record: Counters | StateLimit, seen: set[object]) -> None:
+    """A state has at most one record of this class."""
+    record.check()
+    if type(record) in seen:
+        raise InvalidArgument(f'The record "{kind}" is there twice.')
+    seen.add(type(record))
 
 
 def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer]) -> None:

@@ -23,6 +23,7 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
+from nefia.state.budget import Budget
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.history import History
@@ -42,6 +43,7 @@ from nefia.state.records import (
     Refusal,
     Request,
     Session,
+    StateLimit,
     Task,
     TaskState,
     TimeOutcome,
@@ -90,6 +92,7 @@ class Machine:
         memories: Iterable[Memory] = (),
         application: Application | None = None,
         peers: Iterable[TunnelPeer] = (),
+        limit: StateLimit | None = None,
     ) -> None:
         self.application = application
         """Of the program that embeds this node; None in a daemon."""
@@ -98,16 +101,31 @@ class Machine:
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(sessions)
         self._queue = Queue(tasks, counters)
-        self._requests = Requests(requests)
+        self._requests = Requests(requests, self._queue.table.get)
         self._history = History(events)
         self.succession = Succession(counters, memories)
         self.tunnels = Tunnels(peers)
         self._replacement: Replacement | None = None
         self.replaced = 0
         """How often another state was put in place of this one, unseen by those who watch."""
-        self._handlers = self._bound_handlers()
+        self._connect(limit)
         self._nothing_overdue = False
         """At `time_ms`. No push changes that, nor a command that `ends_later`."""
+
+    def _connect(self, limit: StateLimit | None) -> None:
+        """Introduce the parts to each other, at first and when others have replaced them."""
+        self._queue.removed = self._requests.task_removed
+        self.budget = Budget(limit, self._sessions, self._queue, self._requests, self.tunnels)
+        self._handlers = self._bound_handlers()
+
+    def retire(self) -> None:
+        """Free the sessions, tasks and request ids of a state that is never used again.
+
+        A machine is part of reference cycles, and the daemon's collector ignores old objects.
+        """
+        self._sessions, self._queue = Sessions(()), Queue((), BEFORE_THE_FIRST_ENTRY)
+        self._requests, self._replacement = Requests(()), None
+        self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
         queue = self._queue
@@ -130,6 +148,7 @@ class Machine:
             commands.AdvanceTime: self._advance_time,
             commands.RecordEvent: self._record_event,
             commands.SetRetention: self._set_retention,
+            commands.SetStateLimit: self.budget.set_limit,
             commands.BeginRestore: self._begin_restore,
             commands.RestorePart: self._restore_part,
             commands.EndRestore: self._end_restore,
@@ -164,6 +183,7 @@ class Machine:
             # What came before an exception stays in the list, and so tells which one failed.
             outcomes.extend(map(self._perform, changes if failing is None else changes[:failing]))
             self._queue.settle()
+            self.budget.end_entry()
         except Exception as error:
             if isinstance(error, WANT) or isinstance(error.__cause__, WANT):
                 raise
@@ -180,7 +200,7 @@ class Machine:
         self._history.failed(self.applied_index, self.time_ms, action)
         failed = Refusal("internal", f"{action} cannot be applied, on any node.")
         if first.request_id:
-            self._requests.remember(first.request_id, first.command, failed, self.time_ms)
+            self.budget.remember(first.request_id, first.command, failed, self.time_ms)
         again = Refusal("overloaded", "A change that was proposed together with this one failed.")
         return [failed, *[again for _ in others]]
 
@@ -197,16 +217,19 @@ class Machine:
         if not self._nothing_overdue:
             self._queue.settle()
             self._nothing_overdue = self._expire(now)
+            self.budget.spare_bytes = 0
         command, request_id = change.command, change.request_id
         if type(command) is not PushTasks:
             self._queue.settle()
             self._nothing_overdue = self._nothing_overdue and command.ends_later
         if not request_id:
-            return self._handlers[type(command)](command, now)
+            refusal = self.budget.refusal(command, False, now)
+            return refusal or self._handlers[type(command)](command, now)
         outcome = self._requests.first_outcome(request_id, command, now)
+        outcome = outcome or self.budget.refusal(command, True, now)
         if outcome is None:
             outcome = self._handlers[type(command)](command, now)
-            self._requests.remember(request_id, command, outcome, now)
+            self.budget.remember(request_id, command, outcome, now)
         return outcome
 
     def _expire(self, now: int) -> bool:
@@ -297,7 +320,8 @@ class Machine:
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
         self._sessions, self._queue, self._requests = new.sessions, new.queue, Requests(())
-        self._handlers = self._bound_handlers()
+        self._connect(self.budget.limit)
+        self.budget.excuse_excess()
         self.replaced += 1
         self.time_ms = max(self.time_ms, new.begin.time_ms)
         return TimeOutcome()
@@ -331,6 +355,7 @@ class Machine:
         """64 hex digits. Takes time for the records that have changed since it was asked last."""
         total = (
             sum_of([self._counters()])
+            + sum_of([self.budget.limit])
             + self._sessions.table.digest()
             + self._queue.table.digest()
             + self._requests.table.digest()
@@ -476,10 +501,12 @@ class Machine:
         events, event_numbers = self._history.table.records, self._history.numbers()
         memories, peers = self.succession.in_order(), self.tunnels.table.records
         application = self.application.records() if self.application else ()
-        counters = self._counters()
+        counters, limit = self._counters(), self.budget.limit
 
         def records() -> Iterator[tuple[str, Record]]:
             yield "counters", counters
+            if limit is not None:
+                yield "state_limit", limit
             for session_id in session_ids:
                 yield "session", sessions[session_id]
             for task in tasks:
@@ -506,9 +533,11 @@ class Machine:
         kept twice, not even meanwhile: what is freed late is seldom given back.
         """
         counters: Counters | None = None
+        limit: StateLimit | None = None
         sessions: list[Session] = []
         tasks: dict[int, Task] = {}
         requests: list[Request] = []
+        orphans: dict[int, bytes] = {}
         events: list[Event] = []
         memories: list[Memory] = []
         peers: list[TunnelPeer] = []
@@ -519,9 +548,11 @@ class Machine:
                 case Task():
                     tasks[record.number] = shared(record)
                 case Request():
-                    requests.append(with_texts(record, tasks))
+                    requests.append(with_texts(record, tasks, orphans))
                 case Counters():
                     counters = record
+                case StateLimit():
+                    limit = record
                 case Session():
                     sessions.append(record)
                 case Event():
@@ -537,7 +568,9 @@ class Machine:
         assert counters is not None
         application = hosted(host, state, parts)
         all_tasks = tuple(tasks.values())
-        return cls(counters, sessions, all_tasks, requests, events, memories, application, peers)
+        return cls(
+            counters, sessions, all_tasks, requests, events, memories, application, peers, limit
+        )
 
     def _counters(self) -> Counters:
         queue = self._queue

@@ -26,13 +26,13 @@ that is kept longer holds its key no more, and cannot be retried while another h
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from sys import intern
 
 from msgspec.structs import replace
 
-from nefia.state import commands
+from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
     MAX_ANSWER_BYTES,
@@ -114,6 +114,8 @@ class Queue:
         self.index = TaskIndex(tasks, ready_before)
         self._pushed: list[Task] = []
         """Not yet where it is found (see `settle`)."""
+        self.removed: Callable[[Task], None] = lambda task: None
+        """Called with each task that goes for good."""
 
     def insert(self, tasks: Sequence[Task]) -> None:
         """Tasks whose numbers are not here yet."""
@@ -121,6 +123,24 @@ class Queue:
         for task in tasks:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
+
+    @property
+    def footprint_bytes(self) -> int:
+        """What the tasks count against the state limit. Pushes must have been settled."""
+        index, count = self.index, len(self.table)
+        unfinished = count - len(index.finished[False]) - len(index.finished[True])
+        return footprint.of_tasks(count, unfinished, index.content_bytes, index.shelves)
+
+    def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
+        """What a push of these tasks would add to `footprint_bytes`, at most."""
+        added = [
+            new
+            for new in tasks
+            if not (new.key and self._holder(new.queue or DEFAULT_QUEUE, new.key, now))
+        ]
+        content_bytes = sum(map(footprint.of_new_content, added))
+        shelves = self.index.new_shelves(added)
+        return footprint.of_tasks(len(added), len(added), content_bytes, shelves)
 
     # Commands.
 
@@ -356,7 +376,7 @@ class Queue:
             if task.state is TaskState.LEASED:
                 return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
         for task in tasks:
-            self.index.remove(self.table.remove(task.number))
+            self._remove(task.number)
         return TimeOutcome()
 
     # Time.
@@ -402,9 +422,7 @@ class Queue:
         while left > 0:
             if not finished or turn_ms(turn := finished[0]) + kept_ms > now:
                 return True
-            task = self.table.remove(turn_number(turn))
-            self.index.remove(task)
-            left -= effort(task.size_bytes)
+            left -= effort(self._remove(turn_number(turn)).size_bytes)
         return False
 
     @property
@@ -481,6 +499,12 @@ class Queue:
             finished_ms=now,
         )
         return self._change(task, finished)
+
+    def _remove(self, number: int) -> Task:
+        task = self.table.remove(number)
+        self.index.remove(task)
+        self.removed(task)
+        return task
 
     def _change(self, old: Task, new: Task) -> TasksOutcome:
         self._replace(old, new)

@@ -496,6 +496,7 @@ class ApplicationPart:
 
 Record: TypeAlias = (
     Counters
+    | StateLimit
     | Session
     | Task
     | Request
@@ -516,6 +517,7 @@ KINDS: dict[str, type[Record]] = {
     "tunnel_peer": TunnelPeer,
     "application": ApplicationState,
     "application_part": ApplicationPart,
+    "state_limit": StateLimit,
 }
 """What a snapshot calls its records."""
 

@@ -8,6 +8,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
+from nefia.state import footprint
 from nefia.state.commands import CloseSession, OpenSession, TouchSession, UpdateSession
 from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
@@ -17,6 +18,12 @@ from nefia.state.limits import (
 )
 from nefia.state.records import Outcome, Refusal, Session, SessionOutcome
 from nefia.state.tables import Table, page_of
+
+
+def updated(session: Session, command: UpdateSession, now: int) -> Session:
+    cwd = session.cwd if command.cwd is None else command.cwd
+    labels = session.labels if command.labels is None else command.labels
+    return replace(session, cwd=cwd, labels=labels, last_used_ms=now)
 
 
 class Sessions:
@@ -36,7 +43,9 @@ class Sessions:
         self._by_expiry: SortedList[tuple[int, str]] = SortedList(
             (session.expires_ms, session.id) for session in records.values()
         )
-        self._size_bytes = sum([session.size_bytes for session in records.values()])
+        self.size_bytes = sum([session.size_bytes for session in records.values()])
+        self.footprint_bytes = sum(map(footprint.of_session, records.values()))
+        """What the sessions count against the state limit."""
 
     # Commands.
 
@@ -72,7 +81,8 @@ class Sessions:
         self.ids.add(session.id)
         self._ids_of_host.setdefault(session.host, SortedList()).add(session.id)
         self._by_expiry.add((session.expires_ms, session.id))
-        self._size_bytes += session.size_bytes
+        self.size_bytes += session.size_bytes
+        self.footprint_bytes += footprint.of_session(session)
 
     def touch(self, command: TouchSession, now: int) -> Outcome:
         session = self.find(command.id, now)
@@ -84,13 +94,12 @@ class Sessions:
         session = self.find(command.id, now)
         if isinstance(session, Refusal):
             return session
-        cwd = session.cwd if command.cwd is None else command.cwd
-        labels = session.labels if command.labels is None else command.labels
-        new = replace(session, cwd=cwd, labels=labels, last_used_ms=now)
+        new = updated(session, command, now)
         added_bytes = new.size_bytes - session.size_bytes
         if added_bytes > 0 and not self._has_room(0, added_bytes):
             return self._full()
-        self._size_bytes += added_bytes
+        self.size_bytes += added_bytes
+        self.footprint_bytes += footprint.of_session(new) - footprint.of_session(session)
         return self._use(session, new)
 
     def close(self, command: CloseSession, now: int) -> Outcome:
@@ -154,13 +163,13 @@ class Sessions:
     def _has_room(self, added: int, added_bytes: int) -> bool:
         return (
             len(self.ids) + added <= MAX_SESSIONS
-            and self._size_bytes + added_bytes <= MAX_SESSIONS_BYTES
+            and self.size_bytes + added_bytes <= MAX_SESSIONS_BYTES
         )
 
     def _full(self) -> Refusal:
         return Refusal(
             "overloaded",
-            f"There are {len(self.ids)} sessions, which take {self._size_bytes} bytes. At most "
+            f"There are {len(self.ids)} sessions, which take {self.size_bytes} bytes. At most "
             f"{MAX_SESSIONS} and {MAX_SESSIONS_BYTES} are allowed.",
         )
 
@@ -172,7 +181,8 @@ class Sessions:
 
     def _remove(self, session: Session) -> None:
         self.table.remove(session.id)
-        self._size_bytes -= session.size_bytes
+        self.size_bytes -= session.size_bytes
+        self.footprint_bytes -= footprint.of_session(session)
         self.ids.remove(session.id)
         self._by_expiry.remove((session.expires_ms, session.id))
         ids_of_host = self._ids_of_host[session.host]

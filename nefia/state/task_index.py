@@ -14,7 +14,8 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
-from nefia.state.commands import NO_HOST, OWN_QUEUE_PREFIX
+from nefia.state import footprint
+from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
 from nefia.state.records import QueueRates, Task, TaskState
 
 ANY = ""
@@ -89,6 +90,7 @@ class TaskIndex:
     is ordered by when a task was finished; tasks with a key are apart, at True, since their time is
     another. `by_key` has the number of the task that holds a key, or held it last, by (queue, key).
     `size_bytes` is the sum over all tasks, `largest_bytes` the most that one has had.
+    `content_bytes` is the sum of `footprint.of_content`.
     """
 
     def __init__(self, tasks: Sequence[Task] = (), ready_before: tuple[int, int] = (0, 0)) -> None:
@@ -97,7 +99,7 @@ class TaskIndex:
         self.later: SortedList[Turn] = SortedList()
         self.finished: dict[bool, SortedList[Turn]] = {False: SortedList(), True: SortedList()}
         self.by_key: dict[tuple[str, str], int] = {}
-        self.size_bytes = self.largest_bytes = 0
+        self.size_bytes = self.largest_bytes = self.content_bytes = 0
         self._shelves: dict[tuple[str, str], Shelf] = {(ANY, ANY): self.everything}
         """By queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
@@ -151,6 +153,9 @@ class TaskIndex:
         """`old` has become `new`. Its number, queue, host, priority and key are the same."""
         if new.result is not old.result or new.error is not old.error:
             self.count(new.size_bytes, old.size_bytes)
+            self.content_bytes += len(new.result) - len(old.result)
+            if new.error or old.error:
+                self.content_bytes += footprint.of_text(new.error) - footprint.of_text(old.error)
         shelves = self._groups[old.queue, old.host]
         old_place, new_place = self.place_of(old), self.place_of(new)
         what = _FLOWS.get((old_place, new_place))
@@ -170,6 +175,7 @@ class TaskIndex:
     def remove(self, task: Task) -> None:
         """A task that nobody has goes for good."""
         self.size_bytes -= task.size_bytes
+        self.content_bytes -= footprint.of_content((task,))
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:
             del self.by_key[name]
@@ -194,6 +200,7 @@ class TaskIndex:
 
     def _grouped(self, tasks: Sequence[Task]) -> dict[Group, int]:
         """Tasks as `_enter` takes them, many at once. Those that wait for a turn do so already."""
+        self.content_bytes += footprint.of_content(tasks)
         groups: dict[Group, int] = {}
         for task in tasks:
             number, place = task.number, self.place_of(task)
@@ -255,6 +262,17 @@ class TaskIndex:
         return shelves
 
     # Reading.
+
+    @property
+    def shelves(self) -> int:
+        """How many there are, besides the one that always is."""
+        return len(self._shelves) - 1
+
+    def new_shelves(self, tasks: Iterable[NewTask]) -> int:
+        """How many shelves these tasks would add."""
+        groups = {(new.queue or DEFAULT_QUEUE, new.host) for new in tasks}
+        names = {name for group in groups if group not in self._groups for name in filters(*group)}
+        return sum([name not in self._shelves for name in names])
 
     def shelf(self, queue: str, host: str) -> Shelf:
         """That of `queue` and `host`, each of which may be ANY. It is for reading only."""

@@ -38,6 +38,7 @@ GOOD: list[Command] = [
     commands.BeginRestore("restore", 0, 0, 0, 0, 0),
     commands.RestorePart("restore", 0, b"\x90", b"\x90"),
     commands.EndRestore("restore", 0, 1),
+    commands.SetStateLimit(limits.MIN_STATE_LIMIT_BYTES),
     commands.AcquireTenure(1),
     commands.PledgeTenure(1, "f" * 64),
     commands.ReleaseTenure(1),

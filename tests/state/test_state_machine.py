@@ -134,7 +134,9 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 
 
 def test_kinds_name_the_classes_of_records() -> None:
-    records = list(busy().machine.snapshot_records())
+    driver = busy()
+    driver.do(commands.SetStateLimit(1 << 30))
+    records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
     assert all(type(record) is KINDS[kind] for kind, record in records)
 
@@ -249,6 +251,7 @@ STRANGE: list[Command] = [
     commands.RecordEvent(NO_TEXT, NO_TEXT, HUGE, NO_TEXT, NO_TEXT, -HUGE),
     commands.SetRetention(-HUGE, 0),
     commands.SetRetention(HUGE, HUGE),
+    commands.SetStateLimit(HUGE),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

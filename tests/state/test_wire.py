@@ -111,6 +111,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     ),
     c.RemoveTunnelPeer("wg0", "a", "k=", ("::7/128",)),
     c.RestoreTunnelPeers("r-1", 1, (wire_records.PEER,)),
+    c.SetStateLimit(64 << 20),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

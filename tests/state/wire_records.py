@@ -17,6 +17,7 @@ from nefia.state.records import (
     Request,
     Session,
     SessionOutcome,
+    StateLimit,
     SweepOutcome,
     Task,
     TasksOutcome,
@@ -87,4 +88,5 @@ RECORDS: tuple[Record, ...] = (
     ApplicationState("counter", 12, b"\x02" * 32),
     ApplicationPart(b"\x00\xff", True),
     ApplicationPart(b""),
+    StateLimit(64 << 20, 5),
 )

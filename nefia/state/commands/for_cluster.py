@@ -49,6 +49,18 @@ class SetRetention(Command, frozen=True, tag=14):
 DEFAULT_RETENTION = SetRetention(limits.DEFAULT_RETENTION_MS, limits.DEFAULT_SESSION_GC_MS)
 
 
+class SetStateLimit(Command, frozen=True, tag=41):
+    """How much clients can make the state hold (see `budget`). Only the leader proposes it."""
+
+    action = "set_state_limit"
+    level = 3
+
+    limit_bytes: int
+
+    def check(self) -> None:
+        limits.state_limit(self.limit_bytes)
+
+
 class RecordEvent(Command, frozen=True, tag=13):
     """An event for `history`, of the leader's own.
 

@@ -1,0 +1,115 @@
+"""What each record counts against the state limit (see `budget`).
+
+A record counts at least one and a half times the memory that it takes. A follower holds two states
+while it installs a snapshot, and both must fit into twice the limit with their reserves.
+
+Every node must count alike, so these figures are part of feature level 3 and change only with a
+later level. `tests/state/test_state_footprint.py` compares them with what Python allocates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nefia.state.commands import NewTask, OpenSession
+from nefia.state.records import (
+    ApplicationOutcome,
+    Outcome,
+    Refusal,
+    Session,
+    SessionOutcome,
+    Task,
+    TasksOutcome,
+    TunnelOutcome,
+)
+
+TASK_BYTES = 1280
+UNFINISHED_BYTES = 2048
+"""A task counts this much more until it is finished. Its ack then frees room for the request ids of
+the claim and the ack, so a full queue can be drained even if every request has an id."""
+INDEXED_BYTES = 768
+"""The index entries for a key, or for a priority other than 0. It is part of a task's content."""
+SHELF_BYTES = 6 * 1024
+"""The index of one queue, one host, or one pair of both (`task_index.Shelf`)."""
+SESSION_BYTES = 3 * 1024
+LABEL_BYTES = 256
+NETWORK_BYTES = 3 * 1024
+"""One network of a tunnel's peer, with the peer itself."""
+REQUEST_BYTES = 768
+ANSWERED_TASK_BYTES = 512
+"""Each task in the remembered outcome of a request."""
+
+MAX_NEW_TASK_BYTES = 40 * 1024
+"""No pushed task counts more besides its payload: with three new shelves, the longest names, and a
+request id."""
+
+
+def weighted(size_bytes: int) -> int:
+    """Rounded up, so that the parts of a sum never count less than the sum."""
+    return (size_bytes * 3 + 1) // 2
+
+
+def of_text(text: str) -> int:
+    """Python keeps text that is not ASCII in two encodings, of up to four bytes a character."""
+    return len(text) if text.isascii() else 8 * len(text)
+
+
+def of_content(tasks: Iterable[Task]) -> int:
+    """The memory in which these tasks differ from the smallest ones."""
+    total = 0
+    for task in tasks:
+        total += len(task.payload) + len(task.result)
+        if task.key or task.priority or task.error:
+            total += _of_options(task) + of_text(task.error)
+    return total
+
+
+def of_new_content(new: NewTask) -> int:
+    """As `of_content`, for the task that this becomes."""
+    return len(new.payload) + _of_options(new)
+
+
+def _of_options(task: Task | NewTask) -> int:
+    return INDEXED_BYTES * (bool(task.key) + bool(task.priority))
+
+
+def of_tasks(count: int, unfinished: int, content_bytes: int, shelves: int) -> int:
+    fixed_bytes = count * TASK_BYTES + unfinished * UNFINISHED_BYTES + shelves * SHELF_BYTES
+    return fixed_bytes + weighted(content_bytes)
+
+
+def of_session(session: Session | OpenSession) -> int:
+    texts = session.host, session.root, session.cwd, session.user, session.shell
+    text_bytes = sum(map(of_text, (*texts, *session.labels, *session.labels.values())))
+    return SESSION_BYTES + LABEL_BYTES * len(session.labels) + weighted(text_bytes)
+
+
+def of_outcome(outcome: Outcome) -> int:
+    """A remembered request with this outcome. Payloads count with their tasks, or `of_orphan`."""
+    if type(outcome) is TasksOutcome:
+        text_bytes = 0
+        for task in outcome.tasks:
+            text_bytes += of_text(f"{task.queue}{task.host}{task.key}{task.worker}")
+            text_bytes += len(task.result) + (of_text(task.error) if task.error else 0)
+        return REQUEST_BYTES + ANSWERED_TASK_BYTES * len(outcome.tasks) + weighted(text_bytes)
+    match outcome:
+        case SessionOutcome(session):
+            return REQUEST_BYTES + of_session(session)
+        case TunnelOutcome(peer):
+            return REQUEST_BYTES + NETWORK_BYTES + LABEL_BYTES * len(peer.allowed_ips)
+        case ApplicationOutcome(result):
+            return REQUEST_BYTES + weighted(len(result))
+        case Refusal(_, message):
+            return REQUEST_BYTES + LABEL_BYTES + weighted(of_text(message))
+    return REQUEST_BYTES
+
+
+def of_pushed_outcome(tasks: Iterable[NewTask]) -> int:
+    """As `of_outcome`, before the push of these tasks."""
+    names = [of_text(f"{new.queue}{new.host}{new.key}") for new in tasks]
+    return REQUEST_BYTES + ANSWERED_TASK_BYTES * len(names) + weighted(sum(names))
+
+
+def of_orphan(task: Task) -> int:
+    """The payload of a removed task, which remembered outcomes still have."""
+    return weighted(len(task.payload))

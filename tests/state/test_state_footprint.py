@@ -1,0 +1,98 @@
+"""Each kind of record counts at least one and a half times what Python allocates for it."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+import weakref
+from base64 import b64encode
+
+import pytest
+from msgspec.structs import replace
+
+from nefia.state import commands as c
+from nefia.state.records import Refusal
+from tests.state.state_driver import DAY_MS, NEW_SESSION
+from tests.state.test_state_limit import CLAIM, LARGE, limited, push, reloaded
+
+COUNT = 150
+EMPTY_BYTES = 16 * 1024
+
+
+def long(n, size_bytes):
+    """The text that takes most memory: one character makes Python keep four bytes for each."""
+    return f"😀{n}".ljust(size_bytes - 3, "x")
+
+
+def finished(n, answer, worker="worker", **fields):
+    claim = replace(CLAIM, worker=worker)
+    return [push(max_attempts=1, **fields), claim, answer(str(n + 1), n + 1)]
+
+
+def ack(result):
+    return lambda task_id, token: c.AckTask(task_id, token, result)
+
+
+def fail(error):
+    return lambda task_id, token: c.FailTask(task_id, token, error, None)
+
+
+def session(n, **fields):
+    return [replace(NEW_SESSION, id=f"{n:016x}", **fields), c.TouchSession(f"{n:016x}")]
+
+
+def peer(n):
+    key = b64encode(n.to_bytes(8).ljust(32, b"\0")).decode()
+    return [c.AddTunnelPeer("wg0", f"peer-{n}", key, (f"10.7.{n // 200}.{n % 200}/32",), bytes(48))]
+
+
+SHAPES = {
+    "tiny": lambda n: [push()],
+    "large": lambda n: [push(LARGE)],
+    "priorities": lambda n: [push(priority=n + 1)],
+    "queues": lambda n: [push(queue=f"q{n}")],
+    "hosts": lambda n: [push(host=f"h{n}", delay_ms=DAY_MS)],
+    "long names": lambda n: [push(queue=long(n, 128), host=long(n, 255), key=long(n, 256))],
+    "done": lambda n: finished(n, ack(b"null"), f"worker-{n}"),
+    "done with keys": lambda n: finished(n, ack(b"null"), key=f"{n}".ljust(256, "k")),
+    "results": lambda n: finished(n, ack(LARGE)),
+    "errors": lambda n: finished(n, fail("e" * 4000)),
+    "wide errors": lambda n: finished(n, fail(long(n, 4000))),
+    "removed": lambda n: [*finished(n, ack(b"1"), payload=LARGE), c.RemoveTasks((str(n + 1),))],
+    "sessions": lambda n: session(n, host=f"h{n}"),
+    "labels": lambda n: session(n, labels={f"l{i}": f"{n}" for i in range(20)}),
+    "paths": lambda n: session(n, cwd=long(n, 4096)),
+    "peers": peer,
+}
+
+
+@pytest.mark.parametrize("ids", [False, True])
+@pytest.mark.parametrize("shape", SHAPES)
+def test_a_record_counts_more_than_it_takes(shape, ids):
+    """As loaded from a snapshot, where records share least."""
+    driver = limited(2**30)
+    driver.do(c.AdvanceTime())
+    for n in range(COUNT):
+        for step, command in enumerate(SHAPES[shape](n)):
+            outcome = driver.do(command, f"{n}-{step}".ljust(128, "r") if ids else "")
+            assert not isinstance(outcome, Refusal)
+    tracemalloc.start()
+    try:
+        machine = reloaded(driver.machine)
+        taken_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 1.5 * (taken_bytes - EMPTY_BYTES) <= machine.budget.used_bytes
+
+
+def test_a_retired_machine_frees_its_records_without_the_collector():
+    driver = limited()
+    driver.push(request_id="once")
+    driver.machine.watch(print)
+    parts = [weakref.ref(each) for each in (driver.machine._queue, driver.machine._requests)]
+    gc.disable()
+    try:
+        driver.machine.retire()
+        assert [part() for part in parts] == [None, None]
+    finally:
+        gc.enable()
