@@ -19,6 +19,7 @@ from nefia.base.text import (
     parse_address,
     parse_duration,
     parse_node_id,
+    parse_size,
     printable,
     quoted,
 )
@@ -238,6 +239,23 @@ def duration(shortest: str, longest: str) -> Kind:
         return seconds
 
     return Kind(f"duration, {shortest} to {longest}", convert)
+
+
+def size(smallest: str, largest: str) -> Kind:
+    """Text with a unit in the file, bytes in the program."""
+    least_bytes, most_bytes = parse_size(smallest), parse_size(largest)
+
+    def convert(raw: Scalar) -> int:
+        if not isinstance(raw, str):
+            raise WrongValue(f'{shown(raw)} is not a size; write text with a unit, such as "64MiB"')
+        size_bytes = parse_size(_text(raw, "a size"))
+        if not least_bytes <= size_bytes <= most_bytes:
+            raise WrongValue(
+                f'{shown(raw)} is out of bounds; write a size from "{smallest}" to "{largest}"'
+            )
+        return size_bytes
+
+    return Kind(f"size, {smallest} to {largest}", convert)
 
 
 _SETTING = "nefia setting"

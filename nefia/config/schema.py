@@ -24,6 +24,7 @@ from nefia.config.keys import (
     duration,
     optional,
     setting,
+    size,
     whole_number,
 )
 from nefia.config.reactor import ReactorConfig
@@ -61,6 +62,8 @@ MAX_CONNECTIONS_PER_PEER = 16
 MAX_SESSION_MINUTES = 366 * 24 * 60
 SHORTEST_RETENTION = "1m"
 LONGEST_RETENTION = "8760h"
+SMALLEST_STATE_LIMIT = "1MiB"
+LARGEST_STATE_LIMIT = "1TiB"
 
 _ELECTION = duration(SHORTEST, LONGEST_ELECTION)
 _TIMEOUT = duration(SHORTEST, LONGEST_TIMEOUT)
@@ -252,6 +255,14 @@ class Config:
         "24h",
         "How long the queue keeps finished tasks; those with a key at least 24 h. The leader's "
         "counts, so it should be equal on all nodes.",
+    )
+    state_limit: int | None = setting(
+        optional(size(SMALLEST_STATE_LIMIT, LARGEST_STATE_LIMIT), absent=None),
+        "",
+        "How much memory clients can make the state take: tasks, sessions and request ids "
+        "([memory.md](memory.md)). It should be equal on all nodes; a SIGHUP takes up another. "
+        "Empty: the limit in force stays, and a new cluster derives one from its first node's "
+        "memory.",
     )
     priority: int = setting(
         whole_number(1, MAX_PRIORITY),

@@ -21,6 +21,7 @@ OF_ALL = (
     "session_idle_timeout_minutes",
     "session_gc_interval_minutes",
     "task_retention",
+    "state_limit",
     "services",
 )
 """What all nodes should have alike, besides `cluster.raft`."""

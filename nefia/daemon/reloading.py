@@ -15,7 +15,7 @@ from nefia.config.keys import differing, listed, values_of
 from nefia.node.likeness import Likeness
 from nefia.node.settings import alike, files_alike
 
-TAKEN_UP = ("services", "priority")
+TAKEN_UP = ("services", "priority", "state_limit")
 """The keys that need no restart. Files that others name, as certificates, are read anew too."""
 FILES_SECONDS = 5.0
 

@@ -19,11 +19,14 @@ from nefia.config import Config
 PULSES_PER_WATCHDOG = 3
 """How often the daemon proves that it goes on within the time that it is given."""
 
-M_MMAP_THRESHOLD = -3
+M_MMAP_THRESHOLD, M_ARENA_MAX = -3, -8
 """Of malloc.h, for mallopt(3)."""
 MAPPED_BYTES = 1 << 20
 """Larger buffers go back to the kernel when they are freed. By itself glibc keeps those of up to
 32 MiB once it has seen one, and so whatever somebody has made a node hold for a moment."""
+ARENAS = 1
+"""A snapshot is loaded in a thread. With an arena of its own, that thread could not reuse what the
+event loop has freed, nor the other way round; and each arena takes 64 MiB of address space."""
 SWITCH_INTERVAL_SECONDS = 0.0005
 """A thread that has waited for the disk gets the interpreter back from a busy event loop within so
 long; Python's own 5 ms would be longer than the write."""
@@ -124,7 +127,9 @@ def tune_interpreter() -> None:
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS, MIDDLE_COLLECTIONS, NO_FULL_COLLECTIONS)
     with suppress(AttributeError):  # another C library than glibc
-        ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES)
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES)
+        mallopt(M_ARENA_MAX, ARENAS)
 
 
 def settle_objects() -> None:

@@ -24,6 +24,7 @@ from outcome import Error, Value
 
 from nefia.base.errors import (
     NefiaError,
+    NoLeader,
     NoQuorum,
     NotLeader,
     OutcomeUnknown,
@@ -229,6 +230,7 @@ class Applier:
         self._proposed: dict[int, _Proposed] = {}
         self._reads: list[tuple[int, int, Promise[Machine]]] = []  # heap: index, order, promise
         self._read_order = 0
+        self._is_closed = False
 
     def expect(self, index: int, term: int, batch: Sequence[tuple[Change, Proposal]]) -> None:
         """The proposals get the outcomes of the entry at `index`, if it has this term."""
@@ -249,8 +251,14 @@ class Applier:
         self.go_on_with(machine)
 
     def go_on_with(self, machine: Machine) -> None:
+        self.machine.retire()
         self.machine, self.failure = machine, None
         self._have_applied()
+
+    def close(self) -> None:
+        """Free the state of a node that has ended. Reads that are still under way fail."""
+        self._is_closed = True
+        self.machine.retire()
 
     def answer_at(self, index: int, promise: Promise[Machine]) -> None:
         """`promise` gets the machine once the entry at `index` is applied."""
@@ -274,9 +282,11 @@ class Applier:
         self._have_applied()
 
     async def whole(self) -> Machine:
-        """The machine as it is here, once it is not half changed."""
+        """The machine as it is here, once it is not half changed. Raises NoLeader after `close`."""
         while self.failure is not None:
             await self.applied.wait()
+        if self._is_closed:
+            raise NoLeader("this node is restarting", hint="try again in a moment")
         return self.machine
 
     def fail(self, failure: CommandFailed) -> None:

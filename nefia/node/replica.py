@@ -50,7 +50,7 @@ from nefia.raft.effects import (
 from nefia.raft.entries import NOTHING
 from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
 from nefia.state.cluster_clock import ClusterClock
-from nefia.state.commands import Command, validate
+from nefia.state.commands import Command, PushTasks, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome
 from nefia.storage.store import LogStore
@@ -186,8 +186,21 @@ class Replica:
                 f"a member runs a version of nefia that does not know {command.action}",
                 hint="upgrade all members first; nefia cluster members -o json has their levels",
             )
+        if self.applier.machine.budget.was_full:
+            self._require_room(command, request_id)
         deadline = self._clock.now() + self.apply_timeout
         self._proposals.add(command, request_id, settle, deadline, client)
+
+    def _require_room(self, command: Command, request_id: str) -> None:
+        """Refuse a push before the log does, if the state has no room for it. Raises Overloaded.
+
+        A producer that goes on pushing into a full state then causes no writes and no snapshots.
+        """
+        machine = self.applier.machine
+        if type(command) is not PushTasks or self.applier.failure is not None:
+            return
+        if refusal := machine.budget.foreseen_refusal(command, request_id, machine.time_ms):
+            raise refusal.to_error()
 
     @property
     def feature_level(self) -> int:

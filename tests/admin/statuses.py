@@ -36,6 +36,12 @@ def status(peers: list[dict[str, Any]], **changes: Any) -> dict[str, Any]:
         "applied_index": 40,
         "last_index": 40,
         "failure_tolerance": 1,
+        "state_size": {
+            "limit_bytes": 2**26,
+            "used_bytes": 2**24,
+            "ratio": 0.25,
+            "memory_bytes": 2**29,
+        },
         "disk": {"free_bytes": 2**40, "size_bytes": 2**41},
         "failed_index": None,
         "garbage": {"connections": 0, "last": ""},

@@ -34,6 +34,8 @@ TYPES = {
     leading.UNREACHABLE: ("member_unreachable", "error"),
     leading.UNFIT: ("node_unfit", "warning"),
     leading.DISK_LOW: ("disk_low", "warning"),
+    leading.MEMORY_LOW: ("memory_low", "warning"),
+    leading.STATE_FULL: ("state_full", "warning"),
     leading.LOG_DAMAGED: ("log_damaged", "error"),
     leading.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
 }

@@ -1,0 +1,69 @@
+"""The memory that this process may use: the machine's, unless a cgroup or an rlimit allows less.
+
+The file formats are those of proc(5) and of the kernel's documentation of cgroups v1 and v2.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import resource
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+
+_LIMIT_FILES = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}
+"""By the type of the file system. Above `memory.high` the kernel throttles a process."""
+
+
+def usable_bytes(proc: Path = Path("/proc")) -> int:
+    """A source that cannot be read sets no limit."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_of_cgroups(proc)]
+    # In a container with lxcfs, only this file tells the container's share.
+    limits += [1024 * kib for kib in _numbers(r"^MemTotal: +(\d+) kB$", proc / "meminfo")]
+    for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA):
+        soft, _ = resource.getrlimit(kind)
+        if soft != resource.RLIM_INFINITY:
+            limits.append(soft)
+    return min(limits)
+
+
+def _of_cgroups(proc: Path) -> Iterator[int]:
+    """The limits of this process's cgroup and of all above it."""
+    for kind, mount_point, own in _own_cgroups(proc):
+        for directory in (own, *own.parents):
+            for name in _LIMIT_FILES[kind]:
+                yield from _numbers(r"^(\d+)$", mount_point / directory / name)
+        if kind == "cgroup":  # this includes the cgroups above that a container does not see
+            stat = mount_point / own / "memory.stat"
+            yield from _numbers(r"^hierarchical_memory_limit (\d+)$", stat)
+
+
+def _own_cgroups(proc: Path) -> Iterator[tuple[str, Path, PurePosixPath]]:
+    """For each mounted hierarchy: its type, its mount point, and our cgroup relative to that."""
+    paths: dict[str, PurePosixPath] = {}
+    for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _text(proc / "self/cgroup")):
+        if not controllers:
+            paths["cgroup2"] = PurePosixPath(path)
+        elif "memory" in controllers.split(","):
+            paths["cgroup"] = PurePosixPath(path)
+    mounts = r"(?m)^\S+ \S+ \S+ (\S+) (\S+) .* - (cgroup2?) \S* (\S+)$"
+    for root, mount_point, kind, options in re.findall(mounts, _text(proc / "self/mountinfo")):
+        has_memory = kind == "cgroup2" or "memory" in options.split(",")
+        if has_memory and kind in paths and paths[kind].is_relative_to(_unescaped(root)):
+            yield kind, Path(_unescaped(mount_point)), paths[kind].relative_to(_unescaped(root))
+
+
+def _unescaped(path: str) -> str:
+    """The mount table has spaces and backslashes in octal."""
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), path)
+
+
+def _numbers(pattern: str, path: Path) -> list[int]:
+    return [int(digits) for digits in re.findall(pattern, _text(path), re.MULTILINE)]
+
+
+def _text(path: Path) -> str:
+    try:
+        return os.fsdecode(path.read_bytes())
+    except OSError:
+        return ""
