@@ -46,7 +46,7 @@ KINDS: dict[str, type[ServiceConfig]] = {
 EXTERNAL_KINDS = frozenset(KINDS) - {"reactor"}
 """Those that only the guard starts and ends."""
 
-MAX_SERVICES = 32
+MAX_SERVICES = 128
 MAX_PRIORITY = 100
 MAX_PEERS = 100
 SHORTEST = "10ms"

@@ -28,6 +28,8 @@ SERVED = f"{OWN_PREFIX}served"
 """Under `NODE`, who ran the services last; under `SERVICES`, which the last fit leader ran; under
 `CALLED`, for whom a leader makes way, until the next one has seen whether that came about."""
 NODE, SERVICES, CALLED = "node", "services", "called"
+MORE_SERVICES, NAMES_PER_VALUE = "more services", 112
+"""One remembered value has room for 112 of the longest names. The rest are under this key."""
 YES = "yes"
 
 FIRST_SUSPICION_MS = 15 * SECOND_MS
@@ -95,8 +97,20 @@ class Duty:
             faults={node_id: _read(text, Faults, Faults()) for node_id, text in faults.items()},
             served=served.get(NODE, ""),
             called=served.get(CALLED, ""),
-            services=_read(served.get(SERVICES, "[]"), tuple[str, ...], ()),
+            services=tuple(
+                name
+                for key in (SERVICES, MORE_SERVICES)
+                for name in _read(served.get(key, "[]"), tuple[str, ...], ())
+            ),
         )
+
+    def recording(self, services: tuple[str, ...]) -> list[Remember]:
+        """The commands that make these the services that every node has to have."""
+        first, more = services[:NAMES_PER_VALUE], services[NAMES_PER_VALUE:]
+        commands = [Remember(SERVED, SERVICES, text_of(first))]
+        if more or len(self.services) > NAMES_PER_VALUE:
+            commands.append(Remember(SERVED, MORE_SERVICES, text_of(more)))
+        return commands
 
     def forgetting(self, members: frozenset[str]) -> list[Remember]:
         """What is remembered of nodes that are no longer members."""
