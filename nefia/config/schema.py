@@ -29,10 +29,11 @@ from nefia.config.keys import (
 )
 from nefia.config.reactor import ReactorConfig
 from nefia.config.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.systemd import SystemdConfig
 from nefia.raft.preference import DEFAULT_PRIORITY
 
 ServiceConfig: TypeAlias = (
-    WireguardConfig | AddressConfig | CommandConfig | HookConfig | ReactorConfig
+    WireguardConfig | AddressConfig | CommandConfig | HookConfig | SystemdConfig | ReactorConfig
 )
 
 KINDS: dict[str, type[ServiceConfig]] = {
@@ -40,6 +41,7 @@ KINDS: dict[str, type[ServiceConfig]] = {
     "address": AddressConfig,
     "command": CommandConfig,
     "hook": HookConfig,
+    "systemd": SystemdConfig,
     "reactor": ReactorConfig,
 }
 
