@@ -8,7 +8,7 @@ none. An election alone never lowers the limit, or a new member with a smaller v
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -17,9 +17,8 @@ from attrs import asdict
 
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
-from nefia.node.leading import MEMORY_LOW, RETRY_SECONDS, STATE_LIMIT, Chronicle
+from nefia.node.leading import RETRY_SECONDS, Chronicle
 from nefia.node.roster import Roster
-from nefia.node.settings import Settings
 from nefia.state.budget import Usage
 from nefia.state.commands import SetStateLimit
 from nefia.state.limits import MAX_TASKS_BYTES
@@ -33,6 +32,9 @@ LOG_DIVISOR = 16
 """The newest entries of the log stay in memory up to this fraction of the limit."""
 MEMORY_SECONDS = 10.0
 """How often the memory is read again, since the limit of a cgroup can change."""
+
+STATE_LIMIT, STATE_FULL, MEMORY_LOW = "state_limit", "state_full", "memory_low"
+"""Kinds of events in the history."""
 LIMIT_DIFFERS = "state_limit_differs"
 """A trouble (see `lookout`) by which a member tells the leader of the value in its nefia.yaml."""
 
@@ -51,17 +53,26 @@ def derived_limit(memory_bytes: int) -> int:
 
 
 class StateLimiter:
-    """Every node has one; `lead` runs in the leadership scope."""
+    """Every node has one; `lead` runs in the leadership scope.
 
-    def __init__(self, chronicle: Chronicle, roster: Roster, settings: Settings) -> None:
+    `configured` is the value in nefia.yaml. `read_memory` tells how much this process may use.
+    """
+
+    def __init__(
+        self,
+        chronicle: Chronicle,
+        roster: Roster,
+        configured: int | None,
+        read_memory: Callable[[], int | None],
+    ) -> None:
         self._chronicle = chronicle
         self._replica = chronicle.replica
         self._clock = chronicle.clock
         self._roster = roster
-        self._configured = settings.state_limit
+        self._configured = configured
         self._was_reloaded = False
         """Whether an operator has changed the configured value while this node leads."""
-        self._read_memory = settings.memory
+        self._read_memory = read_memory
         self._memory: int | None = None
         self._memory_read_at = -math.inf
         self._replica.observers.append(self._bound_log)

@@ -18,6 +18,7 @@ from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import format_instant
 from nefia.node import leading
 from nefia.node.node import Node
+from nefia.node.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.raft.configuration import ADDED, MOVED, PROMOTED, RECOVERED, REMOVED
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import OWN_TYPE_PREFIX, HostEvent
@@ -34,8 +35,8 @@ TYPES = {
     leading.UNREACHABLE: ("member_unreachable", "error"),
     leading.UNFIT: ("node_unfit", "warning"),
     leading.DISK_LOW: ("disk_low", "warning"),
-    leading.MEMORY_LOW: ("memory_low", "warning"),
-    leading.STATE_FULL: ("state_full", "warning"),
+    MEMORY_LOW: ("memory_low", "warning"),
+    STATE_FULL: ("state_full", "warning"),
     leading.LOG_DAMAGED: ("log_damaged", "error"),
     leading.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
 }
