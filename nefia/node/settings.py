@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 
 from attrs import field, frozen
 
+from nefia.base.memory import usable_bytes
 from nefia.config import Config, PeerConfig, RaftConfig
 from nefia.config.keys import values_of
 from nefia.config.programs import run_by
@@ -72,6 +73,10 @@ class Settings:
     """The newest feature level that this program understands."""
     retention: SetRetention = DEFAULT_RETENTION
     priority: int = DEFAULT_PRIORITY
+    state_limit: int | None = None
+    """In bytes, if nefia.yaml has one."""
+    memory: Callable[[], int | None] = lambda: None
+    """Reads how many bytes of memory this process may use, if that is known."""
 
     @classmethod
     def of(cls, config: Config) -> Settings:
@@ -93,6 +98,8 @@ class Settings:
             dead_peer_cleanup=cluster.dead_peer_cleanup,
             require_names=cluster.tls_require_names,
             priority=config.priority,
+            state_limit=config.state_limit,
+            memory=usable_bytes,
             retention=SetRetention(
                 task_retention_ms=round(config.task_retention * 1000),
                 session_gc_ms=config.session_gc_interval_minutes * 60_000,
