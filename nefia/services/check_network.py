@@ -22,10 +22,8 @@ HEALTHY = range(200, 400)
 
 _KERNEL_PATIENCE_SECONDS = 600.0
 """As long as the longest `check_timeout`."""
-_STATUS = re.compile(
-    rb"(?:HTTP/1\.\d 1\d\d\b.*?\r?\n\r?\n)*HTTP/1\.\d ([2-9]\d\d)\b.*?\n", re.DOTALL
-)
-"""The status line, behind any interim responses (RFC 9110, section 15.2)."""
+_STATUS = re.compile(rb"HTTP/1\.\d (\d{3})[ \r\n]")
+_END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 
 
 async def check_tcp(address: str) -> str:
@@ -66,11 +64,22 @@ async def _status_of(url: str) -> int | None:
         answer = b""
         while len(answer) < MAX_HEAD_BYTES and (piece := await stream.receive_some(4096)):
             answer += piece
-            if found := _STATUS.match(answer):
-                return int(found[1])
+            if status := _final_status(answer):
+                return status
         return None
     finally:
         await trio.aclose_forcefully(stream)
+
+
+def _final_status(answer: bytes) -> int | None:
+    """The first status behind any interim responses (RFC 9110, section 15.2), if it has come."""
+    for head in _END_OF_HEAD.split(answer):
+        found = _STATUS.match(head + b"\n")
+        if found is None:
+            break
+        if int(found[1]) >= HEALTHY.start:
+            return int(found[1])
+    return None
 
 
 @cache

@@ -1,0 +1,132 @@
+"""Built-in checks against servers on loopback, the key `ready`, and the threshold of `can_run`."""
+
+from __future__ import annotations
+
+import ssl
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from nefia.base.clock import TrioNodeClock
+from nefia.config.services import CommandConfig, HookConfig
+from nefia.services.fitness import SelfExamination
+from nefia.services.health import Health
+from tests.processes import free_ports
+from tests.services.test_health import TENURE
+from tests.tls.certificates import bake, write
+
+
+@pytest.fixture
+async def health(nursery):
+    made = Health("node-1", TrioNodeClock())
+    nursery.start_soon(made.run)
+    return made
+
+
+async def serve(nursery, *pieces, context=None):
+    """Returns the address of a server that answers so, and the requests that it gets."""
+    requests = []
+
+    async def answer(stream):
+        if context:
+            stream = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
+        try:
+            requests.append(await stream.receive_some())
+            for piece in pieces:
+                if piece is None:
+                    await trio.sleep_forever()
+                await stream.send_all(piece)
+                await trio.lowlevel.checkpoint()
+        except trio.BrokenResourceError:
+            pass  # The check has seen enough.
+
+    [listener] = await nursery.start(partial(trio.serve_tcp, answer, 0, host="127.0.0.1"))
+    return f"127.0.0.1:{listener.socket.getsockname()[1]}", requests
+
+
+@pytest.mark.parametrize(
+    ("pieces", "verdict"),
+    [
+        ([b"HTTP/1.1 200 OK\r\n", None], ""),
+        ([b"HTTP/1.0 30", b"2\r\nLocation: /\r\n\r\n"], ""),
+        ([b"HTTP/1.1 503 Busy\r\n\r\n"], " answers with the status 503"),
+        (
+            [b"HTTP/1.1 103 Hints\r\nA: b\r\n\r\n", b"HTTP/1.1 404 No\r\n"],
+            " answers with the status 404",
+        ),
+        ([b"SSH-2.0-OpenSSH\r\n"], " does not answer in HTTP"),
+        ([b"HTTP/1.1 100 Go on\r\n\r\n" * 9000], " does not answer in HTTP"),
+        ([], " does not answer in HTTP"),
+    ],
+)
+async def test_http(health, nursery, pieces, verdict) -> None:
+    at, requests = await serve(nursery, *pieces)
+    config = HookConfig(name="web", check_http=f"http://{at}/health?token=x", check_timeout=30)
+    assert await health.check(config, TENURE) == (verdict and f"http://{at}/health{verdict}")
+    assert requests[0].startswith(f"GET /health?token=x HTTP/1.1\r\nHost: {at}\r\n".encode())
+
+
+async def test_https_takes_any_certificate(health, nursery, tmp_path) -> None:
+    files = write(tmp_path / "tls", bake("both", "node-1"))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.cert, files.key)
+    at, _ = await serve(nursery, b"HTTP/1.1 204 No Content\r\n\r\n", context=context)
+    config = HookConfig(name="web", check_http=f"https://{at}", check_timeout=30)
+    assert await health.check(config, TENURE) == ""
+
+
+async def test_a_server_that_only_accepts_passes_tcp_and_fails_http(health, nursery) -> None:
+    at, _ = await serve(nursery, None)
+    assert await health.check(HookConfig(name="a", check_tcp=at, check_timeout=30), TENURE) == ""
+    hung = HookConfig(name="a", can_run_http=f"http://{at}/", check_timeout=0.05)
+    assert await health.can_run(hung) == f"a could not run: http://{at}/ took longer than 0.05 s"
+
+
+async def test_a_closed_port_fails_a_running_service(health) -> None:
+    at = f"127.0.0.1:{free_ports(1)[0]}"
+    config = HookConfig(name="web", check_tcp=at, check_interval=0.01, check_timeout=30)
+    said = await health.failure(config, TENURE)
+    assert said == f"its check has failed 3 times: {at}: connection refused"
+
+
+async def test_ready_counts_only_at_the_start_and_has_its_time(health, tmp_path) -> None:
+    ready = ("sh", "-c", f"sleep 0.05; test -e {tmp_path}/$NEFIA_TERM")
+    config = CommandConfig(
+        name="app", run=("true",), ready=ready, check_timeout=0.01, check_interval=0.01
+    )
+    assert await health.check(config, TENURE) == "sh exits with 1"
+    with trio.move_on_after(0.3):
+        pytest.fail(await health.failure(config, TENURE))
+    (tmp_path / str(TENURE.term)).touch()
+    assert await health.check(config, TENURE) == ""
+    both = CommandConfig(name="app", run=("true",), ready=ready, check=("false",), check_timeout=30)
+    assert await health.check(both, TENURE) == "false exits with 1"
+
+
+@pytest.mark.parametrize(
+    ("values", "results", "unfit"),
+    [
+        ({}, "+-+--+---+", "        X "),
+        ({}, "--+-", "XX  "),
+        ({"can_run_failures": 1}, "+-+", " X "),
+    ],
+)
+async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results, unfit) -> None:
+    outcomes = iter(results)
+
+    async def can_run(_config):
+        return "" if next(outcomes) == "+" else "no route"
+
+    own = SimpleNamespace(may_lead=True, reason="")
+    roster = SimpleNamespace(own=own, say=vars(own).update)
+    links = SimpleNamespace(changed=trio.Event(), is_known=True)
+    health = SimpleNamespace(can_run=can_run, links=links, obstacle=lambda _: "")
+    config = HookConfig(name="app", can_run=("ping",), check_interval=1.0, **values)
+    nursery.start_soon(SelfExamination(roster, TrioNodeClock(), [config], None, health).run)
+    seen = ""
+    for number in range(len(results)):
+        await trio.sleep(1.0 if number else 0.5)
+        seen += "X" if own.reason else " "
+    assert seen == unfit
