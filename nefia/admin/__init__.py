@@ -9,6 +9,9 @@ SOCKET_NAME = "admin.sock"
 MAX_LINE_BYTES = 1 << 20
 """The longest request or answer, without and with its newline respectively."""
 
+MAX_IMPORTED_PEERS = 1_000
+"""In one `tunnel_import`."""
+
 READING_ACTIONS = frozenset(
     {
         "status",

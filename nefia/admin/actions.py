@@ -316,6 +316,15 @@ class Actions:
     async def tunnel_remove(self, request: AdminRequest) -> dict[str, Any]:
         return await self._tunnels.remove(request.params, request.request_id)
 
+    async def tunnel_disable(self, request: AdminRequest) -> dict[str, Any]:
+        return await self._tunnels.set_disabled(request.params, request.request_id, is_disabled=True)
+
+    async def tunnel_enable(self, request: AdminRequest) -> dict[str, Any]:
+        return await self._tunnels.set_disabled(request.params, request.request_id, is_disabled=False)
+
+    async def tunnel_import(self, request: AdminRequest) -> dict[str, Any]:
+        return await self._tunnels.import_peers(request.params)
+
     async def tunnel_list(self, request: AdminRequest) -> dict[str, Any]:
         await self._machine(request)
         return _read(request, await self._tunnels.page(request.params))

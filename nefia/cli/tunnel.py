@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from ipaddress import ip_address, ip_network
@@ -15,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
+from nefia.admin import MAX_IMPORTED_PEERS, MAX_LINE_BYTES
 from nefia.base.errors import (
     EXIT_FAILED,
     Conflict,
@@ -28,6 +31,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.cli.completing import peer_names, service_names
 from nefia.cli.framework import (
     REQUEST_ID_BYTES,
@@ -39,7 +43,8 @@ from nefia.cli.framework import (
     reading_state,
     timeout_option,
 )
-from nefia.cli.output import PAGE_RECORDS, STRUCTURED, line, note, show_changed, show_objects
+from nefia.cli.output import STRUCTURED, line, note, show_changed, show_objects
+from nefia.cli.tunnel_init import init
 
 if TYPE_CHECKING:
     from nefia.config.wg_quick import HubPeer
@@ -49,6 +54,10 @@ RETRY_SECONDS = 0.2
 PASSING = (NoLeader, NotLeader, NoQuorum, OutcomeUnknown, ShuttingDown)
 KEEPALIVE_SECONDS = 25
 """What wg(8) recommends behind NAT; a new hub can call a client only while the NAT knows it."""
+PAGE_PEERS = 1000
+MIN_MTU, MIN_IPV6_MTU, MAX_MTU = 576, 1280, 65535
+EVERYTHING = ("0.0.0.0/0", "::/0")
+"""Both, even without IPv6 in the tunnel: otherwise that traffic would go around it."""
 COLUMNS = ("name", "allowed_ips", "state", "endpoint", "latest_handshake", "received", "sent")
 WIDE_COLUMNS = (*COLUMNS, "source", "expires_at", "public_key")
 NOT_IN_EFFECT = "This is not in effect on the hub: nefia cluster status on the leader says why."
@@ -60,7 +69,10 @@ _SERVICE = click.option(
 
 @click.group(cls=Group)
 def tunnel() -> None:
-    """The peers of a WireGuard hub: added and removed on any node, for all of them."""
+    """Create a WireGuard hub, and manage its peers on any node for all of them."""
+
+
+tunnel.add_command(init)
 
 
 def _several(
@@ -77,6 +89,15 @@ def _several(
     return click.option(name, multiple=True, metavar=metavar, callback=values, help=meaning)
 
 
+def _server_or_domain(word: str) -> object:
+    """Raises ValueError."""
+    if re.fullmatch(r"[0-9.]+|.*:.*", word):
+        return ip_address(word.replace("%", " "))  # wg-quick takes no scope
+    if not re.fullmatch(r"~?(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?", word):
+        raise ValueError(f"{word!r} is neither an IP address nor a domain in ASCII")
+    return word
+
+
 def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
     return text and re.sub(r"^([0-9]{1,5})d", lambda days: f"{24 * int(days[1])}h", text)
 
@@ -88,7 +109,14 @@ def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str |
 @click.option("--preshared-key", is_flag=True, help="Make a preshared key too.")
 @_several("--allowed-ips", "NETWORKS", ip_network, "Its addresses and the networks behind it.")
 @_several("--route", "NETWORKS", ip_network, "What else the client sends through the hub.")
-@_several("--dns", "ADDRESSES", ip_address, "The client's name servers.")
+@click.option("--full-tunnel", is_flag=True, help="The client sends all its traffic to the hub.")
+@_several("--dns", "LIST", _server_or_domain, "The client's name servers and search domains.")
+@click.option(
+    "--mtu",
+    type=click.IntRange(MIN_MTU, MAX_MTU),
+    metavar="BYTES",
+    help="The client's MTU, instead of the hub's.",
+)
 @click.option("--expires", metavar="DURATION", callback=_with_days, help="Such as 8h or 30d.")
 @click.option(
     "--output",
@@ -100,7 +128,15 @@ def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str |
 @timeout_option
 @pass_setup
 def add(
-    setup: Setup, /, output: Path | None, qr: bool, route: list[str], dns: list[str], **asked: Any
+    setup: Setup,
+    /,
+    output: Path | None,
+    qr: bool,
+    route: list[str],
+    full_tunnel: bool,
+    dns: list[str],
+    mtu: int | None,
+    **asked: Any,
 ) -> None:
     """Add a peer, and print its configuration for wg-quick or an app.
 
@@ -116,13 +152,17 @@ def add(
         raise click.UsageError("An app takes no code without a private key: leave out one option.")
     asked["preshared_key"] = tunnel_keys.new_preshared_key() if asked["preshared_key"] else None
     hub = _hub(setup, asked["service"], asked["timeout"])
+    routes = [*EVERYTHING] if full_tunnel else [*hub["networks"], *route]
+    if mtu and mtu < MIN_IPV6_MTU and any(":" in network for network in routes):
+        raise click.UsageError(f"IPv6 needs an --mtu of at least {MIN_IPV6_MTU}.")
+    own = {"DNS": ", ".join(dns), "MTU": mtu or hub.get("mtu")}
     again = "run it again"
     if private_key:
         again += f"; if {asked['name']} is there already, whose key nobody has, remove it first"
     with _destination(output, again) as file:
         result = _add(setup, **asked)
         peer = result["peer"]
-        text = _configuration(peer, hub, (private_key, asked["preshared_key"]), route, dns)
+        text = _configuration(peer, hub, (private_key, asked["preshared_key"]), routes, own)
         if output or not qr:
             file.write(text)
             file.flush()
@@ -132,6 +172,8 @@ def add(
     note(f"{peer['name']} is a peer of {hub['service']}{until}: {', '.join(peer['allowed_ips'])}.")
     if private_key:
         note(f"Its private key is in {output or 'what was printed'}, and nowhere else.")
+    if full_tunnel and not dns:
+        note("Without --dns it asks the name server of its local network, outside the tunnel.")
     if not result["in_effect"]:
         note(NOT_IN_EFFECT)
 
@@ -142,7 +184,7 @@ def _hub(setup: Setup, service: str | None, timeout: float | None) -> dict[str, 
     hub: dict[str, Any] = _insisting(ask, timeout)["hub"]
     for key, hint in (
         ("endpoint", 'write endpoint: "host:port" into the service in nefia.yaml, and reload'),
-        ("public_key", "write the PrivateKey into the tunnel's file"),
+        ("public_key", "write the PrivateKey into its file; if a hook sets it, start the tunnel"),
     ):
         if not hub[key]:
             raise InvalidConfiguration(f"the {key} of {hub['service']} is not known", hint=hint)
@@ -210,20 +252,23 @@ def _configuration(
     hub: dict[str, Any],
     keys: tuple[str | None, str | None],
     routes: list[str],
-    dns: list[str],
+    more: dict[str, Any],
 ) -> str:
-    """For wg-quick(8). `keys`: the private and the preshared one, as far as they were made here."""
+    """For wg-quick(8). `keys`: the private and the preshared one, as far as they were made here.
+
+    `more` are further settings of its [Interface].
+    """
     private_key, preshared_key = keys
     own = {
         "PrivateKey": private_key or "<its own>",
         "Address": ", ".join(ip for ip in peer["allowed_ips"] if ip_network(ip).num_addresses == 1),
-        "DNS": ", ".join(dns),
+        **more,
     }
     of_hub = {
         "PublicKey": hub["public_key"],
         "PresharedKey": preshared_key or ("<as before>" if peer["has_preshared_key"] else ""),
         "Endpoint": hub["endpoint"],
-        "AllowedIPs": ", ".join([*hub["networks"], *routes]),
+        "AllowedIPs": ", ".join(routes),
         "PersistentKeepalive": KEEPALIVE_SECONDS,
     }
     return "\n".join(
@@ -259,26 +304,56 @@ def remove(setup: Setup, /, form: str, **params: Any) -> None:
         note(NOT_IN_EFFECT)
 
 
+@tunnel.command()
+@click.argument("name", shell_complete=peer_names)
+@_SERVICE
+@changing_state
+@pass_setup
+def disable(setup: Setup, /, form: str, **params: Any) -> None:
+    """Keep a peer out until it is enabled. It keeps its key and its addresses."""
+    _show_switched(setup.change("tunnel_disable", **params), form, "disabled")
+
+
+@tunnel.command()
+@click.argument("name", shell_complete=peer_names)
+@_SERVICE
+@changing_state
+@pass_setup
+def enable(setup: Setup, /, form: str, **params: Any) -> None:
+    """Let a disabled peer in again."""
+    result = setup.change("tunnel_enable", **params)
+    _show_switched(result, form, "enabled")
+    if result["peer"]["state"] == "expired":
+        note("It has expired. To prolong it, add it again with its name and --public-key.")
+
+
+def _show_switched(result: dict[str, Any], form: str, state: str) -> None:
+    done = f"is {state}" if result["changed"] else f"was {state} already"
+    show_changed(result, form, f"{result['peer']['name']} {done}.")
+    if not result["in_effect"]:
+        note(NOT_IN_EFFECT)
+
+
 @tunnel.command("list")
 @_SERVICE
 @click.option("--removed", is_flag=True, help="Those that were removed too.")
 @reading_state
 @pass_setup
 def list_peers(setup: Setup, /, form: str, **params: Any) -> None:
-    """Show the peers, with what the hub has heard of them since it came up."""
+    """Show the peers, where and when each was last seen, and its traffic through this hub."""
     result = _all_peers(setup, **params)
     if form in STRUCTURED:
         STRUCTURED[form](result)
         return
     show_objects(map(_row, result["peers"]), WIDE_COLUMNS if form == "wide" else COLUMNS)
     if not result["hub"]["up"]:
-        note("There are no figures, since the node that has answered does not run the hub.")
+        note("Traffic is not shown, since the node that has answered does not run the hub.")
 
 
 def _all_peers(setup: Setup, **params: Any) -> dict[str, Any]:
     peers, cursor = [], ""
     while True:
-        page = setup.read("tunnel_list", limit=PAGE_RECORDS, cursor=cursor, **params)
+        page = setup.read("tunnel_list", limit=PAGE_PEERS, cursor=cursor, **params)
         peers += page["peers"]
         if not (cursor := page.pop("cursor")):
             return page | {"peers": peers}
@@ -309,41 +384,113 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
     from nefia.config.wg_quick import read_hub
 
     try:
-        peers = read_hub(file).peers
+        hub = read_hub(file)
     except (OSError, ValueError) as error:
         why = getattr(error, "strerror", None) or error
         raise InvalidArgument(f"{file} cannot be used: {why}") from None
+    peers = _as_parameters(hub.peers)
     listed = _all_peers(setup, consistency=None, removed=True, **params)["peers"]
     known = {each["public_key"] for each in listed if each["source"] == "cluster"}
-    new = [peer for peer in peers if peer.public_key not in known]
-    done = 0
-    for peer in new:
-        try:
-            _import(setup, peer, dry_run, params)
-            done += 1
-        except (Conflict, InvalidArgument) as error:
-            note(f"{peer.name} is not imported: {error.message}")
-        except NefiaError as error:
-            error.changed = "unknown" if done else error.changed
-            raise
-    verb = "to import" if dry_run else "imported"
-    line(f"{done} {verb}, {len(peers) - len(new)} known already, {len(new) - done} refused.")
-    return EXIT_FAILED if done < len(new) else 0
-
-
-def _import(setup: Setup, peer: HubPeer, dry_run: bool, params: dict[str, Any]) -> None:
-    allowed_ips = [str(ip.network) for ip in peer.allowed_ips]
-    if not allowed_ips:
-        raise InvalidArgument("it has no AllowedIPs")
+    new = [peer for peer in hub.peers if peer.public_key not in known]
+    refused = {peer.public_key: why for peer in new if (why := _why_not_imported(peer))}
+    due = [each for key, each in peers.items() if key not in known and key not in refused]
     if not dry_run:
-        _add(
-            setup,
-            name=peer.name,
-            public_key=peer.public_key,
-            allowed_ips=allowed_ips,
-            preshared_key=peer.preshared_key,
-            endpoint=peer.endpoint.lower(),
-            keepalive=int(peer.keepalive) if peer.endpoint and peer.keepalive.isdecimal() else 0,
-            **params,
-        )
-    line(f"{peer.name}: {', '.join(allowed_ips)}")
+        refused |= _import(setup, due, params)
+    done = [each for each in due if each["public_key"] not in refused]
+    if done:
+        line("\n".join(f"{each['name']}: {', '.join(each['allowed_ips'])}" for each in done))
+    for key, why in refused.items():
+        note(f"{peers[key]['name']} is not imported: {why}")
+    if hub.reserved:
+        note("Peers that are commented out keep their addresses only while they are in the file.")
+    verb, old = "to import" if dry_run else "imported", len(hub.peers) - len(new)
+    line(f"{len(done)} {verb}, {old} known already, {len(refused)} refused.")
+    return EXIT_FAILED if refused else 0
+
+
+def _as_parameters(peers: Sequence[HubPeer]) -> dict[str, dict[str, Any]]:
+    """By public key, as `tunnel_add` takes them. Peers of one name are numbered."""
+    found, taken, seen = {}, {peer.name for peer in peers}, Counter[str]()
+    for peer in peers:
+        name = peer.name
+        seen[peer.name] += 1
+        while seen[peer.name] > 1 and name in taken:
+            suffix = f"-{seen[peer.name]}"
+            name = peer.name[: MAX_PEER_NAME_CHARACTERS - len(suffix)] + suffix
+            seen[peer.name] += name in taken
+        taken.add(name)
+        found[peer.public_key] = {
+            "name": name,
+            "public_key": peer.public_key,
+            "allowed_ips": [*dict.fromkeys(str(ip.network) for ip in peer.allowed_ips)],
+            "preshared_key": peer.preshared_key,
+            "endpoint": peer.endpoint.lower(),
+            "keepalive": int(peer.keepalive) if peer.keepalive and not peer.mistake else 0,
+        }
+    return found
+
+
+def _why_not_imported(peer: HubPeer) -> str:
+    """What shows without asking the leader; "" if nothing does."""
+    from nefia.state.tunnel_terms import MAX_ALLOWED_IPS, is_endpoint
+
+    if peer.mistake:
+        return f"it has {peer.mistake}"
+    if not peer.allowed_ips:
+        return "it has no AllowedIPs"
+    if len(peer.allowed_ips) > MAX_ALLOWED_IPS:
+        return f"it has more than {MAX_ALLOWED_IPS} AllowedIPs; leave it in the file"
+    if peer.endpoint and not is_endpoint(peer.endpoint.lower()):
+        return "its Endpoint is a host name; leave it in the file"
+    return ""
+
+
+def _import(setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any]) -> dict[str, str]:
+    """Returns the reason for each public key that is refused."""
+    refused: dict[str, str] = {}
+    parts = [*_parts(peers)]
+    for part in parts:
+        is_last = part is parts[-1]
+        ask = partial(setup.ask, "tunnel_import", peers=part, wait=is_last, forward=True)
+        try:
+            try:
+                result = _insisting(partial(ask, service=params["service"]), params["timeout"])
+            except InvalidArgument:  # a daemon of version 0.1 does not know the action
+                refused |= _import_singly(setup, part, params)
+                continue
+        except NefiaError as error:
+            error.changed = error.changed if part is parts[0] else "unknown"
+            raise
+        refused |= result["refused"]
+        if is_last and not result["in_effect"]:
+            note(NOT_IN_EFFECT)
+    return refused
+
+
+def _parts(peers: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """As many at a time as one request holds."""
+    part: list[dict[str, Any]] = []
+    size_bytes = 0
+    for peer in peers:
+        part.append(peer)
+        size_bytes += len(json.dumps(peer))
+        if len(part) == MAX_IMPORTED_PEERS or size_bytes > MAX_LINE_BYTES // 2:
+            yield part
+            part, size_bytes = [], 0
+    if part:
+        yield part
+
+
+def _import_singly(
+    setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any]
+) -> dict[str, str]:
+    refused = {}
+    for number, peer in enumerate(peers):
+        try:
+            _add(setup, **peer | {"keepalive": peer["keepalive"] * bool(peer["endpoint"])}, **params)
+        except (Conflict, InvalidArgument) as error:
+            refused[peer["public_key"]] = error.message
+        except NefiaError as error:
+            error.changed = "unknown" if number > len(refused) else error.changed
+            raise
+    return refused

@@ -5,7 +5,7 @@ Text in, text out. ruamel.yaml keeps comments, quotes and the order of keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -43,6 +43,17 @@ def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = 
         else:  # not at the end: what stands behind the last key is a comment on what follows
             cluster.insert(len(cluster) - 1, key, value)
     return _dump(yaml, document)
+
+
+def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
+    """`text` with more services behind those that it has."""
+    yaml, document = _load(text)
+    if not document.get("services"):
+        document["services"] = []
+    document["services"].extend(map(dict, services))
+    # ruamel.yaml drops the comments of a file that has nothing else.
+    comments = f"{text.rstrip()}\n\n" if text.strip() and says_nothing(text.encode()) else ""
+    return comments + _dump(yaml, document)
 
 
 def says_nothing(content: bytes) -> bool:

@@ -231,6 +231,7 @@ class QueueRates:
 
 class PeerState(StrEnum):
     ACTIVE = "active"
+    DISABLED = "disabled"
     EXPIRED = "expired"
     REMOVED = "removed"
 
@@ -255,16 +256,47 @@ class TunnelPeer(_Value, frozen=True):
     is_removed: bool = False
     is_undone: bool = False
 
-    def check(self) -> None:
-        tunnel_terms.peer_terms(self)
-        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds)
+    def check(self, level: int = 3) -> None:
+        tunnel_terms.peer_terms(self, level)
+        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
 
     def state(self, now: int) -> PeerState:
+        """Never DISABLED, which is a record of its own: a disabled peer keeps all that it has."""
         if self.is_removed:
             return PeerState.REMOVED
         is_over = self.is_undone or 0 < self.expires_ms <= now
         return PeerState.EXPIRED if is_over else PeerState.ACTIVE
+
+
+class DisabledKey(_Value, frozen=True):
+    """No tunnel lets this key in, whether its peer is in a file or in the state."""
+
+    public_key: str
+
+    def check(self) -> None:
+        tunnel_terms.public_key(self.public_key)
+
+
+class PeerSighting(_Value, frozen=True):
+    """Where and when the tunnel `service` last had a handshake with a peer.
+
+    `handshake` is in seconds of wall-clock time since 1970, as wg shows it.
+    """
+
+    service: str
+    public_key: str
+    endpoint: str
+    handshake: int
+
+    def check(self) -> None:
+        limits.not_empty("service", self.service)
+        tunnel_terms.public_key(self.public_key)
+        tunnel_terms.link_terms(b"", self.endpoint, 0, level=3)
+        between("handshake", self.handshake, 0, limits.MAX_UTC_MS // 1000)
+
+
+TunnelRecord: TypeAlias = TunnelPeer | DisabledKey | PeerSighting
 
 
 # Outcomes: what a change has come to. The tag, which is never given to another, comes first.
@@ -502,7 +534,7 @@ Record: TypeAlias = (
     | Request
     | Event
     | Memory
-    | TunnelPeer
+    | TunnelRecord
     | ApplicationState
     | ApplicationPart
 )
@@ -515,6 +547,8 @@ KINDS: dict[str, type[Record]] = {
     "event": Event,
     "memory": Memory,
     "tunnel_peer": TunnelPeer,
+    "disabled_key": DisabledKey,
+    "peer_sighting": PeerSighting,
     "application": ApplicationState,
     "application_part": ApplicationPart,
     "state_limit": StateLimit,

@@ -22,15 +22,24 @@ MAX_16_BITS = 65_535
 """A port, or the seconds of a keepalive."""
 SEALED_BYTES = 48
 MAX_NETWORKS = 10_000
-"""Of all peers of all tunnels, removed ones too."""
+"""Below feature level 3: the networks of all peers of all tunnels, removed ones too."""
 MAX_NETWORKS_TO_REMOVE = 2 * MAX_NETWORKS
 """Peers of a file can be removed when none can be added any more."""
+MAX_LIVE_NETWORKS = 40_000
+"""From feature level 3 on: the networks of all peers that are not removed."""
+MAX_KEYS = 50_000
+"""From feature level 3 on: the peers of all tunnels, removed ones too."""
+MAX_KEYS_IN_FILES = 20_000
+"""So many more keys can be removed, disabled or seen, since files have peers too."""
+MAX_KEPT_ADDRESSES = 2
+"""A removed peer keeps so many single addresses from being given again, and no network."""
 
 Span: TypeAlias = tuple[int, int]
 """The first and last address of a network, as numbers; all of IPv6 lie behind those of IPv4."""
 
 _FIRST_OF_IPV6 = 1 << 128
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+_NAME = re.compile(PEER_NAME)
 _NETWORK = re.compile(r"[0-9a-f:.]{2,39}/[0-9]{1,3}")
 _ENDPOINT = re.compile(r"(?:([0-9.]+)|\[([0-9a-f:.]+)\]):([0-9]{1,5})")
 _NOBODYS = (
@@ -40,7 +49,7 @@ _NOBODYS = (
 """Unspecified, loopback, link-local and multicast addresses (RFC 6890)."""
 
 
-@lru_cache(maxsize=MAX_NETWORKS_TO_REMOVE + MAX_RESERVED)
+@lru_cache(maxsize=MAX_LIVE_NETWORKS + MAX_RESERVED)
 def span_of(text: str) -> Span:
     """Raises InvalidArgument for what is no network."""
     try:
@@ -85,8 +94,13 @@ def networks(label: str, texts: tuple[str, ...], most: int = MAX_ALLOWED_IPS) ->
         span_of(text)
 
 
+def is_host(network: str) -> bool:
+    return network.endswith("/128" if ":" in network else "/32")
+
+
 def is_routable(network: str) -> bool:
-    return not any(overlap(network, each) for each in _NOBODYS)
+    first, last = span_of(network)
+    return not any([first <= end and start <= last for start, end in map(span_of, _NOBODYS)])
 
 
 def routable(texts: tuple[str, ...]) -> None:
@@ -109,22 +123,28 @@ class PeerTerms(Protocol):
     def allowed_ips(self) -> tuple[str, ...]: ...
 
 
-def peer_terms(peer: PeerTerms) -> None:
+def public_key(text: str) -> None:
+    if not is_key(text):
+        raise InvalidArgument("A public key is 44 characters of base64, as wg pubkey prints it.")
+
+
+def peer_terms(peer: PeerTerms, level: int) -> None:
+    """Names are ASCII below feature level 3."""
     not_empty("service", peer.service)
-    if not re.fullmatch(PEER_NAME, peer.name):
+    if not _NAME.fullmatch(peer.name) or (level < 3 and not peer.name.isascii()):
         raise InvalidArgument(
             "A peer's name is 1 to 40 letters, digits and the characters ._@- that begin with a "
             "letter or digit."
         )
-    if not is_key(peer.public_key):
-        raise InvalidArgument("A public key is 44 characters of base64, as wg pubkey prints it.")
+    public_key(peer.public_key)
     networks("allowed_ips", peer.allowed_ips)
     routable(peer.allowed_ips)
 
 
-def link_terms(sealed_key: bytes, endpoint: str, keepalive_seconds: int) -> None:
+def link_terms(sealed_key: bytes, endpoint: str, keepalive_seconds: int, level: int) -> None:
+    """A keepalive needs an endpoint below feature level 3."""
     if len(sealed_key) not in (0, SEALED_BYTES):
         raise InvalidArgument("This is no sealed preshared key.")
     if endpoint and not is_endpoint(endpoint):
         raise InvalidArgument('The endpoint of a peer is an IP address and port: "192.0.2.7:4711".')
-    between("keepalive", keepalive_seconds, 0, MAX_16_BITS if endpoint else 0)
+    between("keepalive", keepalive_seconds, 0, MAX_16_BITS if endpoint or level >= 3 else 0)

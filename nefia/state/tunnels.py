@@ -1,23 +1,45 @@
-"""The peers of the tunnels: added, given addresses, removed for good (SPEC 9, "The hub's peers").
+"""The peers of the tunnels: added, given addresses, disabled, removed for good, last seen.
 
-No record ever goes: that is how a key stays out which a file still names, and how no address is
-given twice. Among the active peers of one tunnel no two have the same name or any address.
+No peer's record ever goes: that is how a key stays out which a file still names, and how no address
+is given twice. Among the active peers of one tunnel no two have the same name or any address.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import pairwise
+from typing import Any
 
 from sortedcontainers import SortedList
 
 from nefia.base.errors import Conflict, InvalidArgument, TooLarge
-from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer
-from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome, TunnelPeer
+from nefia.state.commands import AddTunnelPeer, RecordSightings, RemoveTunnelPeer, SetKeyDisabled
+from nefia.state.records import (
+    DisabledKey,
+    Outcome,
+    PeerSighting,
+    PeerState,
+    Refusal,
+    TimeOutcome,
+    TunnelOutcome,
+    TunnelPeer,
+    TunnelRecord,
+)
 from nefia.state.tables import Table
-from nefia.state.tunnel_terms import MAX_NETWORKS, MAX_NETWORKS_TO_REMOVE, Span, host_at, span_of
+from nefia.state.tunnel_terms import (
+    MAX_KEPT_ADDRESSES,
+    MAX_KEYS,
+    MAX_KEYS_IN_FILES,
+    MAX_LIVE_NETWORKS,
+    MAX_NETWORKS,
+    MAX_NETWORKS_TO_REMOVE,
+    Span,
+    host_at,
+    is_host,
+    span_of,
+)
 
 
 class _Index:
@@ -59,18 +81,38 @@ def _networks_with(address: int) -> Iterator[Span]:
 
 
 class Tunnels:
-    """`table` is by service and public key; all else is derived from it.
+    """The state is `table` and `sightings`, by service and public key, and `disabled`, by key.
 
     `now` is always the time of the state: to expire changes no record.
     """
 
-    def __init__(self, peers: Iterable[TunnelPeer] = ()) -> None:
+    def __init__(self, records: Iterable[TunnelRecord] = ()) -> None:
         self.table: Table[tuple[str, str], TunnelPeer] = Table()
+        self.disabled: Table[str, DisabledKey] = Table()
+        self.sightings: Table[tuple[str, str], PeerSighting] = Table()
         self._expiries: SortedList[int] = SortedList()
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
-        self._networks = 0
-        for peer in peers:
-            self._put(peer)
+        self._networks = self._live_networks = 0
+        for record in records:
+            match record:
+                case TunnelPeer():
+                    self._put(record)
+                case DisabledKey():
+                    self.disabled.put(record.public_key, record)
+                case PeerSighting():
+                    self.sightings.put((record.service, record.public_key), record)
+
+    def digest(self) -> int:
+        return self.table.digest() + self.disabled.digest() + self.sightings.digest()
+
+    def records(self) -> Iterator[tuple[str, TunnelRecord]]:
+        """For a snapshot: as they are now, however they change while they are read."""
+        kinds: dict[str, Mapping[Any, TunnelRecord]] = {
+            "tunnel_peer": self.table.records,
+            "disabled_key": self.disabled.records,
+            "peer_sighting": self.sightings.records,
+        }
+        return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
 
     def add(self, command: AddTunnelPeer, now: int) -> Outcome:
         try:
@@ -86,7 +128,7 @@ class Tunnels:
             _require_same(former, command)
         index = self._indexes.get(command.service) or _Index()
         kept = former or command
-        called = command if command.endpoint else kept
+        called = command if command.endpoint or command.keepalive_seconds else kept
         peer = TunnelPeer(
             service=command.service,
             name=command.name,
@@ -100,27 +142,54 @@ class Tunnels:
         rivals = [self.table.records[peer.service, key] for key in index.rivals(peer)]
         if clash := clash_among([*rivals, peer], now):
             raise Conflict(clash)
-        self._require_room(peer, former, MAX_NETWORKS)
+        self._require_room(peer, former, command.level)
         self._put(peer)
         return TunnelOutcome(peer, peer != former)
 
     def remove(self, command: RemoveTunnelPeer, _: int) -> Outcome:
         former = self.table.records.get((command.service, command.public_key))
         of = former or command
-        peer = TunnelPeer(of.service, of.name, of.public_key, of.allowed_ips, is_removed=True)
+        kept = of.allowed_ips
+        if command.level >= 3:
+            kept = tuple(filter(is_host, kept))[:MAX_KEPT_ADDRESSES]
+        peer = TunnelPeer(of.service, of.name, of.public_key, kept, is_removed=True)
         try:
             command.check()
-            self._require_room(peer, former, MAX_NETWORKS_TO_REMOVE)
+            self._require_room(peer, former, command.level)
         except (InvalidArgument, TooLarge) as error:
             return Refusal(error.code, error.message)
         self._put(peer)
         return TunnelOutcome(peer, peer != former)
 
-    def replaced_by(self, peers: Iterable[TunnelPeer]) -> Tunnels:
-        """Those of a restored snapshot. But what was removed since stays removed, and addresses
-        that were given since stay taken, as far as there is room."""
+    def set_disabled(self, command: SetKeyDisabled, _: int) -> Outcome:
+        key, disabled = command.public_key, self.disabled
+        if not command.is_disabled and key in disabled.records:
+            disabled.remove(key)
+        elif command.is_disabled and key not in disabled.records:
+            if len(disabled.records) >= (most := MAX_KEYS + MAX_KEYS_IN_FILES):
+                return Refusal("too_large", f"{most} keys are disabled already.")
+            disabled.put(key, DisabledKey(key))
+        return TimeOutcome()
+
+    def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
+        table, most = self.sightings, MAX_KEYS + MAX_KEYS_IN_FILES
+        if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
+            return Refusal("too_large", f"The endpoints of {most} peers are remembered already.")
+        for sighting in command.sightings:
+            place = sighting.service, sighting.public_key
+            if sighting.endpoint:
+                table.put(place, sighting)
+            elif place in table.records:
+                table.remove(place)
+        return TimeOutcome()
+
+    def replaced_by(self, records: Iterable[TunnelRecord]) -> Tunnels:
+        """Those of a restored snapshot. But what was removed or disabled since stays so, and
+        addresses that were given since stay taken, as far as there is room."""
         present = self.table.records
-        new = Tunnels([*peers, *[each for each in present.values() if each.is_removed]])
+        removed = [each for each in present.values() if each.is_removed]
+        kept = (*removed, *self.disabled.records.values(), *self.sightings.records.values())
+        new = Tunnels([*records, *kept])
         for place in sorted(present):
             of = present[place]
             if place not in new.table.records and new._networks + _counted(of) <= MAX_NETWORKS:
@@ -137,10 +206,29 @@ class Tunnels:
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)
 
-    def _require_room(self, peer: TunnelPeer, former: TunnelPeer | None, most: int) -> None:
-        more = _counted(peer) - _counted(former)
-        if more > 0 and self._networks + more > most:
-            raise TooLarge(f"The tunnels' peers, removed ones too, may have {most} networks.")
+    def usage(self, level: int) -> list[tuple[int, int, str]]:
+        """For each limit on additions at this feature level: the count, the limit, and of what."""
+        if level < 3:
+            return [(self._networks, MAX_NETWORKS, "networks, those of removed peers too")]
+        return [
+            (self._live_networks, MAX_LIVE_NETWORKS, "networks"),
+            (len(self.table.records), MAX_KEYS, "keys, removed ones too"),
+        ]
+
+    def _require_room(self, peer: TunnelPeer, former: TunnelPeer | None, level: int) -> None:
+        """Raises TooLarge. There is room to remove a peer when there is none to add one."""
+        if level < 3:
+            most = MAX_NETWORKS_TO_REMOVE if peer.is_removed else MAX_NETWORKS
+            more = _counted(peer) - _counted(former)
+            if more > 0 and self._networks + more > most:
+                raise TooLarge(f"The tunnels' peers, removed ones too, may have {most} networks.")
+            return
+        more = _live(peer) - _live(former)
+        if more > 0 and self._live_networks + more > MAX_LIVE_NETWORKS:
+            raise TooLarge(f"The tunnels' peers may have {MAX_LIVE_NETWORKS} networks together.")
+        most = MAX_KEYS + (MAX_KEYS_IN_FILES if peer.is_removed else 0)
+        if former is None and len(self.table.records) >= most:
+            raise TooLarge(f"The tunnels may have {most} peers together, removed ones too.")
 
     def _put(self, peer: TunnelPeer) -> None:
         place = peer.service, peer.public_key
@@ -151,7 +239,18 @@ class Tunnels:
         self._indexes[peer.service].add(peer)
         self._expiries.add(peer.expires_ms)
         self._networks += _counted(peer) - _counted(former)
+        self._live_networks += _live(peer) - _live(former)
         self.table.put(place, peer)
+
+
+def _new_among(
+    sightings: Iterable[PeerSighting], known: Mapping[tuple[str, str], PeerSighting]
+) -> list[PeerSighting]:
+    return [s for s in sightings if s.endpoint and (s.service, s.public_key) not in known]
+
+
+def _live(peer: TunnelPeer | None) -> int:
+    return 0 if peer is None or peer.is_removed else _counted(peer)
 
 
 def _counted(peer: TunnelPeer | None) -> int:

@@ -456,6 +456,8 @@ RECORDS: Codec[Record] = Codec(
         7: records.ApplicationState,
         8: records.ApplicationPart,
         9: records.TunnelPeer,
+        10: records.DisabledKey,
+        11: records.PeerSighting,
         12: records.StateLimit,
     }
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Container, Mapping
 from functools import lru_cache
 from ipaddress import ip_interface
 
@@ -12,7 +12,7 @@ from nefia.config.wg_quick import Hub, HubPeer, network_text
 from nefia.services.tunnel.overrides import Overrides
 from nefia.services.tunnel.routes import routes_of
 from nefia.state.records import PeerState, TunnelPeer
-from nefia.state.tunnel_terms import MAX_NETWORKS, is_endpoint, overlap
+from nefia.state.tunnel_terms import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
 
 @frozen
@@ -20,26 +20,29 @@ class Register:
     """What the replicated state says of all tunnels at `time_ms`; equal while that means the same.
 
     `peers` by service and public key. `members`: the id of each by its IP address, as a network.
+    `disabled` has the keys that no tunnel lets in for now.
     """
 
     peers: Mapping[tuple[str, str], TunnelPeer] = field(eq=id)
     time_ms: int = field(eq=False)
     next_expiry_ms: int | None
     members: Mapping[str, str]
+    disabled: Collection[str] = field(default=frozenset(), eq=id)
 
     def barred(self, service: str) -> set[str]:
         """The keys that no hook may let into a tunnel."""
         peers = self.peers.values()
         own = {p.public_key: p for p in peers if p.service == service and not p.is_undone}
         out = {key for key, p in own.items() if p.state(self.time_ms) is not PeerState.ACTIVE}
-        return out | {p.public_key for p in peers if p.is_removed and p.public_key not in own}
+        removed = {p.public_key for p in peers if p.is_removed and p.public_key not in own}
+        return out.union(removed, self.disabled)
 
-    def of(self, service: str, hub: Hub) -> dict[str, TunnelPeer]:
+    def of(self, service: str, in_file: Container[str]) -> dict[str, TunnelPeer]:
         """The records that count for a tunnel, by public key.
 
         Against its file a removal counts under whatever name it was made: services are renamed.
         """
-        peers, in_file = self.peers.values(), {peer.public_key for peer in hub.peers}
+        peers = self.peers.values()
         removed = {p.public_key: p for p in peers if p.is_removed and p.public_key in in_file}
         return removed | {
             p.public_key: p for p in peers if p.service == service and not p.is_undone
@@ -51,7 +54,8 @@ class Admission:
     """`peers` by public key. `barred`: the names of those in the file that are removed or have
     expired. `troubles`: a clause for each that does not get what it should. `left_out`: the
     keys of those that get nothing. `unresolved`: the endpoints whose addresses are wanted.
-    `routes`: the networks to route into the tunnel."""
+    `routes`: the networks to route into the tunnel. `known`: the keys of all peers that are or may
+    again be let in."""
 
     peers: Mapping[str, HubPeer] = field(factory=dict)
     barred: tuple[str, ...] = ()
@@ -59,6 +63,7 @@ class Admission:
     left_out: frozenset[str] = frozenset()
     unresolved: frozenset[str] = frozenset()
     routes: frozenset[str] = frozenset()
+    known: frozenset[str] = frozenset()
 
 
 def admit(
@@ -68,8 +73,10 @@ def admit(
 
     `addresses` are those of `named_endpoints`, as far as they are known.
     """
-    records = register.of(service, hub)
-    active = {k: p for k, p in records.items() if p.state(register.time_ms) is PeerState.ACTIVE}
+    in_file = {peer.public_key: peer for peer in hub.peers}
+    records = register.of(service, in_file)
+    valid = {k: p for k, p in records.items() if p.state(register.time_ms) is PeerState.ACTIVE}
+    active = {key: peer for key, peer in valid.items() if key not in register.disabled}
     peers: dict[str, HubPeer] = {}
     troubles, unresolved, members = [], set(), tuple(register.members.items())
     for key, record in active.items():
@@ -79,8 +86,8 @@ def admit(
             peers[key] = opened
         else:
             troubles.append(f"{record.name} is left out, as another PrivateKey sealed its key")
-    in_file = {peer.public_key: peer for peer in hub.peers}
     own = [peer for key, peer in in_file.items() if key not in records]
+    own = [peer for peer in own if peer.public_key not in register.disabled]
     faulty = [peer for peer in own if peer.mistake]
     troubles += [f"{peer.name} is left out, as it has {peer.mistake}" for peer in faulty]
     own = [peer for peer in own if not peer.mistake]
@@ -98,7 +105,8 @@ def admit(
             given = evolve(given, endpoint="")
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
-    barred = [records[key].name for key in in_file if key in records and key not in active]
+    barred = [records[key].name for key in in_file if key in records and key not in valid]
+    removed = {key for key, record in records.items() if record.is_removed}
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     return Admission(
         peers=hooks.apply(peers, register.barred(service) if hooks.added else ()),
@@ -107,6 +115,7 @@ def admit(
         left_out=left_out,
         unresolved=frozenset(unresolved),
         routes=frozenset(routes_of(hub, peers.values())),  # wg-quick routes before PostUp, too
+        known=frozenset({*in_file, *hooks.added, *records} - removed),
     )
 
 
@@ -119,13 +128,13 @@ def _is_named(endpoint: str) -> bool:
     return bool(endpoint) and not is_endpoint(endpoint)
 
 
-@lru_cache(maxsize=MAX_NETWORKS)
+@lru_cache(maxsize=MAX_LIVE_NETWORKS)
 def _member_behind(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
     """One that has come since the peer, whose route would take Raft into the tunnel."""
     return next((member for at, member in members for ip in allowed_ips if overlap(ip, at)), "")
 
 
-@lru_cache(maxsize=MAX_NETWORKS)
+@lru_cache(maxsize=MAX_LIVE_NETWORKS)
 def _opened(peer: TunnelPeer, hub_key: str) -> HubPeer | None:
     preshared_key: str | None = ""
     if peer.sealed_key:

@@ -21,9 +21,10 @@ from nefia.config.wg_quick import Hub, HubPeer
 from nefia.services.tunnel.execute import Execute, execute
 from nefia.state.tunnel_terms import is_endpoint
 
-DEFAULT_LINK_MTU = 1500
 OVERHEAD_BYTES = 80
 """IPv6, UDP and WireGuard add this much to a packet."""
+ETHERNET_MTU = 1500
+USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
 
 _PEER_FIELDS = 8
 _NONE = "(none)"
@@ -97,14 +98,15 @@ class Device:
         self._without_keepalive: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
 
-    async def bring_up(self, hub: Hub) -> None:
-        """Apply the [Interface] of `hub`."""
+    async def bring_up(self, hub: Hub) -> int:
+        """Apply the [Interface] of `hub`. Returns the link's MTU."""
         own = {"PrivateKey": hub.private_key, "ListenPort": hub.listen_port, "FwMark": hub.fwmark}
         await self._add(_section("Interface", own))
         mtu = hub.mtu or await self._outer_mtu(hub.peers) - OVERHEAD_BYTES
         lines = [f"address add {address} dev {self._name}\n" for address in hub.addresses]
         lines.append(f"link set dev {self._name} mtu {mtu} up\n")
         await self._run(("ip", "-batch", "-"), "".join(lines))
+        return mtu
 
     async def _outer_mtu(self, peers: Iterable[HubPeer]) -> int:
         """As wg-quick finds it: the least towards any endpoint, or else the default route's."""
@@ -118,7 +120,7 @@ class Device:
             limits = [each["mtu"] for each in route.get("metrics", ()) if "mtu" in each]
             name = route.get("nexthops", [route])[0]["dev"]
             return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
-        return DEFAULT_LINK_MTU
+        return ETHERNET_MTU
 
     async def figures(self) -> dict[str, PeerFigures]:
         """By public key."""

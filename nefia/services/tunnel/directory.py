@@ -9,25 +9,38 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
+from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from ipaddress import ip_network
+from functools import cached_property
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
+from operator import attrgetter
 
-from attrs import frozen
+from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
 from nefia.base.text import parse_address
+from nefia.config.peer_names import as_name
 from nefia.config.wg_quick import Hub, HubPeer, name_for
 from nefia.raft.configuration import Member
-from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer
+from nefia.services.tunnel.admission import Register
+from nefia.services.tunnel.overrides import Overrides
+from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RemoveTunnelPeerV3
 from nefia.state.records import PeerState, TunnelPeer
-from nefia.state.tunnel_terms import MAX_ALLOWED_IPS, is_key, is_routable, overlap
+from nefia.state.tunnel_terms import MAX_ALLOWED_IPS, Span, is_key, is_routable, overlap, span_of
 
 IP_SECONDS = 2.0
 FILE, CLUSTER = "file", "cluster"
-PEER_BYTES, NETWORK_BYTES = 512, 48
+PEER_BYTES, NETWORK_BYTES = 640, 48
 """Of one in an answer, at most."""
+
+_BY_PRECEDENCE = (
+    (PeerState.ACTIVE, PeerState.DISABLED),
+    (PeerState.EXPIRED,),
+    (PeerState.REMOVED,),
+)
 
 
 @frozen
@@ -63,41 +76,131 @@ class KnownPeer:
 
 
 @frozen
-class PeerDirectory:
-    """All peers of one tunnel at the time `now` of the state. `records` are by public key."""
+class FilePeers:
+    """The peers of a tunnel's file and of its hooks, indexed once for many requests."""
 
-    service: str
     hub: Hub
-    records: Mapping[str, TunnelPeer]
-    now: int
+    hooks: Overrides = field(factory=Overrides)
 
-    def peers(self) -> list[KnownPeer]:
-        added = [KnownPeer.of_record(each, self.now) for each in self.records.values()]
-        return [*self._of_file(), *added]
+    @cached_property
+    def by_key(self) -> dict[str, HubPeer]:
+        """A key for which a hook only sets a preshared key, say, is no peer yet."""
+        added = [peer for peer in self.hooks.peers if peer.allowed_ips]
+        return {peer.public_key: peer for peer in (*added, *self.hub.peers)}
 
-    def _of_file(self) -> list[KnownPeer]:
-        return [KnownPeer.of_file(p) for p in self.hub.peers if p.public_key not in self.records]
+    @cached_property
+    def known(self) -> list[KnownPeer]:
+        return [KnownPeer.of_file(self.hooks.of(peer)) for peer in self.by_key.values()]
 
-    @property
+    @cached_property
+    def by_name(self) -> dict[str, list[str]]:
+        keys = defaultdict(list)
+        for peer in self.known:
+            keys[peer.name].append(peer.public_key)
+        return dict(keys)
+
+    @cached_property
+    def _by_span(self) -> dict[Span, list[tuple[str, KnownPeer]]]:
+        """A default route has only what nobody else has, so it is left out."""
+        owners = defaultdict(list)
+        for peer in self.known:
+            for ip in peer.allowed_ips:
+                if not ip.endswith("/0"):
+                    owners[span_of(ip)].append((ip, peer))
+        return dict(owners)
+
+    @cached_property
+    def _spans(self) -> list[Span]:
+        return sorted(self._by_span)
+
+    @cached_property
+    def _host_masks(self) -> list[int]:
+        return sorted({last - first for first, last in self._spans})
+
+    def overlapping(self, network: str) -> Iterator[tuple[str, KnownPeer]]:
+        """The networks around and within `network`, each with its peer."""
+        first, last = span_of(network)
+        around = [(first & ~mask, first | mask) for mask in self._host_masks]
+        start, end = (bisect_left(self._spans, (at,)) for at in (first, last + 1))
+        for span in (*around, *self._spans[start:end]):
+            yield from self._by_span.get(span, ())
+
+    @cached_property
     def networks(self) -> tuple[str, ...]:
         """The tunnel's own, in which there is room for peers."""
         own = [each.network for each in self.hub.addresses if each.network.num_addresses > 1]
         return tuple(filter(is_routable, dict.fromkeys(map(str, own))))
 
-    def removal(self, wanted: str, *, force: bool) -> RemoveTunnelPeer:
-        """Of the peer with this name or key. Raises NotFound and Conflict."""
-        named = [each for each in self.peers() if wanted in (each.name, each.public_key)]
-        for state in PeerState:  # a name is free again when its peer is gone
-            found = {each.public_key: each for each in named if each.state is state}
-            if len(found) > 1 and state is not PeerState.REMOVED:
+    @cached_property
+    def reserved(self) -> tuple[str, ...]:
+        """What the file has given away of `networks`. Neighbours are joined to keep it short."""
+        taken = [ip_network(each.ip) for each in (*self.hub.addresses, *self.hub.reserved)]
+        taken += [ip_network(ip) for own in self.networks for ip, _ in self.overlapping(own)]
+        taken = [ip for ip in taken if any(overlap(str(ip), own) for own in self.networks)]
+        ipv4 = collapse_addresses([ip for ip in taken if isinstance(ip, IPv4Network)])
+        ipv6 = collapse_addresses([ip for ip in taken if isinstance(ip, IPv6Network)])
+        return tuple(map(str, (*ipv4, *ipv6)))
+
+
+@frozen
+class PeerDirectory:
+    """All peers of one tunnel, as of `register`."""
+
+    service: str
+    file: FilePeers
+    register: Register
+
+    @property
+    def hub(self) -> Hub:
+        return self.file.hub
+
+    @cached_property
+    def records(self) -> Mapping[str, TunnelPeer]:
+        """By public key."""
+        return self.register.of(self.service, self.file.by_key)
+
+    @cached_property
+    def peers(self) -> list[KnownPeer]:
+        """In the order of their cursors."""
+        of_file = [self._shown(p) for p in self.file.known if p.public_key not in self.records]
+        added = map(self.of_record, self.records.values())
+        return sorted([*of_file, *added], key=attrgetter("cursor"))
+
+    def of_record(self, record: TunnelPeer) -> KnownPeer:
+        peer = KnownPeer.of_record(record, self.register.time_ms)
+        by_hook = self.file.hooks.settings.get(peer.public_key, {}).get("preshared_key")
+        return self._shown(evolve(peer, has_preshared_key=True) if by_hook else peer)
+
+    def _shown(self, peer: KnownPeer) -> KnownPeer:
+        is_disabled = peer.public_key in self.register.disabled
+        if is_disabled and peer.state is not PeerState.REMOVED:
+            return evolve(peer, state=PeerState.DISABLED)
+        return peer
+
+    def find(self, wanted: str) -> KnownPeer | None:
+        """The peer with this name or key. Raises Conflict if there are several."""
+        names = (wanted,) if is_key(wanted) else (wanted, as_name(wanted))
+        named = [each for each in self.peers if each.name in names or each.public_key == wanted]
+        # A name is free again when its peer has expired or is removed.
+        for states in _BY_PRECEDENCE:
+            found = [each for each in named if each.state in states]
+            if len(found) > 1 and PeerState.REMOVED not in states:
                 hint = "give its public key, which nefia tunnel list -o wide shows"
                 raise Conflict(f"{len(found)} peers of {self.service} have this name", hint=hint)
             if found:
-                peer = found[min(found)]
-                ips = tuple(filter(is_routable, peer.allowed_ips))[:MAX_ALLOWED_IPS]
-                return RemoveTunnelPeer(self.service, peer.name, peer.public_key, ips)
+                return found[0]
+        return None
+
+    def removal(self, wanted: str, *, force: bool, level: int) -> RemoveTunnelPeer:
+        """Of the peer with this name or key. Raises NotFound and Conflict."""
+        kind = RemoveTunnelPeerV3 if level >= RemoveTunnelPeerV3.level else RemoveTunnelPeer
+        if peer := self.find(wanted):
+            ips = tuple(filter(is_routable, peer.allowed_ips))[:MAX_ALLOWED_IPS]
+            can_be_named = kind is RemoveTunnelPeerV3 or peer.name.isascii()
+            name = peer.name if can_be_named else name_for(peer.public_key)
+            return kind(self.service, name, peer.public_key, ips)
         if force and is_key(wanted):
-            return RemoveTunnelPeer(self.service, name_for(wanted), wanted)
+            return kind(self.service, name_for(wanted), wanted)
         raise NotFound(
             f"{self.service} has no such peer",
             hint="see nefia tunnel list; --force locks out a public key that is not in it",
@@ -108,35 +211,51 @@ class PeerDirectory:
     ) -> AddTunnelPeer:
         """`asked`, complete. `around`: see `networks_around`. Raises InvalidArgument, Conflict."""
         asked.check()
-        if asked.public_key in (self.public_key, self.hub.private_key):
+        key = asked.public_key
+        if key in (self.public_key, self.hub.private_key):
             raise Conflict("this is the hub's own key", hint="give the public key of the peer")
         self._require_as_in_file(asked, preshared_key)
-        owners = {str(ip_network(each.ip)): "the hub" for each in self.hub.addresses} | {**around}
-        for peer in self._of_file():
-            if peer.public_key != asked.public_key:
-                if peer.name == asked.name:
-                    raise Conflict(f"the file has a peer {peer.name}", hint="choose another name")
-                # One that is a default route has what nobody else has.
-                owners |= {ip: peer.name for ip in peer.allowed_ips if not ip.endswith("/0")}
+        namesakes = self.file.by_name.get(asked.name, ())
+        if key not in namesakes and any(each not in self.records for each in namesakes):
+            raise Conflict(f"the file has a peer {asked.name}", hint="choose another name")
         for ip in asked.allowed_ips:
-            if taken := next((each for each in owners if overlap(ip, each)), None):
-                what = f"{ip} overlaps {taken} of {owners[taken]}"
+            for taken, owner in self._overlapping(ip, key, around):
+                what = f"{ip} overlaps {taken} of {owner}"
                 raise Conflict(what, hint="give addresses that only this peer has")
-        networks = () if asked.allowed_ips else self.networks
-        reserved = tuple([ip for ip in owners if any(overlap(ip, each) for each in networks)])
-        sealed = self._sealed(preshared_key, asked.public_key) if preshared_key else b""
-        return replace(asked, sealed_key=sealed, networks=networks, reserved=reserved)
+        sealed = self._sealed(preshared_key, key) if preshared_key else b""
+        if asked.allowed_ips:
+            return replace(asked, sealed_key=sealed)
+        if not self.file.networks and key not in self.records:
+            raise Conflict(
+                f"the Address of {self.service} names no network from which to give an address",
+                hint="write it with its prefix, such as 10.8.0.1/24, or give --allowed-ips",
+            )
+        file = self.file
+        return replace(asked, sealed_key=sealed, networks=file.networks, reserved=file.reserved)
 
-    @property
+    def _overlapping(
+        self, network: str, key: str, around: Mapping[str, str]
+    ) -> Iterator[tuple[str, str]]:
+        """What is not to be had of `network` for the peer with `key`, and whose each is."""
+        others = (*self._own_addresses.items(), *around.items())
+        yield from ((ip, owner) for ip, owner in others if overlap(ip, network))
+        for ip, peer in self.file.overlapping(network):
+            if peer.public_key != key and peer.public_key not in self.records:
+                yield ip, peer.name
+
+    @cached_property
+    def _own_addresses(self) -> dict[str, str]:
+        return {str(ip_network(each.ip)): "the hub" for each in self.hub.addresses}
+
+    @cached_property
     def public_key(self) -> str | None:
-        """The hub's; None if the file does not say."""
+        """The hub's; None if the file does not say, and no hook has set it yet."""
         from nefia.tls.tunnel_keys import public_key_of  # it takes a while, and memory
 
         return public_key_of(self.hub.private_key) if self.hub.private_key else None
 
     def only_in_file(self, public_key: str) -> HubPeer | None:
-        found = (each for each in self.hub.peers if each.public_key == public_key)
-        return None if public_key in self.records else next(found, None)
+        return None if public_key in self.records else self.file.by_key.get(public_key)
 
     def _require_as_in_file(self, asked: AddTunnelPeer, preshared_key: str) -> None:
         """Else a slip would take its addresses, or its preshared key, from a peer that works."""
@@ -154,7 +273,10 @@ class PeerDirectory:
         if not is_key(preshared_key):
             raise InvalidArgument("a preshared key is 44 characters of base64, as of wg genpsk")
         if not self.hub.private_key:
-            raise InvalidArgument("the tunnel's file has no PrivateKey to seal a preshared key")
+            raise InvalidArgument(
+                "a preshared key is sealed with the tunnel's private key, which is not known",
+                hint="write the PrivateKey into its file; if a hook sets it, start the tunnel",
+            )
         return seal(preshared_key, hub_key=self.hub.private_key, peer_key=public_key)
 
 

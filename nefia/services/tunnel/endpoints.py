@@ -1,4 +1,4 @@
-"""Where a hub's peers are heard: kept in the replicated state for the next leader.
+"""Where and when a hub last heard its peers: kept in the replicated state for the next leader.
 
 A peer goes on sending to a hub that is gone until it has heard nothing for 15 s (WireGuard paper,
 section 6.2), and a new hub that knows where it is calls first.
@@ -6,48 +6,113 @@ section 6.2), and a new hub that knows where it is calls first.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Mapping
+import math
+from collections.abc import Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from heapq import nlargest
 from typing import Protocol
 
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, TooLarge
 from nefia.services.tunnel.device import PeerFigures
+from nefia.state.records import PeerSighting
+from nefia.state.tunnel_terms import is_endpoint
 
-MAX_ENDPOINTS = 1000
-"""That are remembered of one tunnel: of more peers, those heard last."""
 CONNECTED_SECONDS = 180
 """A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
+SIGHTINGS_A_CHANGE = 250
+HANDSHAKE_SECONDS = 60.0
+"""A handshake from a known endpoint is recorded within this time. A connected peer makes one every
+two minutes, and each alone is not worth a write to every disk."""
+MAX_ENDPOINTS = 1000
+"""Below feature level 3, only the endpoints of so many peers are kept: those heard last."""
 MAX_CHANGES = 100
-"""Proposed at one look; a hub that has just come up hears from all its peers at once."""
+"""Below feature level 3, each endpoint is a change of its own. So many are proposed at a time."""
 
 
 class EndpointMemory(Protocol):
-    """What the replicated state keeps for one service."""
+    """What the replicated state keeps for one service, by public key. Changes raise NefiaError."""
+
+    @property
+    def service(self) -> str: ...
+
+    @property
+    def has_sightings(self) -> bool:
+        """False below feature level 3, where only endpoints are remembered."""
+
+    def sightings(self) -> Mapping[str, PeerSighting]: ...
+
+    async def record(self, sightings: Sequence[PeerSighting]) -> None: ...
 
     def remembered(self) -> Mapping[str, str]: ...
 
     async def remember(self, key: str, value: str) -> None:
-        """Return once it is committed; "" forgets. Raises NefiaError."""
+        """Return once it is committed; "" forgets."""
 
 
-async def remember(
-    memory: EndpointMemory, peers: Collection[PeerFigures], admitted: Container[str]
-) -> None:
-    """What is new of them. What cannot be committed now is left to the next time."""
-    with suppress(NefiaError):
-        for key, value in _changes(memory.remembered(), peers, admitted)[:MAX_CHANGES]:
-            await memory.remember(key, value)
+def last_endpoints(memory: EndpointMemory) -> dict[str, str]:
+    sighted = {key: each.endpoint for key, each in memory.sightings().items()}
+    return {**memory.remembered(), **sighted}
+
+
+class Recorder:
+    """Records what a hub hears. What cannot be committed now is left to the next time."""
+
+    def __init__(self, memory: EndpointMemory) -> None:
+        self._memory = memory
+        self._handshakes_due = -math.inf
+        self.trouble = ""
+        """A clause for the status if some endpoints cannot be kept."""
+
+    async def update(self, peers: Collection[PeerFigures], kept: Container[str], now: float) -> None:
+        """`kept` are the keys that the tunnel still knows. All others are forgotten."""
+        # Only a handshake shows that a peer is where its endpoint says.
+        heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
+        self.trouble = ""
+        with suppress(NefiaError):
+            if self._memory.has_sightings:
+                await self._record(heard, kept, now)
+            else:
+                await self._remember(heard, kept)
+
+    async def _record(self, heard: list[PeerFigures], kept: Container[str], now: float) -> None:
+        memory, known = self._memory, self._memory.sightings()
+        are_due = now >= self._handshakes_due
+
+        def is_news(peer: PeerFigures) -> bool:
+            before = known.get(peer.public_key)
+            if before is None or before.endpoint != peer.endpoint:
+                return is_endpoint(peer.endpoint)
+            age = peer.latest_handshake - before.handshake
+            return age > CONNECTED_SECONDS or (are_due and age > 0)
+
+        changes = [PeerSighting(memory.service, key, "", 0) for key in known if key not in kept]
+        changes += [
+            PeerSighting(memory.service, peer.public_key, peer.endpoint, peer.latest_handshake)
+            for peer in filter(is_news, heard)
+        ]
+        try:
+            for first in range(0, len(changes), SIGHTINGS_A_CHANGE):
+                await memory.record(changes[first : first + SIGHTINGS_A_CHANGE])
+        except TooLarge as error:
+            self.trouble = f"endpoints are lost at a failover: {error.message.rstrip('.')}"
+        if are_due:
+            self._handshakes_due = now + HANDSHAKE_SECONDS
+        superseded = [key for key in memory.remembered() if key in known or key not in kept]
+        for key in superseded[:MAX_CHANGES]:
+            await memory.remember(key, "")
+
+    async def _remember(self, heard: list[PeerFigures], kept: Container[str]) -> None:
+        if len(heard) > MAX_ENDPOINTS:
+            self.trouble = f"only {MAX_ENDPOINTS} endpoints are kept until all members are upgraded"
+        for key, value in _changes(self._memory.remembered(), heard, kept)[:MAX_CHANGES]:
+            await self._memory.remember(key, value)
 
 
 def _changes(
     known: Mapping[str, str], peers: Collection[PeerFigures], admitted: Container[str]
 ) -> list[tuple[str, str]]:
-    """By public key; "" for a peer that the tunnel has no more, or that has to make room.
-
-    Only a handshake shows that the peer is where its endpoint says.
-    """
-    heard = {peer.public_key: peer for peer in peers if peer.endpoint and peer.latest_handshake}
+    """By public key; "" for a peer that the tunnel has no more, or that has to make room."""
+    heard = {peer.public_key: peer for peer in peers if peer.endpoint}
     lately = max([peer.latest_handshake for peer in heard.values()], default=0) - CONNECTED_SECONDS
 
     def rank(key: str) -> tuple[int, bool]:

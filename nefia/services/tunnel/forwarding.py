@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.config.wg_quick import Hub
-from nefia.services.tunnel.routes import is_host
+from nefia.state.tunnel_terms import is_host
 
 SYSCTLS = Path("/proc/sys/net")
 

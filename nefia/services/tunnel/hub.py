@@ -23,8 +23,8 @@ from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import Hub, read_hub
 from nefia.services.interface import GuardedService, Tenure
 from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
-from nefia.services.tunnel.device import Device, PeerFigures
-from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, remember
+from nefia.services.tunnel.device import USUAL_MTU, Device, PeerFigures
+from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, Recorder, last_endpoints
 from nefia.services.tunnel.execute import Execute, execute
 from nefia.services.tunnel.forwarding import forwarding_trouble
 from nefia.services.tunnel.overrides import Overrides
@@ -48,6 +48,8 @@ LOCK_OUT_SECONDS = 0.05
 MAX_READS = 2
 """Threads that may wait for that file."""
 MAX_SHOWN_PEERS = 100
+NEARLY_FULL = 0.8
+"""Status warns from this part of a limit on peers."""
 
 T = TypeVar("T")
 
@@ -85,6 +87,9 @@ class Tunnel:
         self._admitted_by: tuple[Hub, Register, Mapping[str, str], Overrides] | None = None
         self.overrides = Overrides()
         self._forwarding = ""
+        self._recorder = Recorder(shared)
+        self.client_mtu: int | None = None
+        """What clients are told if the link's is less than usual and the file does not say."""
         self._resolver = Resolver()
         self._needs_restart = False
         self._unanswered_since = self._calls_end = math.inf
@@ -92,7 +97,6 @@ class Tunnel:
         self._has_warned = False
 
     async def start(self, tenure: Tenure) -> None:
-        """`tenure.memory` is where peers were last heard, by public key."""
         config, self.figures, self._term = self.config, {}, 0
         self._trouble = self._forwarding = ""
         self._needs_restart = False
@@ -105,26 +109,27 @@ class Tunnel:
             async with self._turn:
                 self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
                 self._routes = Routes(config.interface, self._file, self._run)
-                present = await self._bring_up(tenure.memory)
+                present = await self._bring_up()
                 self._term = tenure.term
-                await self._give(self._hub, present, tenure.memory)
+                await self._give(self._hub, present)
                 self._calls_end = self._clock.now() + CALL_SECONDS
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
 
-    async def _bring_up(self, heard: Mapping[str, str]) -> Mapping[str, PeerFigures]:
+    async def _bring_up(self) -> Mapping[str, PeerFigures]:
         """Configure the link and have PostUp run. Returns the peers that it has afterwards."""
         file, device = self._file, self._device
         if file.pre_up:
             await self._lock_out()
-        await device.bring_up(file)
+        mtu = await device.bring_up(file)
+        self.client_mtu = mtu if mtu < USUAL_MTU else None
         if not (file.pre_up or file.post_up):
             if file.dns:
                 await self._inner.finish()
             return {}
         # PostUp finds the peers and the routes that it would find under wg-quick.
         await self._admit(file)
-        staged = await device.stage(self._admission.peers, heard)
+        staged = await device.stage(self._admission.peers, last_endpoints(self.shared))
         routes = await trio.to_thread.run_sync(routes_of, file, file.peers)
         await self._routes.route(routes & self._admission.routes)
         await self._finish()
@@ -189,7 +194,8 @@ class Tunnel:
         of the file, out of habit, would let in those that were removed."""
         while True:
             if await self._attempt(self._inspect):
-                await remember(self.shared, self.figures.values(), self._admission.peers)
+                heard, known = self.figures.values(), self._admission.known
+                await self._recorder.update(heard, known, self._clock.now())
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
                 self.fence()  # it would not end by itself
                 name = self.config.name
@@ -262,7 +268,7 @@ class Tunnel:
             if self._clock.now() > self._calls_end:
                 self._calls_end = math.inf
                 self._device.give_up_calls(self.figures)
-            await self._give(self._hub, self.figures, self.shared.remembered())
+            await self._give(self._hub, self.figures)
 
     async def _look(self) -> Mapping[str, PeerFigures]:
         """An error is an answer too: that wg cannot be run is no reason to end the tunnel."""
@@ -328,7 +334,7 @@ class Tunnel:
                 for name in names:
                     nursery.start_soon(self._resolver.resolve, name)
         async with self._turn:
-            await self._give(hub, await self._device.figures(), self.shared.remembered())
+            await self._give(hub, await self._device.figures())
             if has_new_key:
                 await self._device.set_key(key)
                 self._file = evolve(self._file, private_key=key)
@@ -336,15 +342,13 @@ class Tunnel:
             self._hub, self._needs_restart = hub, self._file != file
             self._resolver.keep(names)
 
-    async def _give(
-        self, hub: Hub, present: Mapping[str, PeerFigures], heard: Mapping[str, str]
-    ) -> None:
-        """Peers that are new to the link are called where they were last `heard`."""
+    async def _give(self, hub: Hub, present: Mapping[str, PeerFigures]) -> None:
+        """Peers that are new to the link are called where they were last heard."""
         await self._admit(hub)
         wanted = self._admission.peers
         await self._device.remove(present.keys() - wanted.keys())
         await self._routes.route(self._admission.routes)
-        await self._device.set_peers(wanted, present, heard)
+        await self._device.set_peers(wanted, present, last_endpoints(self.shared))
 
     def _grounds(self, hub: Hub) -> tuple[Hub, Register, Mapping[str, str], Overrides]:
         """All that decides who is admitted."""
@@ -384,8 +388,10 @@ class Tunnel:
             return
         if self._needs_restart:
             yield "what has changed in [Interface] waits for nefia service restart"
-        if self._forwarding:
-            yield self._forwarding
+        yield from filter(None, (self._forwarding, self._recorder.trouble))
+        for count, most, what in self.shared.usage():
+            if count >= NEARLY_FULL * most:
+                yield f"the tunnels have {count} of at most {most} {what}"
         for name in sorted(self._admission.unresolved & self._resolver.failed):
             yield f"the endpoint {name} is not found"
         for network in sorted(self._routes.missing):

@@ -9,7 +9,7 @@ import structlog
 
 from nefia.config.wg_quick import Hub, HubPeer, network_text
 from nefia.services.tunnel.execute import Execute
-from nefia.state.tunnel_terms import span_of
+from nefia.state.tunnel_terms import is_host, span_of
 
 _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}
 """By whether it is IPv6: the option of ip, the default route, and the length of an address."""
@@ -27,10 +27,6 @@ def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
     for first, last in map(span_of, map(network_text, hub.addresses)):
         networks = {it for it in networks if span_of(it)[0] < first or span_of(it)[1] > last}
     return networks - {"0.0.0.0/0", "::/0"}
-
-
-def is_host(network: str) -> bool:
-    return network.endswith("/128" if ":" in network else "/32")
 
 
 class Routes:

@@ -24,10 +24,17 @@ from nefia.state.commands.for_sessions import *  # noqa: F403
 from nefia.state.commands.for_tasks import *  # noqa: F403
 from nefia.state.commands.for_tunnels import *  # noqa: F403
 
+
+def _kinds_below(kind: type[Command]) -> list[type[Command]]:
+    return [each for below in kind.__subclasses__() for each in (below, *_kinds_below(below))]
+
+
+COMMAND_KINDS = tuple(_kinds_below(Command))
+
 if TYPE_CHECKING:
     AnyCommand: TypeAlias = Command
 else:
-    AnyCommand = Union[(*Command.__subclasses__(), *ClaimTasks.__subclasses__())]  # noqa: F405
+    AnyCommand = Union[COMMAND_KINDS]  # noqa: UP007
     """A decoder has to know all of them."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nefia.state import limits, tunnel_terms
 from nefia.state.commands.command import Command
 from nefia.state.limits import between, lasts, not_empty
-from nefia.state.records import TunnelPeer
+from nefia.state.records import DisabledKey, PeerSighting, TunnelPeer
 
 
 class AddTunnelPeer(Command, frozen=True, tag=30):
@@ -29,8 +29,8 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
     reserved: tuple[str, ...] = ()
 
     def check(self) -> None:
-        tunnel_terms.peer_terms(self)
-        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds)
+        tunnel_terms.peer_terms(self, self.level)
+        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds, self.level)
         lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
         tunnel_terms.networks("networks", self.networks)
         tunnel_terms.routable(self.networks)
@@ -50,7 +50,7 @@ class RemoveTunnelPeer(Command, frozen=True, tag=31):
     allowed_ips: tuple[str, ...] = ()
 
     def check(self) -> None:
-        tunnel_terms.peer_terms(self)
+        tunnel_terms.peer_terms(self, self.level)
 
 
 class RestoreTunnelPeers(Command, frozen=True, tag=32):
@@ -69,4 +69,63 @@ class RestoreTunnelPeers(Command, frozen=True, tag=32):
         between("number", self.number, 0, limits.MAX_RESTORED)
         between("peers", len(self.peers), 0, limits.MAX_PAGE_RECORDS)
         for peer in self.peers:
-            peer.check()
+            peer.check(self.level)
+
+
+class AddTunnelPeerV3(AddTunnelPeer, frozen=True, tag=33):
+    """The same with the limits of feature level 3, and names in any script."""
+
+    level = 3
+
+
+class RemoveTunnelPeerV3(RemoveTunnelPeer, frozen=True, tag=34):
+    """The same with the limits of feature level 3. The peer's networks are free again."""
+
+    level = 3
+
+
+class RestoreTunnelPeersV3(RestoreTunnelPeers, frozen=True, tag=35):
+    """The same with the limits of feature level 3, and with disabled keys."""
+
+    level = 3
+    may_differ = frozenset({"peers", "disabled"})
+
+    disabled: tuple[DisabledKey, ...] = ()
+
+    def check(self) -> None:
+        RestoreTunnelPeers.check(self)
+        between("disabled", len(self.disabled), 0, limits.MAX_PAGE_RECORDS)
+        for key in self.disabled:
+            key.check()
+
+
+class SetKeyDisabled(Command, frozen=True, tag=36):
+    """Keep a peer out of all tunnels for the time being, or let it in again."""
+
+    action = "tunnel_disable"
+    level = 3
+
+    public_key: str
+    is_disabled: bool
+
+    def check(self) -> None:
+        tunnel_terms.public_key(self.public_key)
+
+
+class RecordSightings(Command, frozen=True, tag=37):
+    """A sighting without an endpoint forgets the peer."""
+
+    action = "record_sightings"
+    level = 3
+    may_differ = frozenset({"sightings"})
+
+    sightings: tuple[PeerSighting, ...]
+
+    def check(self) -> None:
+        between("sightings", len(self.sightings), 0, limits.MAX_PAGE_RECORDS)
+        for sighting in self.sightings:
+            sighting.check()
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.sightings), 1)

@@ -1,0 +1,236 @@
+"""`nefia tunnel init`: a new tunnel's file with its key, and its services in nefia.yaml."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import stat
+import subprocess
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from ipaddress import ip_interface
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.output import line, note
+
+if TYPE_CHECKING:
+    from nefia.config import ServiceConfig
+    from nefia.config.wg_quick import Hub, Interface
+
+DIRECTORY = Path("/etc/wireguard")
+FIRST_PORT = 51820
+DEFAULT_ADDRESSES = tuple(f"10.{number}.0.1/24" for number in range(77, 100))
+"""The first that overlaps nothing on this machine is taken."""
+IP_SECONDS = 5.0
+
+
+def _with_prefix(text: str) -> Interface:
+    with suppress(ValueError):
+        if "/" in text and "%" not in text:
+            return ip_interface(text)
+    raise click.BadParameter(f"{text!r} is no IP address with a prefix, such as 192.0.2.10/24")
+
+
+def _hub_address(text: str) -> Interface:
+    """The hub has the first address of a network, unless another is named."""
+    given = _with_prefix(text)
+    network = given.network
+    if network.num_addresses < 4:
+        raise click.BadParameter(f"{network} has no room for a peer; give a shorter prefix")
+    if given.ip != network.network_address:
+        return given
+    return ip_interface(f"{network.network_address + 1}/{network.prefixlen}")
+
+
+def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]:
+    def values(_: click.Context, __: click.Parameter, texts: Sequence[str]) -> list[Interface]:
+        return [parse(word) for text in texts for word in text.replace(",", " ").split()]
+
+    return values
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("name", default="wg0")
+@click.option(
+    "--virtual-ip",
+    metavar="ADDRESS/PREFIX",
+    callback=lambda _, __, text: text and _with_prefix(text),
+    help="The address at which clients reach the hub. It moves with the leader.",
+)
+@click.option("--interface", metavar="NAME", help="The interface of the virtual IP, if not obvious.")
+@click.option(
+    "--endpoint", metavar="HOST:PORT", help="What clients dial, if that is not the virtual IP."
+)
+@click.option(
+    "--network",
+    "addresses",
+    multiple=True,
+    metavar="NETWORKS",
+    callback=_parsed(_hub_address),
+    help="The networks inside the tunnel. Default: 10.77.0.0/24, or the next one that is free.",
+)
+@click.option("--port", type=click.IntRange(1, 65535), help="The UDP port. Default: 51820.")
+@click.option("--nat", is_flag=True, help="Forward and masquerade what peers send elsewhere.")
+@click.option(
+    "--directory",
+    type=click.Path(path_type=Path),
+    default=DIRECTORY,
+    metavar="DIRECTORY",
+    help=f"Where NAME.conf is written. Default: {DIRECTORY}.",
+)
+@pass_setup
+def init(
+    setup: Setup,
+    /,
+    name: str,
+    addresses: list[Interface],
+    port: int | None,
+    nat: bool,
+    directory: Path,
+    **reach: Any,
+) -> None:
+    """Create a hub: write NAME.conf with a new key, and add its services to nefia.yaml.
+
+    NAME is that of the interface and of the service; the default is wg0. No file is overwritten.
+    """
+    from nefia.config.loader import find_config, place_of_config
+    from nefia.config.new_tunnel import tunnel_text
+    from nefia.config.wg_quick import FILE_NAME
+    from nefia.tls.tunnel_keys import new_private_key
+
+    if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
+        raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
+    if nat and shutil.which("nft") is None:
+        raise InvalidConfiguration("--nat needs the program nft", hint="install nftables")
+    found = find_config(setup.config, os.environ)
+    path = found or place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
+    services = setup.load_from(path).services if found else ()
+    file = directory.absolute() / f"{name}.conf"
+    if os.path.lexists(file) or any(each.name == name for each in services):
+        what = file if os.path.lexists(file) else f"the service {name}"
+        raise Conflict(f"{what} exists already", hint="choose another NAME, such as wg1")
+    hubs = _hubs(services)
+    port = _free_port(port, hubs)
+    addresses = _free_addresses(addresses, hubs, reach["virtual_ip"])
+    new = _services(name, file, services, **reach)
+    _write(setup, path, new, file, tunnel_text(new_private_key(), addresses, port, nat=nat))
+    names = " and ".join(each["name"] for each in new)
+    line(f"Wrote {file} ({', '.join(map(str, addresses))}, UDP port {port}).")
+    line(f"Added {names} to {path}.")
+    note(
+        f"Next: open UDP port {port}, start or restart nefia, and run nefia tunnel add NAME. Nodes "
+        "that join later get both files. Copy the file and the services to members that exist."
+    )
+
+
+def _hubs(services: Iterable[ServiceConfig]) -> dict[str, Hub]:
+    from nefia.config.services import WireguardConfig
+    from nefia.config.wg_quick import read_hub
+
+    return {s.name: read_hub(s.config) for s in services if isinstance(s, WireguardConfig)}
+
+
+def _free_port(wanted: int | None, hubs: dict[str, Hub]) -> int:
+    taken = {hub.listen_port: name for name, hub in hubs.items()}
+    if wanted in taken:
+        raise Conflict(f"{taken[wanted]} has the port {wanted}", hint="choose another --port")
+    return wanted or next(port for port in count(FIRST_PORT) if port not in taken)
+
+
+def _free_addresses(
+    wanted: list[Interface], hubs: dict[str, Hub], virtual_ip: Interface | None
+) -> list[Interface]:
+    """Raises Conflict for a network that this machine reaches in another way."""
+    taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
+    taken |= _own_addresses() | ({virtual_ip: "the virtual IP"} if virtual_ip else {})
+
+    def clash(address: Interface) -> str:
+        found = (ip for ip in taken if ip.version == address.version)
+        found = (ip for ip in found if ip.network.overlaps(address.network))  # type: ignore[arg-type]
+        return next((f"{address.network} overlaps {ip} of {taken[ip]}" for ip in found), "")
+
+    defaults = [ip_interface(each) for each in DEFAULT_ADDRESSES]
+    chosen = wanted or [next((each for each in defaults if not clash(each)), defaults[0])]
+    for address in chosen:
+        if what := clash(address):
+            raise Conflict(what, hint="choose another --network")
+        taken[address] = "this tunnel"
+    return chosen
+
+
+def _own_addresses() -> dict[Interface, str]:
+    """By address, the name of its interface. The check of the configuration reports a missing ip."""
+    with suppress(OSError, ValueError, subprocess.SubprocessError):
+        links = json.loads(subprocess.check_output(("ip", "-json", "address"), timeout=IP_SECONDS))
+        return {
+            ip_interface((each["local"], each["prefixlen"])): link["ifname"]
+            for link in links
+            for each in link.get("addr_info", ())
+        }
+    return {}
+
+
+def _services(
+    name: str,
+    file: Path,
+    present: Iterable[ServiceConfig],
+    *,
+    virtual_ip: Interface | None,
+    interface: str | None,
+    endpoint: str | None,
+) -> list[dict[str, Any]]:
+    """The sections to add. A virtual IP that nefia.yaml has already is used."""
+    from nefia.config.services import AddressConfig
+
+    known = [ip for each in present if isinstance(each, AddressConfig) for ip in each.ips]
+    source = str(virtual_ip.ip) if virtual_ip else known[0] if len(known) == 1 else None
+    if source is None and endpoint is None:
+        raise InvalidArgument(
+            "it is not known where clients will reach the hub",
+            hint="give --virtual-ip, a free address in the nodes' network such as 192.0.2.10/24; "
+            "where no address can move, give --endpoint",
+        )
+    sections: list[dict[str, Any]] = []
+    if virtual_ip and source not in known:
+        address = {"address": str(virtual_ip), "interface": interface}
+        sections.append({"name": f"{name}-address", "kind": "address", **address})
+    elif interface:
+        raise InvalidArgument("--interface is for a new --virtual-ip", hint="leave it out")
+    tunnel = {"config": str(file), "source": source, "endpoint": endpoint}
+    sections.append({"name": name, "kind": "wireguard", **tunnel})
+    return [{key: value for key, value in each.items() if value} for each in sections]
+
+
+def _write(
+    setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str
+) -> None:
+    """Both files, or neither if the configuration would be wrong with them."""
+    from nefia.config.writing import with_services
+    from nefia.tls.keystore import write_file
+
+    path = path.resolve()
+    beside = path.with_name(f".{path.name}.next")
+    before = path.stat() if path.exists() else None
+    with ExitStack() as made:
+        write_file(file, text.encode(), 0o600)
+        made.callback(file.unlink)
+        configuration = with_services(path.read_text("utf-8-sig") if before else "", services)
+        write_file(beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644)
+        made.callback(beside.unlink)
+        if before:
+            with suppress(PermissionError):
+                os.chown(beside, before.st_uid, before.st_gid)
+        try:
+            setup.load_from(beside)
+        except InvalidConfiguration as error:
+            mistakes = "; ".join(each.partition(": ")[2] for each in error.details["mistakes"])
+            raise InvalidConfiguration(f"{path} would be wrong: {mistakes}") from None
+        beside.rename(path)
+        made.pop_all()
