@@ -28,7 +28,6 @@ from nefia.state.duty import (
     NODE,
     PASSED_OVER,
     SERVED,
-    SERVICES,
     STOPPED,
     YES,
     Faults,
@@ -228,7 +227,7 @@ class Steward:
             return
         fits = self._own.ability.can_serve or self._could_serve.get(node_id, False)
         if fits or self._roster.all_have(own):
-            await self._write(Remember(SERVED, SERVICES, text_of(own)))
+            await self._write(*self._roster.duty.recording(own))
 
     async def _note_fault(self, node_id: str, *, is_suspect: bool) -> None:
         duty, now_ms = self._roster.duty, self._now_ms()

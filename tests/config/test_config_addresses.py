@@ -1,0 +1,93 @@
+"""The keys of virtual IPs and health checks."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.config.keys import differing
+from nefia.config.programs import lacking
+from nefia.config.schema import MAX_SERVICES
+from nefia.node.roster import Readiness
+from nefia.node.settings import alike
+from nefia.services.guard.kinds import from_section, to_section
+from nefia.state.duty import Duty
+from tests.config.test_config_checks import Place
+
+ROUTE = {"to": "default", "via": "192.0.2.1"}
+
+
+@pytest.fixture
+def place(tmp_path):
+    return Place(tmp_path)
+
+
+def service(**values):
+    return {"name": "ip", "kind": "address"} | values
+
+
+def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
+    many = [f"2001:db8:1234:5678:9abc:def0:1234:{n + 1:x}/64" for n in range(1000)]
+    routes = [ROUTE, {"to": "default", "via": "fe80::1", "metric": 5, "table": 7}]
+    config = place.load(service(address="192.0.2.10/24", addresses=many, routes=routes))
+    [made] = config.services
+    assert made.all_addresses == ("192.0.2.10/24", *many)
+    assert [each.network for each in made.routes] == ["0.0.0.0/0", "::/0"]
+    assert from_section(to_section(made)) == made
+    assert lacking(config) == []
+
+
+@pytest.mark.parametrize(
+    ("values", "part"),
+    [
+        ({"address": ""}, "address: is missing"),
+        (
+            {"address": "", "addresses": ["192.0.2.7"]},
+            'addresses: "192.0.2.7" is not an IP address',
+        ),
+        ({"addresses": ["192.0.2.10/32"]}, "192.0.2.10 is also that of services[0]"),
+        ({"addresses": ["10.0.0.1/8"] * 1001}, "write at most 1000"),
+        ({"address": "fe80::1/64"}, "is link-local"),
+        ({"addresses": ["2001:db8::11/64"]}, "is this node's advertise_addr too"),
+        ({"routes": [{"via": "192.0.2.1"}]}, "to: is missing"),
+        ({"routes": [{"to": "10.0.0.1/8"}]}, "is not a network"),
+        ({"routes": [{"to": "10.0.0.0/8", "via": "fe80::1"}]}, "mixes IPv4 and IPv6"),
+        ({"routes": [ROUTE, ROUTE | {"to": "0.0.0.0/0"}]}, "is the same route as"),
+        ({"check_tcp": "192.0.2.10"}, "check_tcp: "),
+        ({"check_http": "192.0.2.10/health"}, "is not an HTTP URL"),
+        ({"check_http": "http://a/\r\nHost: b"}, "is not an HTTP URL"),
+        ({"can_run_http": "http://a:99999/"}, "is not an HTTP URL"),
+    ],
+)
+def test_mistakes(place, values, part) -> None:
+    section = service(address="192.0.2.10/24") | values
+    assert part in place.mistake(section, advertise_addr="[2001:DB8:0::11]:9700")
+
+
+def test_each_link_may_have_the_same_link_local_address(place) -> None:
+    both = [service(name=name, address="fe80::1/64", interface=name) for name in ("eth0", "eth1")]
+    assert place.mistakes(*both) == []
+
+
+def test_interfaces_may_differ_between_nodes_but_addresses_and_routes_may_not(place) -> None:
+    def digests(**values):
+        return alike(place.load(service(address="192.0.2.10/24", flows=True, **values)))
+
+    ours = digests(interface="eth0", flows_interface="eth1")
+    assert ours == digests(interface="enp3s0", flows_interface="10g0") == digests()
+    assert differing(ours, digests(addresses=["192.0.2.11/24"])) == ["services[0].addresses"]
+    assert differing(ours, digests(routes=[ROUTE]))
+
+
+def test_the_names_of_128_services_can_be_told_and_remembered() -> None:
+    assert MAX_SERVICES == 128
+    names, remembered = tuple(f"{n:032}" for n in range(MAX_SERVICES)), {}
+
+    class Succession:
+        def remembered(self, service):
+            return remembered.get(service, {})
+
+    for services in (Readiness(services=names).services, names[:2]):
+        for command in Duty.of(Succession()).recording(services):
+            command.check()
+            remembered.setdefault(command.service, {})[command.key] = command.value
+        assert Duty.of(Succession()).services == services
