@@ -517,13 +517,15 @@ class Daemon:
         _log.info("configuration_reloaded", services=len(self._config.services))
 
     def _annotate(self, status: dict[str, Any]) -> None:
-        """Add what is known of certificates, flows and nefia.yaml."""
+        """Add what is known of certificates, flows, virtual IPs and nefia.yaml."""
         if self._rotation is not None:
             self._rotation.annotate(status)
         warnings = [status.get("warning"), self._reloading.warning]
         if self._equipment is not None and (flows := self._equipment.flows.status()):
             status["flows"] = flows
             warnings.append(self._equipment.flows.warning)
+        if self._equipment is not None:
+            warnings.append(self._equipment.addresses.warning)
         if known := "; ".join(filter(None, warnings)):
             status["warning"] = known
 
