@@ -3,7 +3,7 @@
     python -m tests.end_to_end.machines [--from COMMIT] [--release NAME] [--packages EARLIER LATER]
 
 As root. Each machine has a systemd of its own (`nspawn`). The hub is made of the package of an
-earlier commit, as README.md says, and upgraded to this one by the playbook of docs/operations.md.
+earlier commit, as README.md says, and upgraded to this one by the playbook of docs/upgrading.md.
 A remote host pings it through its tunnel all the while, and changes go on, of which no acknowledged
 one may be lost. No two machines may have the floating address at once. What is typed on the
 machines is printed with the time since they had booted.
@@ -244,7 +244,7 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
     cases = (f'{m.name}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in hub.machines)
     scripts = {
         "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
-        "upgrade.sh": program("docs/operations.md", "upgrade.sh"),
+        "upgrade.sh": program("docs/upgrading.md", "upgrade.sh"),
     }
     for name, text in scripts.items():
         (directory / name).write_text(text)
