@@ -274,7 +274,7 @@ class NewerFormat(NefiaError):
 
 
 class OldFormat(NefiaError):
-    """Data of a nefia from before the first release."""
+    """The data directory has an older log format, and cannot be migrated as things stand."""
 
     code = "old_format"
 

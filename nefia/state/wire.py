@@ -32,13 +32,8 @@ from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.messages import Message
 from nefia.state import records
 from nefia.state.commands import Batch, Change
+from nefia.state.format3 import Format3Batch
 from nefia.state.records import Record
-
-FORMAT_VERSION = 1
-"""Of the encodings in this module, for files that hold them. A file with a larger one is refused.
-
-The log has a version of its own (`storage.state_files`).
-"""
 
 MAX_ENCODED_BYTES = 64 * 1024 * 1024
 """What `Codec.decode` looks at, at most, where nothing else is said."""
@@ -423,16 +418,21 @@ def _require_commands(data: bytes) -> None:
 
 
 BATCH_BYTE = b"\x01"
-"""The type byte of a batch, the only kind of command entry so far."""
+"""The type byte of a batch."""
+FORMAT3_BATCH_BYTE = b"\x02"
+"""The type byte that the migration gives to the batches of the first release (see `format3`)."""
 
-_parse_batch = msgspec.msgpack.Decoder(Batch).decode
+_BATCH_PARSERS: dict[bytes, Callable[[memoryview], Batch]] = {
+    BATCH_BYTE: _parser(Batch),
+    FORMAT3_BATCH_BYTE: _parser(Format3Batch),
+}
 
 
 def decode_batch(payload: bytes) -> Batch:
     """What an entry of the log holds. Raises `Malformed`."""
-    if payload[:1] != BATCH_BYTE:
+    if (parse := _BATCH_PARSERS.get(payload[:1])) is None:
         raise Malformed(f"no entry begins with {payload[:1]!r}")
-    return _untrusted(_parse_batch, memoryview(payload)[1:])
+    return _untrusted(parse, memoryview(payload)[1:])
 
 
 def encode_change(change: Change) -> bytes:

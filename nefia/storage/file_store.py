@@ -22,6 +22,7 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.storage import files, log_files
 from nefia.storage.direct_writer import DirectWriter
+from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock
 from nefia.storage.log_files import MAX_QUICK_BYTES, Addition, LogFiles
@@ -51,7 +52,7 @@ async def open_store(
 
     Without a `node_id`, whosever it is; it has to be there then. Raises `DataInUse`, `DataDamaged`,
     `OldFormat`, `NewerFormat`, `OtherNode`, `Permission`, `DiskFailed`, `Undecodable`; none of
-    them changes anything in the directory.
+    them changes anything in the directory. A directory of log format 3 is migrated first.
     """
     store = FileStore(data_dir, node_id, clock or TrioNodeClock())
     try:
@@ -240,12 +241,7 @@ class FileStore:
             _make_directory(self._data_dir)
         self._opened.callback(DirectoryLock(self._data_dir).release)
         self._opened.callback(self._snapshots.wait_until_closed)
-        if path.is_file() and not (self._data_dir / IDENTITY_FILE).exists():
-            raise errors.OldFormat(
-                f"{path} is a file of a nefia from before the first release, which this one does "
-                "not read",
-                hint=f"Empty {self._data_dir} and add this node anew.",
-            )
+        migrate_if_needed(self._data_dir, self._node_id)
         if not (path.exists() or self._is_known()):
             assert self._node_id is not None, "only a directory that is there may be anyone's"
             instance_id = secrets.token_hex(INSTANCE_ID_BYTES)

@@ -88,12 +88,6 @@ async def test_segments_go_once_all_that_they_hold_is_compacted(tmp_path: Path) 
 # Whose it is.
 
 
-async def test_a_file_of_the_old_format_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "raft.db").write_bytes(b"lmdb")
-    with pytest.raises(errors.OldFormat, match="from before the first release"):
-        await open_store(tmp_path, "node-1")
-
-
 async def test_a_state_that_the_disk_does_not_give_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -394,7 +394,7 @@ async def test_metadata_that_were_changed_are_set_aside(tmp_path: Path) -> None:
 async def test_a_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = await opened(tmp_path)
     info = await make(store, 6)
-    monkeypatch.setattr("nefia.storage.snapshot_format.SNAPSHOT_FORMAT", SNAPSHOT_FORMAT + 1)
+    monkeypatch.setattr(type(info), "format", SNAPSHOT_FORMAT + 1)
     path = tmp_path / "snapshots" / info.id / "metadata.json"
     path.write_bytes(encode_metadata(info))
     monkeypatch.undo()

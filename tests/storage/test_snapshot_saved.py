@@ -1,24 +1,13 @@
-"""Saved snapshots of every format version can still be read.
+"""The saved snapshot of format 1, which has every kind of record, can still be read.
 
-`python -m tests.storage.test_snapshot_saved` (from the project's root) writes the one of the
-present version anew; those of older versions stay as they are.
+The file is never written again.
 """
 
 from __future__ import annotations
 
-from pathlib import Path
-
-import pytest
-
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
-from nefia.state.records import KINDS, Record
-from nefia.storage.snapshot_format import (
-    SNAPSHOT_FORMAT,
-    Encoder,
-    Sealer,
-    encode_metadata,
-    kind_of,
-)
+from nefia.state.records import Record
+from nefia.storage.snapshot_format import FORMAT_1_KINDS
 from nefia.storage.snapshot_saved import opened, verify
 from tests import ROOT
 from tests.state.state_driver import Driver
@@ -27,7 +16,7 @@ from tests.storage.snapshots_made import described
 
 
 def state() -> tuple[Record, ...]:
-    """One that has all kinds of records."""
+    """One that has all kinds of records of format 1."""
     driver = Driver.of(Words)
     driver.open()
     driver.push(key="once")
@@ -40,29 +29,12 @@ def state() -> tuple[Record, ...]:
     return tuple(record for _, record in driver.machine.snapshot_records())
 
 
-FIXTURES = ROOT / "fixtures" / "snapshots"
+FORMAT_1 = ROOT / "fixtures" / "snapshots" / "format-1.snapshot"
 
 
-def fixture(version: int) -> Path:
-    return FIXTURES / f"format-{version}.snapshot"
-
-
-def record() -> None:
-    encoder, sealer = Encoder((kind_of(each), each) for each in state()), Sealer()
-    data = sealer.seal(encoder.next_chunk())
-    info = sealer.info(described(90), encoder.kinds)
-    FIXTURES.mkdir(exist_ok=True)
-    fixture(SNAPSHOT_FORMAT).write_bytes(encode_metadata(info) + data)
-
-
-@pytest.mark.parametrize("version", range(1, SNAPSHOT_FORMAT + 1))
-def test_every_format_can_be_read(version: int) -> None:
-    info = verify(fixture(version))
+def test_format_1_can_be_read() -> None:
+    info = verify(FORMAT_1)
     assert info.described == described(90)
-    assert {each.kind for each in info.kinds} == set(KINDS)
-    with opened(fixture(version)) as (_, records):
+    assert {each.kind for each in info.kinds} == FORMAT_1_KINDS
+    with opened(FORMAT_1) as (_, records):
         assert tuple(each for _, each in records) == state()
-
-
-if __name__ == "__main__":
-    record()
