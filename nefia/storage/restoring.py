@@ -10,9 +10,9 @@ from typing import TypeVar
 import structlog
 from attrs import evolve
 
-from nefia.base.errors import DataDamaged
+from nefia.base.errors import DataDamaged, Undecodable
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Damage, Forgotten, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Damage, Forgotten, Gap, HardState, SnapshotMeta
 from nefia.raft.healing import GENERATION_BITS, noted
 from nefia.raft.log import MEMORY_BYTES, Log
 from nefia.state.application import Host, hosted
@@ -22,9 +22,8 @@ from nefia.storage.snapshots import Build
 from nefia.storage.store import LogStore, Stored
 
 NOTHING_REPAIRED = (
-    "Nothing was repaired, since what is missing may have been acknowledged. Remove this node on "
-    "the leader with nefia cluster remove-peer, empty its data directory, and add it again with "
-    "nefia cluster add-peer."
+    "Start this node together with the other members, and it fetches what they have. If it is the "
+    "only survivor, keep its data directory, start a new cluster and restore a saved snapshot."
 )
 
 T = TypeVar("T")
@@ -41,19 +40,37 @@ async def restore(
 ) -> tuple[HardState, Log, Machine]:
     """Term and vote, log, and the state at `Machine.applied_index`, from which the log goes on.
 
-    Where something is missing, that is on disk before it returns (`HardState.healing`). `host`
-    makes a program's own machine. Raises DiskFailed, NewerFormat if the cluster has gone beyond the
-    feature level `features`, OtherMachine and MachineFailed.
+    Where entries are missing, that is on disk before it returns (`HardState.healing`). Where the
+    snapshot is missing, the log stays as it is and the state is empty, so it is older than the
+    log's base: `node.snapshot_repair` fetches another. `host` makes a program's own machine.
+
+    Raises DiskFailed, Undecodable, NewerFormat if the cluster has gone beyond the feature level
+    `features`, OtherMachine and MachineFailed.
     """
     build = partial(Machine.from_records, host=host)
     await note_damage(store, random)
     try:
         hard_state, log, machine = await begin_behind_snapshot(store, build, features)
     except SnapshotMissing as error:
-        _log.error("log_damaged", what=error.message)
-        await _begin_with_nothing(store, random)
-        hard_state, log, machine = await begin_behind_snapshot(store, build, features)
+        _log.error("snapshot_missing", what=error.message)
+        machine = None
+        stored = await store.load(MEMORY_BYTES)
+        hard_state, log = stored.hard_state, log_of(stored)
+    if hard_state.healing is not None and await salvage(store):
+        stored = await store.load(MEMORY_BYTES)
+        hard_state, log = stored.hard_state, log_of(stored)
+        require_known(log.configuration.features, features)
     return hard_state, log, machine or Machine(application=hosted(host))
+
+
+async def salvage(store: LogStore) -> bool:
+    """Put back the missing entries that logs which were set aside have. False if there are none."""
+    found = False
+    while entries := await store.salvageable():
+        await store.fill(entries)
+        _log.info("entries_salvaged", first=entries[0].index, last=entries[-1].index)
+        found = True
+    return found
 
 
 async def note_damage(store: LogStore, random: Random) -> None:
@@ -66,14 +83,6 @@ async def note_damage(store: LogStore, random: Random) -> None:
         return  # a gap is found at each start until it is filled
     _log.error("log_damaged", what=describe(damage))
     await store.write(Write(0, hard_state=_noted(stored, damage, random)))
-
-
-async def _begin_with_nothing(store: LogStore, random: Random) -> None:
-    """The log is of no use without the state that it goes on from: a leader has to send both."""
-    stored = await store.load(0)
-    last = (stored.last_index, log_of(stored).last_term)
-    hard_state = _noted(stored, Gap(1, last, last), random)
-    await store.write(Write(0, hard_state=hard_state, snapshot=NOTHING))
 
 
 def _noted(stored: Stored, damage: Damage, random: Random) -> HardState:
@@ -102,7 +111,12 @@ async def begin_behind_snapshot(
     places = (info.place for info in store.snapshots.found)  # one may be ahead of the log
     for configuration in (log.configuration, *(place.configuration for place in places)):
         require_known(configuration.features, features)
-    place, built = await newest_sound_snapshot(store, stored.first_index - 1, build)
+    try:
+        place, built = await newest_sound_snapshot(store, log.base_index, build)
+    except SnapshotMissing:
+        if not await store.snapshots.reinstate():
+            raise
+        place, built = await newest_sound_snapshot(store, log.base_index, build)
     if place is not None and log.term_at(place.index) != place.term:
         # The snapshot holds what was committed and is not in this log: because it came from a
         # leader, or because it was written sooner than the entries. The log begins anew behind it.
@@ -125,9 +139,11 @@ async def newest_sound_snapshot(
 ) -> tuple[SnapshotMeta | None, T | None]:
     """Of those that a log can go on from that begins behind `base_index`; and what `build` makes.
 
-    Damaged ones are set aside, or with `set_aside` False only passed over. Raises SnapshotMissing
-    if there is none and the log needs one. With `before` it is one from before that entry.
+    Damaged ones are set aside, or with `set_aside` False only passed over. With `before` it is one
+    from before that entry. Raises SnapshotMissing if there is none and the log needs one. Raises
+    Undecodable for one that this build cannot load, unless `set_aside` and an older one will do.
     """
+    undecodable: Undecodable | None = None
     for info in store.snapshots.found:
         if info.place.index < base_index:
             break
@@ -139,8 +155,15 @@ async def newest_sound_snapshot(
             if set_aside:
                 _log.error("snapshot_damaged", snapshot=info.id, error=error.message)
                 await store.snapshots.set_aside(info)
+        except Undecodable as error:
+            if not set_aside:
+                raise
+            _log.error("snapshot_undecodable", snapshot=info.id, error=error.message)
+            undecodable = undecodable or error
         else:
             return info.place, built
+    if undecodable is not None and base_index > 0:
+        raise undecodable
     if base_index > 0:
         raise SnapshotMissing(
             f"the log begins behind entry {base_index}, and there is no sound snapshot of what "

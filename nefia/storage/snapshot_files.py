@@ -262,7 +262,12 @@ class SnapshotDirectory:
     def _described_in(self, path: Path) -> SnapshotInfo:
         def read() -> SnapshotInfo:
             with open(files.open_regular(path / METADATA_FILE), "rb") as file:
-                return read_metadata(file, str(path))
+                try:
+                    return read_metadata(file, str(path))
+                except errors.DataDamaged as error:
+                    if error.details.get("checksum_holds"):
+                        raise files.undecodable(str(path), error.__cause__) from error
+                    raise
 
         return self.read(read, path / METADATA_FILE)
 

@@ -179,9 +179,9 @@ async def test_without_a_sound_one_the_state_comes_from_the_leader(nursery: trio
     cluster.disks["n3"].shelf.damage(Random(1))
     before = tasks(cluster, "n1")
     n3 = await cluster.start("n3")
-    assert n3.raft.log.last_index == 0
+    assert n3.raft.log.last_index == cluster.up["n1"].raft.log.last_index, "its log is kept"
     assert not n3.node.joining.is_waiting
-    await cluster.until(lambda: n3.raft.hard_state.healing is None)
+    await cluster.until(lambda: not n3.raft.healing.lacks_snapshot)
     await cluster.until(cluster.is_calm)
     assert tasks(cluster, "n3") == before
     await cluster.restart("n3")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -16,16 +17,21 @@ from nefia.base.streams import TcpNetwork
 from nefia.config import Config
 from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
+from nefia.raft.entries import NOTHING, Healing, SnapshotMeta
+from nefia.raft.healing import GENERATION_BITS
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.log_files import DIRECTORY
+from nefia.storage.log_reading import STATE_MISSING, STATE_OLD
 from nefia.storage.recovery.decide import RecoveryPlan, Summary, Ticket, from_json, make_plan
 from nefia.storage.restoring import (
     NOTHING_REPAIRED,
+    SnapshotMissing,
     begin_behind_snapshot,
     log_of,
     missing_from,
     newest_sound_snapshot,
     note_damage,
+    salvage,
 )
 from nefia.storage.snapshots import read_through
 from nefia.storage.state_files import IDENTITY_FILE
@@ -106,6 +112,10 @@ async def recover(
             )
         # As at every start: should what follows fail, the node heals in the cluster that there was.
         await note_damage(store, Random())
+        if me.needs_index:
+            await _discard_log(store)
+        elif me.first_index > 1 and await _newest_snapshot(store) is None:
+            await store.snapshots.reinstate_discarded()
         await begin_behind_snapshot(store, read_through)
         lineage = secrets.token_hex(LINEAGE_BYTES)
         await store.recover(lineage, plan.write)
@@ -125,7 +135,12 @@ async def follow(config: Config, ticket: Ticket) -> Summary:
         summary = await _summary(store)
         if summary.lineage != ticket.lineage:
             ticket.check(summary)
+            if 0 < summary.needs_index <= ticket.last_index:  # The winner can supply its snapshot.
+                summary = Summary.of(store.identity, await store.load(0))
+                ticket.check(summary)
             await note_damage(store, Random())
+            if summary.needs_index:
+                await _discard_log(store)
             stored = await store.load(0)
             if summary.last_index < stored.last_index:
                 raise RecoveryRefused(
@@ -149,10 +164,20 @@ async def _open(config: Config) -> FileStore:
 
 
 async def _summary(store: FileStore) -> Summary:
-    """Reads only. Raises DataDamaged if nothing is left, or no snapshot to begin with."""
+    """Of what the node has, with the files that were set aside. Raises DataDamaged if nothing.
+
+    It changes only what a start would repair too.
+    """
+    await _use_set_aside(store)
     stored = await store.load(0)
     base_index = stored.first_index - 1
-    place, _ = await newest_sound_snapshot(store, base_index, read_through, set_aside=False)
+    place = await _newest_snapshot(store)
+    if place is None and base_index:
+        discarded = [info.place for info in await store.snapshots.discarded()]
+        place = max(discarded, key=lambda each: each.index, default=None)
+        if place is None or place.index < base_index:
+            older, _ = await newest_sound_snapshot(store, 0, read_through, set_aside=False)
+            return Summary.of(store.identity, stored).without_log(older)
     if place is None and not stored.last_index and (missing := missing_from(stored)):
         raise DataDamaged(f"nothing is left here: {missing}", hint=NOTHING_REPAIRED)
     if not store.identity.cluster_id or (place is None and not stored.last_index):
@@ -163,6 +188,32 @@ async def _summary(store: FileStore) -> Summary:
     if place is None or log.term_at(place.index) == place.term:
         return summary
     return summary.beginning_behind(place)
+
+
+async def _newest_snapshot(store: FileStore) -> SnapshotMeta | None:
+    """The place of the newest sound snapshot that reaches the log."""
+    base_index = (await store.load(0)).first_index - 1
+    with suppress(SnapshotMissing):
+        return (await newest_sound_snapshot(store, base_index, read_through, set_aside=False))[0]
+    return None
+
+
+async def _use_set_aside(store: FileStore) -> None:
+    """Take back the snapshots and entries in suspect files that are sound after all."""
+    await store.snapshots.reinstate()
+    stored = await store.load(0)
+    if stored.damage in (STATE_MISSING, STATE_OLD) or stored.hard_state.healing is not None:
+        await note_damage(store, Random())
+        with suppress(SnapshotMissing):
+            await begin_behind_snapshot(store, read_through)
+        await salvage(store)
+
+
+async def _discard_log(store: FileStore) -> None:
+    """Set aside a log that no snapshot reaches. The node then counts for nothing until repaired."""
+    stored = await store.load(0)
+    healing = Healing(secrets.randbits(GENERATION_BITS) + 1)
+    await store.write(Write(0, evolve(stored.hard_state, healing=healing), snapshot=NOTHING))
 
 
 async def _read_directory(data_dir: Path) -> Summary:

@@ -8,17 +8,18 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import asdict, evolve, frozen
 from cattrs import Converter
 
-from nefia.base.errors import InvalidArgument, NotMember, OtherCluster, RecoveryRefused
+from nefia.base.errors import DataDamaged, InvalidArgument, NotMember, OtherCluster, RecoveryRefused
 from nefia.raft.configuration import RECOVERED, Configuration, Member, Note
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.quorum import majority
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_next_epoch
 from nefia.state.limits import MAX_REASON_CHARACTERS
-from nefia.storage.restoring import missing_from
+from nefia.storage.restoring import NOTHING_REPAIRED, missing_from
 from nefia.storage.store import Identity, Stored
 
-SUMMARY_FORMAT = 1
+SUMMARY_FORMAT = 2
+"""Format 1 lacks `needs_index`. It is still written where that is 0, for older releases."""
 
 _converter = Converter(forbid_extra_keys=True)
 
@@ -39,6 +40,9 @@ class Summary:
     configuration: Configuration
     missing: str = ""
     """What a damage has taken from this log, a clause; empty if it is whole."""
+    needs_index: int = 0
+    """If not 0, the log needs a snapshot of this entry and has none. The other fields then describe
+    what is left without the log."""
 
     @classmethod
     def of(cls, identity: Identity, stored: Stored) -> Summary:
@@ -80,6 +84,17 @@ class Summary:
             configuration=place.configuration,
         )
 
+    def without_log(self, place: SnapshotMeta | None) -> Summary:
+        """Of this node if no snapshot reaches its log. `place` is that of an older snapshot."""
+        base_index, index = self.first_index - 1, place.index if place else 0
+        left = evolve(self, first_index=1, last_index=0, last_term=0)
+        return evolve(
+            self.beginning_behind(place) if place else left,
+            missing=f"no sound snapshot has entries {index + 1} to {base_index}, so the log after "
+            f"them, up to entry {self.last_index}, cannot be applied",
+            needs_index=base_index,
+        )
+
     @property
     def position(self) -> tuple[int, int]:
         """By this logs are compared: the larger one is the more up-to-date (paper 5.4.1)."""
@@ -104,17 +119,23 @@ def _credible_end(stored: Stored) -> tuple[int, int]:
 
 def to_json(summary: Summary) -> str:
     """The text of an exported summary."""
-    return json.dumps({"format": SUMMARY_FORMAT} | asdict(summary), indent=2) + "\n"
+    fields = asdict(summary)
+    if not summary.needs_index:
+        del fields["needs_index"]
+    version = SUMMARY_FORMAT if summary.needs_index else 1
+    return json.dumps({"format": version} | fields, indent=2) + "\n"
 
 
 def from_json(text: str, source: str) -> Summary:
     """Raises InvalidArgument, which names `source`, for anything but what `to_json` has made."""
     try:
         raw = json.loads(text)
-        if (found := raw.pop("format")) != SUMMARY_FORMAT:
-            raise ValueError(f"format {found}, and this nefia knows {SUMMARY_FORMAT}")
+        if (found := raw.pop("format")) not in (1, SUMMARY_FORMAT):
+            raise ValueError(f"format {found}, and this nefia knows up to {SUMMARY_FORMAT}")
         return _converter.structure(raw, Summary)
-    except Exception as error:  # whatever is wrong with it, it is the file's fault
+    except MemoryError:
+        raise
+    except Exception as error:  # whatever else is wrong with it, it is the file's fault
         raise InvalidArgument(
             f"{source} is no summary of a node: {error}",
             hint="make one on that node with nefia cluster recover --export FILE",
@@ -190,10 +211,11 @@ def make_plan(
 ) -> RecoveryPlan:
     """What recovering on this node, `me`, comes to. `address`: where it is dialled from now on.
 
-    Raises InvalidArgument, OtherCluster, NotMember and RecoveryRefused.
+    Raises InvalidArgument, OtherCluster, NotMember, DataDamaged and RecoveryRefused.
     """
     survivors = tuple(sorted((me, *others), key=lambda each: each.position, reverse=True))
     _check_survivors(me, survivors)
+    _check_repairs(survivors)
     winner = survivors[0] if survivors[0].position > me.position else me
     shown = {each.node_id: each for each in survivors}
     _check_lost(winner.configuration, shown, lost)
@@ -237,6 +259,23 @@ def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
                 f"lineage {me.lineage or 'original'}",
                 hint="a node that a recovery has left behind is emptied and added again",
             )
+
+
+def _check_repairs(survivors: Sequence[Summary]) -> None:
+    """No log is given up that another survivor's snapshot can repair, and some state is left."""
+    best = survivors[0]
+    for each in survivors:
+        if 0 < each.needs_index <= best.last_index:
+            raise RecoveryRefused(
+                f"{each.node_id} has no sound snapshot, but {best.node_id} can supply one, and "
+                f"the log of {each.node_id} may be the newer",
+                hint="start both daemons, wait for log_healed in the log of "
+                f"{each.node_id}, stop them, and run this again",
+            )
+    if not best.last_index:
+        raise DataDamaged(
+            f"nothing is left on {best.node_id}: {best.missing}", hint=NOTHING_REPAIRED
+        )
 
 
 def _check_lost(
