@@ -1,0 +1,134 @@
+"""The programs and configuration files in each release's documents work today, unchanged."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from base64 import b64decode, b64encode
+from shutil import which
+
+import pytest
+from ruamel.yaml import YAML
+
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import load
+from tests import ROOT
+from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
+from tests.end_to_end.documents import blocks, program
+from tests.end_to_end.work_trials import install, running
+from tests.processes import free_ports
+from tests.waiting import until
+
+EXAMPLES = {
+    path.parent.name: str(path.relative_to(ROOT))
+    for path in sorted(ROOT.glob("fixtures/surface/*/examples.txt"))
+}
+TOKEN = "0123456789abcdef"
+
+each_release = pytest.mark.parametrize("release", EXAMPLES)
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    """A leader with a Reactor, a follower, and the Reactor's URL."""
+    place = tmp_path_factory.mktemp("n")
+    (place / "token").write_text(TOKEN)
+    (place / "token").chmod(0o600)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    rule = {"name": "all", "match": {"type": "disk.*"}}
+    rule["do"] = [{"action": "enqueue", "queue": "events", "payload": {"used": "${data.used}"}}]
+    reactor = {"name": "reactor", "kind": "reactor", "listen": address, "rules": [rule]}
+    reactor |= {"token_file": str(place / "token"), "max_connections": 10}
+    with new_cluster(place, 2, raft=PATIENT) as cluster:
+        for daemon in cluster.daemons:
+            settings = json.loads(daemon.config.read_text()) | {"services": [reactor]}
+            daemon.config.write_text(json.dumps(settings))
+        leader = cluster.form().wait_leader()
+        [follower] = set(cluster.daemons) - {leader}
+        yield leader, follower, f"ws://{address}"
+
+
+def outcomes(leader, queue, *payloads):
+    """Push these, and wait until a worker has finished them."""
+    tasks = [{"queue": queue, "payload": payload, "max_attempts": 1} for payload in payloads]
+    leader.call("queue_push", tasks=tasks)
+    until(lambda: all(t["finished_at"] for t in all_tasks(leader, queue=queue)), "all are over")
+    return [(task["state"], task["result"]) for task in all_tasks(leader, queue=queue)]
+
+
+@each_release
+def test_the_worker_in_python_on_a_follower(nodes, release):
+    leader, follower, _ = nodes
+    queue, text = f"python-{release}", program(EXAMPLES[release], "worker.py")
+    with running(sys.executable, "-c", text, str(follower.socket), queue):
+        assert outcomes(leader, queue, {"number": 7}, {}) == [
+            ("done", {"squared": 49}),
+            ("dead", None),
+        ]
+
+
+@each_release
+@pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
+def test_the_worker_in_shell_on_a_follower(nodes, release, place):
+    leader, follower, _ = nodes
+    deliver = "#!/bin/sh\nexec jq -e .to\n"
+    path = install(place, worker=program(EXAMPLES[release], "worker.sh"), deliver=deliver)
+    queue, state_dir = f"shell-{release}", str(follower.state_dir)
+    with running("worker", queue, PATH=path, NEFIA_STATE_DIR=state_dir, TMPDIR=str(place)):
+        assert outcomes(leader, queue, {"to": "a"}, {}) == [("done", "a"), ("dead", None)]
+
+
+def test_the_timer_script_on_both_nodes(nodes, place):
+    path = install(place, tick=program(EXAMPLES["c22b662"], "tick.sh"))
+    for node in nodes[:2]:
+        environment = os.environ | {"PATH": path, "NEFIA_STATE_DIR": str(node.state_dir)}
+        subprocess.run(["tick", "ticks", str(2**32)], env=environment, check=True, timeout=60)
+    assert [task["payload"] for task in all_tasks(nodes[0], queue="ticks")] == [{"tick": 0}]
+
+
+@each_release
+def test_the_beacon(nodes, release):
+    leader, _, url = nodes
+    subprocess.run(
+        [sys.executable, "-c", program(EXAMPLES[release], "beacon.py"), "disk.usage", url],
+        input=json.dumps({"used": release}).encode(),
+        env=os.environ | {"REACTOR_TOKEN": TOKEN},
+        check=True,
+        timeout=60,
+    )
+    assert {"used": release} in [task["payload"] for task in all_tasks(leader, queue="events")]
+
+
+@pytest.mark.parametrize(
+    "text", sorted({program(e, "counter.py") for e in EXAMPLES.values()}), ids=len
+)
+def test_the_embedded_counter(text, place):
+    class Counting(Daemon):
+        def program(self):
+            return [sys.executable, "-c", text, str(self.config)]
+
+    with new_cluster(place, 1, of=Counting) as cluster:
+        node = cluster.form().wait_leader()
+        answer = node.call("apply", machine="counter", command=b64encode(b"sheep").decode())
+        assert b64decode(answer["result"]) == b"1"
+        until(lambda: "1 seconds" in node.log_text, "its service runs")
+        assert node.stop() == 0
+
+
+@each_release
+def test_the_configuration_files_lack_only_the_files_that_they_name(release, place):
+    node = {"enabled": True, "node_id": "node-1"}
+    node |= {"bind_addr": "10.99.0.1:9700", "advertise_addr": "10.99.0.1:9700"}
+    files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
+    ours = [values for values in files if "scrape_configs" not in values]
+    assert len(ours) > 5
+    mistakes = []
+    for values in ours:
+        values["cluster"] = node | values.get("cluster", {})
+        (place / "nefia.yaml").write_text(json.dumps(values))
+        try:
+            load(place / "nefia.yaml", state_dir=str(place), environ={}, is_root=True)
+        except InvalidConfiguration as error:
+            mistakes += error.details["mistakes"]
+    assert [each for each in mistakes if not re.search("is not a file|No such file", each)] == []

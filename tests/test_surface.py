@@ -1,0 +1,124 @@
+"""Nothing that a release has made public is lost (docs/stability.md).
+
+`fixtures/surface/RELEASE/` was written by `tools/surface.py` from that release's own code, and is
+never written again. If a test here fails, restore what was lost.
+"""
+
+import hashlib
+import re
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import nefia
+from tests import ROOT
+from tests.end_to_end.documents import blocks, commands, misuse
+from tools import surface
+
+FIXTURES = ROOT / "fixtures" / "surface"
+DIGESTS = {
+    "e82f0cb": "3cfdaeed909ea22662d099fa31af8ae222781dc776f4662c909981cd3b124edf",
+    "c22b662": "2793018ee14401b2edcb7aeceb9c64cf63fb743c93abcb8b2b9e9252121d2319",
+}
+"""The releases, the oldest first, each with the SHA-256 of its files."""
+
+REPLACED_BY_C22B662 = {
+    "key services[kind: reactor].rules[].do[action: alert].max_attempts defaults to 5",
+    "key services[kind: reactor].rules[].do[action: exec].max_attempts defaults to 5",
+    "log disk_failed",  # still logged, by a computed name: see `event disk_failed`
+    "log leader_stays",
+    "log leader_yields",
+    "log membership_change_asked",
+    "log services_not_reloaded",
+    "log witness_leads_on",
+}
+"""Where the two releases conflict, the newer one wins (docs/upgrading.md)."""
+
+CORRECTED = {"action queue_stats defaults limit to 250"}
+"""That default silently left queues out. A client that follows the cursor gets the same queues."""
+
+
+def listing(release):
+    return set((FIXTURES / release / "surface.txt").read_text().splitlines())
+
+
+def lost(promised, today):
+    """The promises that are not kept. To require less than before keeps the promise."""
+    required = dict(line.split(" requires ") for line in today if " requires " in line)
+
+    def requires_less(line):
+        subject, _, names = line.partition(" requires ")
+        allowed = {*names.split(), "nothing"}
+        return bool(names) and subject in required and {*required[subject].split()} <= allowed
+
+    return sorted(line for line in promised - today if not requires_less(line))
+
+
+@pytest.fixture(scope="module")
+def today():
+    """Today's surface. The releases say which paths and names are public, not today's documents."""
+    promised = set().union(*map(listing, DIGESTS))
+    names = (line for line in promised if line.startswith(("variable ", "event ")))
+    found = {*surface.declared(), *surface.answers(), *surface.named_in_source(names)}
+    for line in promised - found:
+        if re.fullmatch(r"python [\w.]+", line):
+            with suppress(ImportError, AttributeError):
+                found.update(surface.module_paths([line.removeprefix("python ")]))
+    return found
+
+
+@pytest.mark.end_to_end
+def test_nothing_of_any_release_is_lost(today):
+    promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED
+    assert lost(promised, today) == []
+
+
+def test_only_what_c22b662_has_dropped_counts_as_a_conflict():
+    assert listing("e82f0cb") - listing("c22b662") >= REPLACED_BY_C22B662
+
+
+def test_a_loss_and_a_new_requirement_are_noticed():
+    promised = {"action a", "action a takes x", "action a requires x y"}
+    assert lost(promised, {"action a", "action a takes x", "action a requires nothing"}) == []
+    assert lost(promised, {"action a", "action a requires x y z"}) == [
+        "action a requires x y",
+        "action a takes x",
+    ]
+
+
+def test_the_listings_are_as_they_were_written():
+    digests = {
+        release.name: hashlib.sha256(
+            b"".join(map(Path.read_bytes, sorted(release.iterdir())))
+        ).hexdigest()
+        for release in FIXTURES.iterdir()
+    }
+    assert digests == DIGESTS
+
+
+@pytest.mark.parametrize("release", DIGESTS)
+def test_the_documented_commands_are_accepted(release):
+    examples = blocks(f"fixtures/surface/{release}/examples.txt")
+    shown = [command for block in examples for command, _ in commands(block)]
+    ours = [command for command in shown if "nefia " in command and not command.startswith("npx ")]
+    assert len(ours) > 50
+    assert {command: misuse(command) for command in ours if misuse(command)} == {}
+
+
+def test_the_public_names_are_declared_alike_everywhere():
+    stub = (ROOT / "nefia" / "__init__.pyi").read_text()
+    typed = re.findall(r"(?m)^from nefia\.\S+ import \w+ as (\w+)", stub)
+    assert sorted(typed) == nefia.__all__
+    assert [name for name in dir(nefia) if name[0] != "_"] == sorted([*typed, "errors", "logs"])
+    assert [getattr(nefia, name).__name__ for name in nefia.__all__] == nefia.__all__
+    page = (ROOT / "docs" / "stability.md").read_text()
+    assert [name for name in nefia.__all__ if f"`{name}`" not in page] == []
+
+
+def test_a_worker_imports_nothing_of_the_daemon():
+    program = "import sys, nefia; nefia.Worker, nefia.errors.NotLeader; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert {"trio", "attrs", "msgspec", "structlog"}.isdisjoint(loaded)
