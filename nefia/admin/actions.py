@@ -317,10 +317,14 @@ class Actions:
         return await self._tunnels.remove(request.params, request.request_id)
 
     async def tunnel_disable(self, request: AdminRequest) -> dict[str, Any]:
-        return await self._tunnels.set_disabled(request.params, request.request_id, is_disabled=True)
+        return await self._tunnels.set_disabled(
+            request.params, request.request_id, is_disabled=True
+        )
 
     async def tunnel_enable(self, request: AdminRequest) -> dict[str, Any]:
-        return await self._tunnels.set_disabled(request.params, request.request_id, is_disabled=False)
+        return await self._tunnels.set_disabled(
+            request.params, request.request_id, is_disabled=False
+        )
 
     async def tunnel_import(self, request: AdminRequest) -> dict[str, Any]:
         return await self._tunnels.import_peers(request.params)

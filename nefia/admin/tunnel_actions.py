@@ -82,7 +82,7 @@ class TunnelActions:
             return await self._change(tunnel, directory, command, request_id, what)
 
     def _addition(self, directory: PeerDirectory, peer: Any, lifetime_ms: int = 0) -> AddTunnelPeer:
-        """A peer that needs feature level 3 is refused with that reason while it is not in force."""
+        """A peer that needs feature level 3 is refused for that reason until it is in force."""
         needs_it = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
         has_it = self._node.replica.feature_level >= AddTunnelPeerV3.level
         return (AddTunnelPeerV3 if has_it or needs_it else AddTunnelPeer)(
@@ -123,7 +123,9 @@ class TunnelActions:
                 error.changed = "unknown" if names else error.changed
                 raise
             if names:
-                detail = f"{len(names)} peers are imported into {directory.service}: {listed(names)}"
+                detail = (
+                    f"{len(names)} peers are imported into {directory.service}: {listed(names)}"
+                )
                 await self._record(detail)
             in_effect = await tunnel.align() if params.wait else False
         return {"imported": len(names), "refused": refused, "in_effect": in_effect}
@@ -169,7 +171,9 @@ class TunnelActions:
             tunnel, directory = await self._find_as_leader(params.service)
             peer = await self._aside(lambda: directory.find(params.name))
             if peer is None:
-                raise NotFound(f"{directory.service} has no such peer", hint="see nefia tunnel list")
+                raise NotFound(
+                    f"{directory.service} has no such peer", hint="see nefia tunnel list"
+                )
             if peer.state is PeerState.REMOVED:
                 hint = "add it again, with a new key"
                 raise Conflict(f"{peer.name} was removed for good", hint=hint)
@@ -188,7 +192,9 @@ class TunnelActions:
         async with self._listing:
             tunnel, directory = await self._find(params.service)
             peers, hub = await self._aside(lambda: (directory.peers, _hub(tunnel, directory)))
-        following = islice(peers, bisect_right(peers, params.cursor, key=attrgetter("cursor")), None)
+        following = islice(
+            peers, bisect_right(peers, params.cursor, key=attrgetter("cursor")), None
+        )
         wanted = (p for p in following if params.removed or p.state is not PeerState.REMOVED)
         page, more = page_of(wanted, params.limit)
         return {
@@ -249,7 +255,11 @@ class TunnelActions:
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
         register = tunnel.shared.register()
-        if last is None or last.file is not file or (last.service, last.register) != (name, register):
+        if (
+            last is None
+            or last.file is not file
+            or (last.service, last.register) != (name, register)
+        ):
             last = self._directory = PeerDirectory(name, file, register)
         return tunnel, last
 
@@ -281,7 +291,10 @@ class TunnelActions:
         last = sightings.get((tunnel.config.name, key))
         if heard["latest_handshake"] or last is None:
             return heard
-        return heard | {"endpoint": last.endpoint, "latest_handshake": format_second(last.handshake)}
+        return heard | {
+            "endpoint": last.endpoint,
+            "latest_handshake": format_second(last.handshake),
+        }
 
 
 def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:

@@ -487,7 +487,9 @@ def _import_singly(
     refused = {}
     for number, peer in enumerate(peers):
         try:
-            _add(setup, **peer | {"keepalive": peer["keepalive"] * bool(peer["endpoint"])}, **params)
+            _add(
+                setup, **peer | {"keepalive": peer["keepalive"] * bool(peer["endpoint"])}, **params
+            )
         except (Conflict, InvalidArgument) as error:
             refused[peer["public_key"]] = error.message
         except NefiaError as error:

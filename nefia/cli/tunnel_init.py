@@ -64,7 +64,9 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     callback=lambda _, __, text: text and _with_prefix(text),
     help="The address at which clients reach the hub. It moves with the leader.",
 )
-@click.option("--interface", metavar="NAME", help="The interface of the virtual IP, if not obvious.")
+@click.option(
+    "--interface", metavar="NAME", help="The interface of the virtual IP, if not obvious."
+)
 @click.option(
     "--endpoint", metavar="HOST:PORT", help="What clients dial, if that is not the virtual IP."
 )
@@ -153,7 +155,7 @@ def _free_addresses(
 
     def clash(address: Interface) -> str:
         found = (ip for ip in taken if ip.version == address.version)
-        found = (ip for ip in found if ip.network.overlaps(address.network))  # type: ignore[arg-type]
+        found = (ip for ip in found if ip.network.overlaps(address.network))
         return next((f"{address.network} overlaps {ip} of {taken[ip]}" for ip in found), "")
 
     defaults = [ip_interface(each) for each in DEFAULT_ADDRESSES]
@@ -166,7 +168,7 @@ def _free_addresses(
 
 
 def _own_addresses() -> dict[Interface, str]:
-    """By address, the name of its interface. The check of the configuration reports a missing ip."""
+    """The interface of each address. The check of the configuration reports a missing ip."""
     with suppress(OSError, ValueError, subprocess.SubprocessError):
         links = json.loads(subprocess.check_output(("ip", "-json", "address"), timeout=IP_SECONDS))
         return {
@@ -208,9 +210,7 @@ def _services(
     return [{key: value for key, value in each.items() if value} for each in sections]
 
 
-def _write(
-    setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str
-) -> None:
+def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str) -> None:
     """Both files, or neither if the configuration would be wrong with them."""
     from nefia.config.writing import with_services
     from nefia.tls.keystore import write_file
@@ -222,7 +222,9 @@ def _write(
         write_file(file, text.encode(), 0o600)
         made.callback(file.unlink)
         configuration = with_services(path.read_text("utf-8-sig") if before else "", services)
-        write_file(beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644)
+        write_file(
+            beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644
+        )
         made.callback(beside.unlink)
         if before:
             with suppress(PermissionError):

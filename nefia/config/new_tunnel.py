@@ -36,7 +36,7 @@ def _gateway(versions: Sequence[int]) -> Iterator[str]:
         yield f"PostUp = {each}; do [[ $(<$f) != 1 ]] || echo 2 > $f; done"
     for version in versions:
         switch, marker = _FORWARDING[version], f"/run/nefia-ipv{version}-forwarding"
-        yield f"\n# Forward IPv{version}. If that was off, the last gateway to stop turns it off again."
+        yield f"\n# Forward IPv{version}. If it was off, the last gateway to stop turns it off."
         yield f"PostUp = if [[ $(<{switch}) == 0 ]]; then : > {marker}; echo 1 > {switch}; fi"
         is_last = f"[[ -e {marker} && $(nft list tables) != *nefia-nat-* ]]"
         yield f"PostDown = if {is_last}; then echo 0 > {switch}; rm -f {marker}; fi"

@@ -12,8 +12,10 @@ from collections.abc import Iterable, Iterator
 from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
 from nefia.state.records import (
     Counters,
+    DisabledKey,
     Event,
     Memory,
+    PeerSighting,
     Record,
     Request,
     Session,
@@ -110,11 +112,8 @@ def _checked(
                 if newest_event and record.number != newest_event + 1:
                     raise InvalidArgument(f"Event {record.number} follows event {newest_event}.")
                 newest_event = record.number
-            case Memory():
-                record.check()
-                if (record.service, record.key) in names:
-                    raise InvalidArgument(f'"{record.key}" is remembered twice.')
-                names.add((record.service, record.key))
+            case Memory() | PeerSighting() | DisabledKey():
+                _heed_keyed(record, names)
             case TunnelPeer():
                 heed_peer(record, peers)
             case Counters() | StateLimit():
@@ -131,9 +130,19 @@ def _heed_single(kind: str, record: Counters | StateLimit, seen: set[object]) ->
     seen.add(type(record))
 
 
-def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer]) -> None:
+def _heed_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) -> None:
+    """A state has at most one record of this class for a service and a key."""
+    record.check()
+    key = record.key if isinstance(record, Memory) else record.public_key
+    place = type(record), getattr(record, "service", ""), key
+    if place in seen:
+        raise InvalidArgument(f'"{key}" is remembered twice.')
+    seen.add(place)
+
+
+def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level: int = 3) -> None:
     """Put it to those `before`. Raises InvalidArgument and TooLarge."""
-    peer.check()
+    peer.check(level)
     if (peer.service, peer.public_key) in before:
         raise InvalidArgument(f"The key of the peer {peer.name} is there twice.")
     before[peer.service, peer.public_key] = peer

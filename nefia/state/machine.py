@@ -33,10 +33,12 @@ from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
     Counters,
+    DisabledKey,
     Event,
     Happening,
     Memory,
     Outcome,
+    PeerSighting,
     QueueRates,
     QueueStats,
     Record,
@@ -48,6 +50,7 @@ from nefia.state.records import (
     TaskState,
     TimeOutcome,
     TunnelPeer,
+    TunnelRecord,
     session_happening,
     task_happening,
 )
@@ -91,7 +94,7 @@ class Machine:
         events: Iterable[Event] = (),
         memories: Iterable[Memory] = (),
         application: Application | None = None,
-        peers: Iterable[TunnelPeer] = (),
+        peers: Iterable[TunnelRecord] = (),
         limit: StateLimit | None = None,
     ) -> None:
         self.application = application
@@ -159,6 +162,11 @@ class Machine:
             commands.AddTunnelPeer: self.tunnels.add,
             commands.RemoveTunnelPeer: self.tunnels.remove,
             commands.RestoreTunnelPeers: self._restore_part,
+            commands.AddTunnelPeerV3: self.tunnels.add,
+            commands.RemoveTunnelPeerV3: self.tunnels.remove,
+            commands.RestoreTunnelPeersV3: self._restore_part,
+            commands.SetKeyDisabled: self.tunnels.set_disabled,
+            commands.RecordSightings: self.tunnels.record_sightings,
             commands.ApplicationCommand: self._apply_to_application,
         }
 
@@ -312,7 +320,7 @@ class Machine:
         old, self._replacement = self._queue, None
         if clash := clash_among(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{clash} The restore has ended.")
-        self.tunnels = self.tunnels.replaced_by(new.peers.values())
+        self.tunnels = self.tunnels.replaced_by([*new.peers.values(), *new.disabled])
         new.queue.index.inserted()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
@@ -360,7 +368,7 @@ class Machine:
             + self._queue.table.digest()
             + self._requests.table.digest()
             + self._history.table.digest()
-            + self.tunnels.table.digest()
+            + self.tunnels.digest()
             + self.succession.table.digest()
             + (self.application.digest() if self.application else 0)
         )
@@ -499,7 +507,7 @@ class Machine:
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
         events, event_numbers = self._history.table.records, self._history.numbers()
-        memories, peers = self.succession.in_order(), self.tunnels.table.records
+        memories, peers = self.succession.in_order(), self.tunnels.records()
         application = self.application.records() if self.application else ()
         counters, limit = self._counters(), self.budget.limit
 
@@ -517,8 +525,7 @@ class Machine:
                 yield "event", events[number]
             for _, memory in memories:
                 yield "memory", memory
-            for place in sorted(peers):
-                yield "tunnel_peer", peers[place]
+            yield from peers
             yield from application
 
         return records()
@@ -540,7 +547,7 @@ class Machine:
         orphans: dict[int, bytes] = {}
         events: list[Event] = []
         memories: list[Memory] = []
-        peers: list[TunnelPeer] = []
+        peers: list[TunnelRecord] = []
         state: ApplicationState | None = None
         parts: list[ApplicationPart] = []
         for _, record in checked(records):
@@ -559,7 +566,7 @@ class Machine:
                     events.append(record)
                 case Memory():
                     memories.append(record)
-                case TunnelPeer():
+                case TunnelPeer() | DisabledKey() | PeerSighting():
                     peers.append(record)
                 case ApplicationState():
                     state = record

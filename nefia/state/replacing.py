@@ -16,21 +16,36 @@ from typing import TypeAlias
 import msgspec
 
 from nefia.base.errors import InvalidArgument
-from nefia.state.commands import BeginRestore, EndRestore, RestorePart, RestoreTunnelPeers
+from nefia.state.commands import (
+    BeginRestore,
+    EndRestore,
+    RestorePart,
+    RestoreTunnelPeers,
+    RestoreTunnelPeersV3,
+)
 from nefia.state.consistency import Consistency, checked, heed_peer
 from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue import Queue
-from nefia.state.records import Counters, Record, Session, Task, TunnelPeer
+from nefia.state.records import Counters, DisabledKey, Record, Session, Task, TunnelPeer
 from nefia.state.sessions import Sessions
-from nefia.state.tunnel_terms import MAX_NETWORKS_TO_REMOVE
+from nefia.state.tunnel_terms import (
+    MAX_KEPT_ADDRESSES,
+    MAX_KEYS,
+    MAX_KEYS_IN_FILES,
+    MAX_LIVE_NETWORKS,
+    MAX_NETWORKS_TO_REMOVE,
+)
 
-Part: TypeAlias = RestorePart | RestoreTunnelPeers
+Part: TypeAlias = RestorePart | RestoreTunnelPeers | RestoreTunnelPeersV3
 Step: TypeAlias = BeginRestore | Part | EndRestore
 
 PART_BYTES = 64 * 1024
 """Of the records of a part, which takes one record more: some milliseconds to apply."""
 MAX_PART_TASKS = 500
 MAX_PART_PEERS = 200
+MAX_RESTORED_NETWORKS = (
+    MAX_LIVE_NETWORKS + MAX_NETWORKS_TO_REMOVE + MAX_KEPT_ADDRESSES * (MAX_KEYS + MAX_KEYS_IN_FILES)
+)
 MAX_RESTORED_BYTES = MAX_GROWN_TASKS_BYTES + MAX_SESSIONS_BYTES
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -72,19 +87,36 @@ def steps(restore_id: str, records: Iterable[tuple[str, Record]], term: int) -> 
     )
     number = 0
     peers: list[TunnelPeer] = []
-    for sessions, tasks in _parts(source, peers):
+    disabled: list[DisabledKey] = []
+    for sessions, tasks in _parts(source, peers, disabled):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
         number += 1
-    for first in range(0, len(peers), MAX_PART_PEERS):
-        yield RestoreTunnelPeers(restore_id, number, tuple(peers[first : first + MAX_PART_PEERS]))
+    needs_level_3 = bool(disabled) or not _fit_level_2(peers)
+    for first in range(0, max(len(peers), len(disabled)), MAX_PART_PEERS):
+        some = slice(first, first + MAX_PART_PEERS)
+        if needs_level_3:
+            yield RestoreTunnelPeersV3(
+                restore_id, number, tuple(peers[some]), tuple(disabled[some])
+            )
+        else:
+            yield RestoreTunnelPeers(restore_id, number, tuple(peers[some]))
         number += 1
     yield EndRestore(restore_id, number, max(term, counters.last_token))
 
 
+def _fit_level_2(peers: list[TunnelPeer]) -> bool:
+    try:
+        for peer in peers:
+            peer.check(level=2)
+    except InvalidArgument:
+        return False
+    return sum([max(len(peer.allowed_ips), 1) for peer in peers]) <= MAX_NETWORKS_TO_REMOVE
+
+
 def _parts(
-    records: Iterable[tuple[str, Record]], peers: list[TunnelPeer]
+    records: Iterable[tuple[str, Record]], peers: list[TunnelPeer], disabled: list[DisabledKey]
 ) -> Iterator[tuple[list[Session], list[Task]]]:
-    """The tunnels' peers are put into `peers` meanwhile."""
+    """The tunnels' records are put into `peers` and `disabled` meanwhile."""
     sessions: list[Session] = []
     tasks: list[Task] = []
     size_bytes = 0
@@ -98,6 +130,8 @@ def _parts(
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
             case TunnelPeer():
                 peers.append(record)
+            case DisabledKey():
+                disabled.append(record)
             case _:
                 continue
         if size_bytes >= PART_BYTES or len(tasks) >= MAX_PART_TASKS:
@@ -125,6 +159,7 @@ class Replacement:
         self.sessions = Sessions(())
         self.queue = Queue((), counters)
         self.peers: dict[tuple[str, str], TunnelPeer] = {}
+        self.disabled: set[DisabledKey] = set()
         self._peers_networks = 0
         self._consistency = Consistency(begin.time_ms, begin.last_task, begin.last_token)
 
@@ -142,9 +177,15 @@ class Replacement:
 
     def _add_peers(self, part: RestoreTunnelPeers) -> None:
         for peer in part.peers:
-            heed_peer(peer, self.peers)
+            heed_peer(peer, self.peers, part.level)
             self._peers_networks += len(peer.allowed_ips)
-        if max(len(self.peers), self._peers_networks) > MAX_NETWORKS_TO_REMOVE:
+        most = MAX_NETWORKS_TO_REMOVE
+        if isinstance(part, RestoreTunnelPeersV3):
+            most = MAX_RESTORED_NETWORKS
+            for key in part.disabled:
+                key.check()
+            self.disabled.update(part.disabled)
+        if max(len(self.peers), len(self.disabled), self._peers_networks) > most:
             raise InvalidArgument("The tunnels have more peers than those of any state.")
 
     def _add_records(self, part: RestorePart) -> None:

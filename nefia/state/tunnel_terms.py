@@ -100,7 +100,7 @@ def is_host(network: str) -> bool:
 
 def is_routable(network: str) -> bool:
     first, last = span_of(network)
-    return not any([first <= end and start <= last for start, end in map(span_of, _NOBODYS)])
+    return not any(first <= end and start <= last for start, end in map(span_of, _NOBODYS))
 
 
 def routable(texts: tuple[str, ...]) -> None:

@@ -163,6 +163,8 @@ class Tunnels:
 
     def set_disabled(self, command: SetKeyDisabled, _: int) -> Outcome:
         key, disabled = command.public_key, self.disabled
+        if refusal := _refusal(command):
+            return refusal
         if not command.is_disabled and key in disabled.records:
             disabled.remove(key)
         elif command.is_disabled and key not in disabled.records:
@@ -173,6 +175,8 @@ class Tunnels:
 
     def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
         table, most = self.sightings, MAX_KEYS + MAX_KEYS_IN_FILES
+        if refusal := _refusal(command):
+            return refusal
         if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
             return Refusal("too_large", f"The endpoints of {most} peers are remembered already.")
         for sighting in command.sightings:
@@ -241,6 +245,15 @@ class Tunnels:
         self._networks += _counted(peer) - _counted(former)
         self._live_networks += _live(peer) - _live(former)
         self.table.put(place, peer)
+
+
+def _refusal(command: SetKeyDisabled | RecordSightings) -> Refusal | None:
+    """All of it comes to wg as root, so it is checked again whatever the leader has checked."""
+    try:
+        command.check()
+    except (InvalidArgument, TooLarge) as error:
+        return Refusal(error.code, error.message)
+    return None
 
 
 def _new_among(

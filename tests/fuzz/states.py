@@ -30,7 +30,7 @@ from nefia.state.commands import (
     validate,
 )
 from nefia.state.machine import Machine
-from nefia.state.records import Record, Refusal, TaskState, TunnelPeer
+from nefia.state.records import DisabledKey, PeerSighting, Record, Refusal, TaskState, TunnelPeer
 from nefia.state.replacing import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
 from tests.state.words import Words
@@ -100,6 +100,8 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name == "peers":
             return (self.part(TunnelPeer),)
+        if name in ("disabled", "sightings"):
+            return (self.part(DisabledKey if name == "disabled" else PeerSighting),)
         text = str(kind)
         if "NewTask" in text:
             return tuple([self.part(NewTask) for _ in range(self.of((1, 1, 2, 0)))])
@@ -113,7 +115,7 @@ class Choices:
         return kind(**{field.name: self.value(field.name, field.type) for field in fields})
 
 
-KINDS = tuple(sorted(Command.__subclasses__(), key=lambda kind: kind.__name__))
+KINDS = tuple(sorted(commands.COMMAND_KINDS, key=lambda kind: kind.__name__))
 USUAL: tuple[type[Command], ...] = (
     commands.PushTasks,
     commands.ClaimTasks,

@@ -33,7 +33,8 @@ from nefia.services.tunnel.hub import (
     Tunnel,
 )
 from nefia.services.tunnel.routes import routes_of
-from nefia.state.commands import AdvanceTime
+from nefia.state.commands import AdvanceTime, RecordSightings
+from nefia.state.records import Refusal
 from nefia.tls.tunnel_keys import seal
 from tests.end_to_end.tunnels import write_tunnel
 from tests.node.simulated import run_simulated
@@ -71,10 +72,27 @@ class Kept:
         self.refuses = False
         self.driver = Driver()
         self.members: dict[str, str] = {}
+        self.service = "wg0"
+        self.has_sightings = False
 
     def register(self) -> Register:
         tunnels, now = self.driver.machine.tunnels, self.driver.machine.time_ms
-        return Register(tunnels.table.records, now, tunnels.next_expiry_ms(now), self.members)
+        peers, disabled = tunnels.table.records, tunnels.disabled.records
+        return Register(peers, now, tunnels.next_expiry_ms(now), self.members, disabled)
+
+    def usage(self):
+        return self.driver.machine.tunnels.usage(3 if self.has_sightings else 2)
+
+    def sightings(self):
+        return {
+            key: each for (_, key), each in self.driver.machine.tunnels.sightings.records.items()
+        }
+
+    async def record(self, sightings):
+        await trio.lowlevel.checkpoint()
+        self.changes.append(sightings)
+        if isinstance(outcome := self.driver.do(RecordSightings(tuple(sightings))), Refusal):
+            raise outcome.to_error()
 
     async def applied(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -97,7 +115,7 @@ class Kept:
 
 
 async def remember(kept: Kept, peers: list[PeerFigures]) -> None:
-    await endpoints.remember(kept, peers, {each.public_key for each in peers})
+    await endpoints.Recorder(kept).update(peers, {each.public_key for each in peers}, 0)
 
 
 class Wire:
@@ -191,7 +209,7 @@ async def test_only_a_handshake_shows_where_a_peer_is() -> None:
 
 async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
     kept = Kept(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await endpoints.remember(kept, [], {A})
+    await endpoints.Recorder(kept).update([], {A}, 0)
     await remember(kept, [peer(A)])
     assert kept.changes == [("gone=", "")]
 

@@ -8,7 +8,8 @@ import pytest
 
 from nefia.base.errors import Conflict, NotFound
 from nefia.config.wg_quick import parse_hub
-from nefia.services.tunnel.directory import PeerDirectory
+from nefia.services.tunnel.admission import Register
+from nefia.services.tunnel.directory import FilePeers, PeerDirectory
 from nefia.tls.tunnel_keys import public_key_of
 from tests.state.test_state_tunnels import addition, key
 
@@ -30,11 +31,11 @@ PublicKey = {key("two")}
 PublicKey = {key("exit")}
 AllowedIPs = 10.0.0.9, 0.0.0.0/0
 """
-DIRECTORY = PeerDirectory("wg0", parse_hub(FILE), {}, 0)
+DIRECTORY = PeerDirectory("wg0", FilePeers(parse_hub(FILE)), Register({}, 0, None, {}))
 
 
 def test_peers_of_a_file_have_names() -> None:
-    assert [each.name for each in DIRECTORY.peers()] == ["anna", "twin", "twin", "peer-10.0.0.9"]
+    assert [each.name for each in DIRECTORY.peers] == ["anna", "peer-10.0.0.9", "twin", "twin"]
 
 
 def test_what_the_file_gives_away_is_reserved() -> None:
@@ -61,10 +62,10 @@ def test_nothing_is_taken_from_another(fields: dict[str, Any], part: str) -> Non
 
 def test_whom_to_remove_is_not_guessed() -> None:
     with pytest.raises(Conflict):
-        DIRECTORY.removal("twin", force=True)
+        DIRECTORY.removal("twin", force=True, level=3)
     with pytest.raises(NotFound):
-        DIRECTORY.removal(key("mistyped"), force=False)
+        DIRECTORY.removal(key("mistyped"), force=False, level=3)
     for name in ("two", "exit", "elsewhere"):
-        command = DIRECTORY.removal(key(name), force=name == "elsewhere")
+        command = DIRECTORY.removal(key(name), force=name == "elsewhere", level=3)
         command.check()
         assert command.public_key == key(name)

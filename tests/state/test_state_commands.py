@@ -66,6 +66,12 @@ GOOD: list[Command] = [
     commands.AddTunnelPeer("wg0", "laptop", "A" * 43 + "="),
     commands.RemoveTunnelPeer("wg0", "laptop", "A" * 43 + "="),
     commands.RestoreTunnelPeers("restore", 0, ()),
+    commands.AddTunnelPeerV3("wg0", "J\u00fcrgen", "A" * 43 + "=", keepalive_seconds=25),
+    commands.RemoveTunnelPeerV3("wg0", "J\u00fcrgen", "A" * 43 + "="),
+    commands.RestoreTunnelPeersV3("restore", 0, (), ()),
+    commands.SetKeyDisabled("A" * 43 + "=", True),
+    commands.RecordSightings(()),
+    commands.ClaimOldestTasks("worker", "", "", limits.MIN_LEASE_MS, 1),
     RetryTask("1"),
     AdvanceTime(),
     SetRetention(60_000, 60_000),
@@ -150,7 +156,7 @@ def test_request_ids_are_checked(error: type[NefiaError], request_id: str) -> No
         validate(AdvanceTime(), request_id)
 
 
-@pytest.mark.parametrize("kind", Command.__subclasses__())
+@pytest.mark.parametrize("kind", commands.COMMAND_KINDS)
 def test_the_machine_performs_every_kind_of_command(kind: type[Command]) -> None:
     command = next(each for each in GOOD if type(each) is kind)
     machine = Machine()
@@ -162,5 +168,5 @@ def test_the_machine_performs_every_kind_of_command(kind: type[Command]) -> None
 
 
 def test_no_two_kinds_of_command_have_the_same_fingerprint() -> None:
-    each_once = {type(command): command for command in GOOD}.values()
+    each_once = {command.action: command for command in GOOD}.values()
     assert len({fingerprint(command) for command in each_once}) == len(each_once)

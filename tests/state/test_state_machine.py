@@ -24,7 +24,7 @@ from nefia.state.commands import (
     UpdateSession,
 )
 from nefia.state.machine import CommandFailed, Machine
-from nefia.state.records import KINDS, Counters, Refusal, TimeOutcome
+from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
 from nefia.state.task_index import TaskIndex
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
@@ -136,6 +136,8 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 def test_kinds_name_the_classes_of_records() -> None:
     driver = busy()
     driver.do(commands.SetStateLimit(1 << 30))
+    driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
+    driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     records = list(driver.machine.snapshot_records())
     assert {kind for kind, _ in records} == set(KINDS)
     assert all(type(record) is KINDS[kind] for kind, record in records)
@@ -263,6 +265,12 @@ STRANGE: list[Command] = [
     commands.AddTunnelPeer(NO_TEXT, NO_TEXT, NO_TEXT, (NO_TEXT,), lifetime_ms=HUGE),
     commands.RemoveTunnelPeer(NO_TEXT, NO_TEXT, NO_TEXT),
     commands.RestoreTunnelPeers(NO_TEXT, HUGE, ()),
+    commands.AddTunnelPeerV3(NO_TEXT, NO_TEXT, NO_TEXT, (NO_TEXT,), lifetime_ms=HUGE),
+    commands.RemoveTunnelPeerV3(NO_TEXT, NO_TEXT, NO_TEXT),
+    commands.RestoreTunnelPeersV3(NO_TEXT, HUGE, (), (DisabledKey(NO_TEXT),)),
+    commands.SetKeyDisabled(NO_TEXT, True),
+    commands.RecordSightings((PeerSighting(NO_TEXT, NO_TEXT, NO_TEXT, HUGE),)),
+    commands.ClaimOldestTasks("", NO_TEXT, NO_TEXT, 0, -1),
     commands.Remember(NO_TEXT, NO_TEXT, NO_TEXT),
     commands.ApplicationCommand("words", b"\xff"),
     commands.ApplicationCommand("words", b""),
@@ -273,7 +281,7 @@ STRANGE: list[Command] = [
 def test_apply_never_raises() -> None:
     """But for what `test_state_application` is about."""
     driver = Driver.of(Words)
-    assert {type(command) for command in STRANGE} == set(Command.__subclasses__())
+    assert {type(command) for command in STRANGE} == set(commands.COMMAND_KINDS)
     for attempt, now_ms in enumerate((5, -HUGE, 50_000, HUGE)):
         driver.now_ms = now_ms
         for number, command in enumerate(STRANGE):

@@ -6,13 +6,23 @@ from base64 import b64encode
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from nefia.base.errors import DataDamaged, InvalidArgument
 from nefia.state import tunnels
-from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RestoreTunnelPeers, validate
+from nefia.state.commands import (
+    AddTunnelPeer,
+    AddTunnelPeerV3,
+    RecordSightings,
+    RemoveTunnelPeer,
+    RemoveTunnelPeerV3,
+    RestoreTunnelPeers,
+    RestoreTunnelPeersV3,
+    SetKeyDisabled,
+    validate,
+)
 from nefia.state.machine import Machine
-from nefia.state.records import Refusal, TunnelOutcome, TunnelPeer
+from nefia.state.records import PeerSighting, Refusal, TunnelOutcome, TunnelPeer
 from nefia.state.replacing import decode_step, encode_step, steps
 from tests.state.state_driver import Driver
 
@@ -26,6 +36,10 @@ def addition(of: str, **fields: Any) -> AddTunnelPeer:
     return replace(
         AddTunnelPeer("wg0", of, key(of), networks=networks, reserved=reserved), **fields
     )
+
+
+def at_level_3(command: AddTunnelPeer) -> AddTunnelPeerV3:
+    return AddTunnelPeerV3(*astuple(command))
 
 
 def add(driver: Driver, of: str, **fields: Any) -> TunnelPeer:
@@ -74,7 +88,10 @@ def test_what_is_anothers_is_refused_in_its_tunnel(fields: dict[str, Any]) -> No
 @pytest.mark.parametrize(
     "fields",
     [
-        *({"name": name} for name in ("", "-x", "a\n", "a b", "$(x)", "é", "x" * 41)),
+        *(
+            {"name": name}
+            for name in ("", "-x", "a\n", "a b", "$(x)", "a\u202eb", "a\u00a0b", "x" * 41)
+        ),
         *({"public_key": text} for text in ("remove", key("a") + "\n", "A" * 42 + "B=")),
         *(
             {"allowed_ips": (text,)}
@@ -82,14 +99,15 @@ def test_what_is_anothers_is_refused_in_its_tunnel(fields: dict[str, Any]) -> No
         ),
         {"endpoint": "192.0.2.1:7\n[Peer]"},
         {"endpoint": "example.org:7"},
-        {"keepalive_seconds": 25},
+        {"keepalive_seconds": 65_536},
         {"sealed_key": b"plain"},
     ],
 )
 def test_what_is_not_for_wg_comes_in_by_no_way(fields: dict[str, Any]) -> None:
     driver, command = Driver(), addition("a", **fields)
     record = replace(TunnelPeer("wg0", "a", key("a"), ()), **fields)
-    for each in (command, RestoreTunnelPeers("r", 0, (record,))):
+    restores = (kind("r", 0, (record,)) for kind in (RestoreTunnelPeers, RestoreTunnelPeersV3))
+    for each in (command, at_level_3(command), *restores):
         with pytest.raises(InvalidArgument):
             validate(each)
     assert driver.refused(command) == "invalid_argument", "of a leader that does not check"
@@ -169,3 +187,70 @@ def test_an_addition_is_compared_only_with_its_rivals(monkeypatch: pytest.Monkey
     monkeypatch.setattr(tunnels, "clash_among", lambda peers, _: compared.extend(peers))
     add(driver, "new", name="p9", allowed_ips=("fd00:2::/31", "fd00:6::7/128"))
     assert sorted(each.name for each in compared) == ["p2", "p5", "p9", "p9"]
+
+
+@pytest.mark.parametrize(
+    "fields", [{"name": "Jürgen"}, {"name": "太郎"}, {"keepalive_seconds": 25}]
+)
+def test_what_the_last_release_refuses_needs_level_3(fields) -> None:
+    driver, command = Driver(), addition("a", **fields)
+    assert driver.refused(command) == "invalid_argument"
+    peer = driver.do(at_level_3(command)).peer
+    assert driver.restored().digest() == driver.machine.digest()
+    _, part, _ = steps("r", list(driver.machine.snapshot_records()), 1)
+    assert (part.level, part.peers) == (3, (peer,))
+    with pytest.raises(InvalidArgument):
+        validate(RestoreTunnelPeers("r", 0, (peer,)))
+
+
+def test_a_repetition_after_the_upgrade_has_the_same_answer() -> None:
+    driver = Driver()
+    assert driver.do(addition("a"), "r") == driver.do(at_level_3(addition("a")), "r")
+
+
+def test_removed_peers_hold_their_addresses_and_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tunnels, "MAX_NETWORKS", 2)
+    monkeypatch.setattr(tunnels, "MAX_LIVE_NETWORKS", 2)
+    monkeypatch.setattr(tunnels, "MAX_KEYS", 3)
+    driver = Driver()
+    site = addition("a", allowed_ips=("10.0.0.2/32", "10.8.0.0/16"))
+    driver.do(at_level_3(site))
+    assert driver.refused(at_level_3(addition("b"))) == "too_large"
+    assert driver.do(RemoveTunnelPeerV3("wg0", "a", key("a"))).peer.allowed_ips == ("10.0.0.2/32",)
+    assert driver.refused(at_level_3(site)) == "conflict"
+    assert driver.do(at_level_3(addition("b"))).peer.allowed_ips[0] == "10.0.0.4/32"
+    for name in "bxyz":
+        assert driver.do(RemoveTunnelPeerV3("wg0", name, key(name))).changed
+    assert driver.refused(at_level_3(addition("c"))) == "too_large"
+    assert [count for count, *_ in driver.restored().tunnels.usage(3)] == [0, 5]
+
+
+def test_a_disabled_peer_keeps_its_name_and_address_and_no_restore_enables_it() -> None:
+    driver, empty = Driver(), Driver()
+    peer = add(driver, "a")
+    driver.do(SetKeyDisabled(key("a"), True))
+    for clash in ({"name": "a"}, {"allowed_ips": peer.allowed_ips}):
+        assert driver.refused(addition("b", **clash)) == "conflict"
+    saved = list(driver.machine.snapshot_records())
+    driver.do(SetKeyDisabled(key("later"), True))
+    for step in steps("r", saved, 1):
+        for each in (driver, empty):
+            each.do(decode_step(encode_step(step)))
+    assert set(empty.machine.tunnels.disabled.records) == {key("a")}
+    assert set(driver.restored().tunnels.disabled.records) == {key("a"), key("later")}
+    before = driver.machine.tunnels.digest()
+    driver.do(SetKeyDisabled(key("a"), False))
+    assert set(driver.machine.tunnels.disabled.records) == {key("later")}
+    assert driver.restored().tunnels.digest() == driver.machine.tunnels.digest() != before
+
+
+def test_sightings_are_kept_forgotten_and_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tunnels, "MAX_KEYS", 1)
+    monkeypatch.setattr(tunnels, "MAX_KEYS_IN_FILES", 1)
+    driver = Driver()
+    a, b, c = (PeerSighting("wg0", key(name), "192.0.2.7:1", 5) for name in "abc")
+    driver.do(RecordSightings((a, b)))
+    assert driver.refused(RecordSightings((c,))) == "too_large"
+    assert driver.refused(RecordSightings((replace(a, endpoint="x\n:1"),))) == "invalid_argument"
+    driver.do(RecordSightings((replace(a, handshake=6), replace(b, endpoint=""))))
+    assert list(driver.restored().tunnels.sightings.records.values()) == [replace(a, handshake=6)]

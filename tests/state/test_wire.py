@@ -112,6 +112,12 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RemoveTunnelPeer("wg0", "a", "k=", ("::7/128",)),
     c.RestoreTunnelPeers("r-1", 1, (wire_records.PEER,)),
     c.SetStateLimit(64 << 20),
+    c.ClaimOldestTasks("worker-1", "", "", 30_000, 2),
+    c.AddTunnelPeerV3("wg0", "é", "k=", keepalive_seconds=25),
+    c.RemoveTunnelPeerV3("wg0", "é", "k=", ("::7/128",)),
+    c.RestoreTunnelPeersV3("r-1", 1, (wire_records.PEER,), (wire_records.DISABLED,)),
+    c.SetKeyDisabled("k=", True),
+    c.RecordSightings((wire_records.SIGHTING,)),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)
@@ -168,7 +174,7 @@ def test_one_that_does_not_decode_spoils_those_beside_it() -> None:
 
 def test_every_class_has_an_example() -> None:
     assert {type(value) for value in MESSAGE_EXAMPLES} == set(get_args(m.Message))
-    assert {type(value) for value in COMMAND_EXAMPLES} == set(c.Command.__subclasses__())
+    assert {type(value) for value in COMMAND_EXAMPLES} == set(c.COMMAND_KINDS)
     assert {type(value) for value in wire_records.RECORDS} == set(get_args(Record))
     assert {type(value) for value in wire_records.OUTCOMES} == set(get_args(Outcome))
 

@@ -9,9 +9,11 @@ from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
     Counters,
+    DisabledKey,
     Event,
     Memory,
     Outcome,
+    PeerSighting,
     Record,
     Refusal,
     Request,
@@ -65,6 +67,8 @@ def task(number: int, state: TaskState, **other: Any) -> Task:
 
 
 PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",), bytes(48), "[::1]:7", 25, 9)
+DISABLED = DisabledKey(PEER.public_key)
+SIGHTING = PeerSighting("wg0", PEER.public_key, "192.0.2.7:4711", 1_790_000_000)
 
 OUTCOMES: tuple[Outcome, ...] = (
     SessionOutcome(SESSION),
@@ -89,4 +93,6 @@ RECORDS: tuple[Record, ...] = (
     ApplicationPart(b"\x00\xff", True),
     ApplicationPart(b""),
     StateLimit(64 << 20, 5),
+    DISABLED,
+    SIGHTING,
 )

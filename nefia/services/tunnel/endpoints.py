@@ -63,7 +63,9 @@ class Recorder:
         self.trouble = ""
         """A clause for the status if some endpoints cannot be kept."""
 
-    async def update(self, peers: Collection[PeerFigures], kept: Container[str], now: float) -> None:
+    async def update(
+        self, peers: Collection[PeerFigures], kept: Container[str], now: float
+    ) -> None:
         """`kept` are the keys that the tunnel still knows. All others are forgotten."""
         # Only a handshake shows that a peer is where its endpoint says.
         heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
