@@ -35,6 +35,7 @@ ip address add 192.0.2.1/24 dev eth0
 ip address add 2001:db8::1/64 dev eth0
 ip route add default via 192.0.2.254
 ip route add 203.0.113.0/24 via 192.0.2.253 mtu 1400
+sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
 """
 """The cable leads nowhere. Its MTUs are not the usual one, from which a wrong MTU might follow."""
 RESOLVCONF = """#!/bin/sh
@@ -49,7 +50,7 @@ QUESTIONS = {
     "rules": "ip -4 rule; ip -6 rule",
     "firewall": "nft --stateless list ruleset",
     "iptables": "{ iptables-save; ip6tables-save; } | grep -e ^-",
-    "forwarding": "cat /proc/sys/net/ipv4/ip_forward",
+    "sysctl": "grep . /proc/sys/net/ipv4/conf/*/proxy_arp",
     "files": "cat /run/seen /run/dns-*",
 }
 UNORDERED = ("wg", "routes")
@@ -173,7 +174,7 @@ def test_a_file_does_the_same_as_under_wg_quick(twins, file):
         # A reload puts the peers right, as the daemon does by itself every few seconds.
         hub.call("service_reload", name="wg0")
         assert_state(hub.host, up)
-        assert "warning" not in hub.status()
+        assert hub.status().get("warning") is None
         assert check.result().returncode == 0, check.result().stderr
     with suppress(AssertionError):  # The comparison below says what differs.
         at_leisure(lambda: state_of(hub.host) == down, "PostDown has run", 3 * SLOWDOWN)

@@ -92,7 +92,7 @@ def system_disk() -> Path:
 
 
 def _install(root: Path, packages: tuple[str, ...]) -> None:
-    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile")
+    pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile")
     for_guest = (f"--python-version={PYTHON}", "--only-binary=:all:", "--root-user-action=ignore")
     subprocess.run([*pip, *for_guest, "--target", root / SITE_PACKAGES, *packages], check=True)
     for name, text in FILES.items():
