@@ -60,6 +60,10 @@ python3 -m compileall -q -j0 /opt/venv
 printf '#!/opt/venv/bin/python\\nfrom nefia.cli import main\\nmain()\\n' > /usr/local/bin/nefia
 printf '#!/bin/sh\\nexec /opt/venv/bin/python -m pytest "$@"\\n' > /usr/local/bin/pytest
 chmod +x /usr/local/bin/nefia /usr/local/bin/pytest
+# pytest rewrites its plugins' modules at their first import, which takes the guest 20 s.
+echo 'import anyio, hypothesis.stateful, hypothesis.strategies' > /tmp/test_warm.py
+echo 'def test(): pass' >> /tmp/test_warm.py
+/usr/local/bin/pytest -qq -p no:cacheprovider /tmp/test_warm.py
 systemd-machine-id-setup
 systemctl --quiet disable nginx conntrackd
 """
