@@ -14,8 +14,10 @@ from __future__ import annotations
 import errno
 import math
 from binascii import crc32
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
+from itertools import cycle, islice, takewhile
 from typing import Any, ClassVar
 
 from nefia.config.services import MAIN_TABLE, AddressConfig, RouteConfig
@@ -23,7 +25,6 @@ from nefia.services.guard.address_frames import announce
 from nefia.services.guard.address_lease import AddressLease, remove_tables
 from nefia.services.guard.address_records import Record, abandoned
 from nefia.services.guard.address_table import (
-    LIFETIME_MARGIN_SECONDS,
     AddressTable,
     configured,
     is_leased,
@@ -49,6 +50,10 @@ ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
 switch may not forward yet. Each goes out with the lease's next renewal."""
 REFRESH_SECONDS = 1.0
 """How often lifetimes are renewed, and missing routes put back."""
+IPV6_PER_REFRESH = 200
+"""With more, a round of renewals takes longer: for each one, the kernel goes through them all."""
+AT_ONCE = 100
+"""Addresses that are added or removed in one step, so that the guard hears of its lease between."""
 LOOK_SECONDS = 0.25
 """How often the guard looks for missing addresses."""
 PATIENCE_SECONDS = 2.0
@@ -62,15 +67,18 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     """Raises OSError without a netlink socket. `now` is in seconds."""
     service = _Service(config, now)
     what = _named(config)
+    parts = range(0, len(config.all_addresses), AT_ONCE)
     return Plan(
         leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
         start=(
             Do(f"record {what} in /run", service.record, may_fail=True),
             Do("let nftables hold the lease", service.make_lease, may_fail=True),
-            Do(f"add {what}", service.add),
+            Do(f"find the interface for {what}", service.place),
+            *(Do(f"add {what}", partial(service.add, first)) for first in parts),
+            Do("add the routes", service.add_routes),
             Do(f"announce {what}", service.announce, may_fail=True),
         ),
-        stop=(Do(f"remove {what}", service.remove),),
+        stop=tuple(Do(f"remove {what}", partial(service.remove, AT_ONCE)) for _ in parts),
         fence=service.fence,
         after=(Do("remove the lease from nftables", service.release),),
         is_present=service.is_present,
@@ -118,10 +126,11 @@ class _Added:
         self._key = config.ip + zone
         """Names the service on this machine, where the service's own name may not be unique."""
 
-    def remove(self) -> None:
+    def remove(self, most: int | None = None) -> None:
+        """Remove the addresses, or the last `most` of them, and the routes."""
         table = self._table()
         try:
-            table.remove(self._netlink, self._present(table))
+            table.remove(self._netlink, self._present(table)[::-1][:most])
         finally:
             for route in reversed([*self._routes()]):
                 self._netlink.request_gone(delete_route(route))
@@ -187,12 +196,17 @@ class _Service(_Added):
         self._is_up = False
         self._has_routes = False
         self._without_route: set[bytes] = set()
-        self._lifetime = 0
-        self._refreshed_at = self._looked_at = -math.inf
+        ipv6_count = sum(len(ip) != IPV4_BYTES for ip in self._ips)
+        self._period = max(math.ceil(ipv6_count / IPV6_PER_REFRESH), 1) * REFRESH_SECONDS
+        self._longest_lease = 0.0
+        self._turns: Iterator[Address] = iter(())
+        self._refreshed_until = math.inf
+        """The addresses take turns at being renewed, at an even pace. This far they have come."""
+        self._routes_at = self._looked_at = -math.inf
         self._announce_at: list[float] = []
         """The next one is last."""
         self._trouble: tuple[float, str] | None = None
-        """Since when refreshing fails, and why it failed last."""
+        """Since when putting something back fails, and why it failed last."""
 
     # Starting.
 
@@ -210,7 +224,7 @@ class _Service(_Added):
         lease.make()
         self._lease = lease
 
-    def add(self) -> None:
+    def place(self) -> None:
         table, link = self._table(), self._named_link()
         if self._config.interface and link is None:
             raise OSError(f"there is no interface {self._config.interface}")
@@ -220,12 +234,16 @@ class _Service(_Added):
         self._without_route = {each.ip for each in self._addresses if _needs_no_route(each, table)}
         for index in {each.link for each in self._addresses if len(each.ip) == IPV4_BYTES}:
             self._netlink.request(promote_secondaries(index))
+        self._turns = cycle(self._addresses)
+        self._refreshed_until = self._now()
+
+    def add(self, first: int) -> None:
+        self._add(self._addresses[first : first + AT_ONCE])
+
+    def add_routes(self) -> None:
         self._is_up = self._has_routes = True
-        self._refresh_addresses(lambda: True)  # The guard has just looked at the lease.
-        try:
-            self._refresh_routes()
-        except _SourceNotReady:
-            self._refreshed_at = -math.inf  # The next renewal tries again.
+        with suppress(_SourceNotReady):  # The next renewal tries again.
+            self._add_routes()
         self._announce_soon()
 
     def announce(self) -> None:
@@ -239,6 +257,7 @@ class _Service(_Added):
 
     def renew(self, end: float) -> None:
         self._lease_end = end
+        self._longest_lease = max(self._longest_lease, end - self._now())
         if self._lease is not None:
             self._lease.renew(end)
         if not (self._is_up and self._has_lease()):
@@ -263,61 +282,61 @@ class _Service(_Added):
             status["failure"] = self._trouble[1]
         return status
 
+    @property
+    def _lifetime(self) -> int:
+        """An address outlives the lease by a second, even just before its next renewal."""
+        return math.ceil(self._longest_lease + self._period) + 1
+
     def _keep_up(self, now: float) -> None:
-        is_broken = False
-        if now >= self._looked_at + LOOK_SECONDS:
+        missing: list[Address] = []
+        if self._trouble or now >= self._looked_at + LOOK_SECONDS:
             self._looked_at = now
-            is_broken = self._is_broken(self._recent_table(now))
-        expires_at = self._refreshed_at + self._lifetime
-        is_due = now >= self._refreshed_at + REFRESH_SECONDS
-        if is_broken or is_due or self._lease_end > expires_at - REFRESH_SECONDS:
-            self._refresh_addresses(self._has_lease)
-            if is_broken:
-                self._announce_soon()
-            self._refresh_routes()
-            self._trouble = None
+            missing = self._missing(self._recent_table(now))[:AT_ONCE]
+        pace = self._period / len(self._addresses)
+        self._refreshed_until = max(self._refreshed_until, now - self._period - pace)
+        count = int((now - self._refreshed_until) / pace)
+        self._refreshed_until += count * pace
+        # A renewal also creates an address that is missing, so each needs a valid lease.
+        due = [*missing, *islice(self._turns, min(count, len(self._addresses)))]
+        self._add(takewhile(lambda _: self._has_lease(), due))
+        if missing:
+            _Service._seen = None
+            self._announce_soon()
+        if missing or self._trouble or now >= self._routes_at + REFRESH_SECONDS:
+            self._add_routes()
+        self._trouble = None
 
     def _recent_table(self, now: float) -> AddressTable:
         if _Service._seen is None or now >= _Service._seen[0] + LOOK_SECONDS / 2:
             _Service._seen = (now, self._table())
         return _Service._seen[1]
 
-    def _is_broken(self, table: AddressTable) -> bool:
-        """Whether an address is missing, or had to be removed so that it can be added again.
+    def _missing(self, table: AddressTable) -> list[Address]:
+        """The addresses that are gone, or had to be removed so that they can be added again.
 
         When a network manager reconfigures the interface, the node's own IPv4 address may come back
         last. A virtual IP is the primary then, and the source of the node's connections.
         """
-        present = self._present(table)
+        present = {*self._present(table)}
         for own in (each for each in table.own if each.is_secondary):
-            siblings = [each for each in present if _share_network(each, own)]
+            siblings = {each for each in present if _share_network(each, own)}
             if not all(each.is_secondary for each in siblings):
                 table.remove(self._netlink, siblings)
-                _Service._seen = None
-                return True
-        if len(present) < len(self._addresses):
-            _Service._seen = None
-            return True
-        return False
+                present -= siblings
+        places = {(each.ip, each.link) for each in present}
+        return [each for each in self._addresses if (each.ip, each.link) not in places]
 
-    def _refresh_addresses(self, may_add: Callable[[], bool]) -> None:
-        """This also creates an address that is missing, so it needs a valid lease."""
-        now = self._now()
-        self._lifetime = math.ceil(max(self._lease_end - now, 0)) + LIFETIME_MARGIN_SECONDS
-        self._refreshed_at = now
-        for ip, prefix, link, _, _ in self._addresses:
-            if not may_add():
-                return
-            address = Address(ip, prefix, link, self._lifetime)
+    def _add(self, addresses: Iterable[Address]) -> None:
+        lifetime = self._lifetime
+        for ip, prefix, link, _, _ in addresses:
+            address = Address(ip, prefix, link, lifetime)
             request = add_address(address, prefix_route=ip not in self._without_route)
             try:
                 self._netlink.request(request)
             except OSError as error:
-                raise OSError(
-                    f"the kernel refuses the address {address}: {error.strerror}"
-                ) from None
+                raise OSError(f"the kernel refuses {address}: {error.strerror}") from None
 
-    def _refresh_routes(self) -> None:
+    def _add_routes(self) -> None:
         for route in self._routes():
             try:
                 self._netlink.request(add_route(route))
@@ -327,6 +346,7 @@ class _Service(_Added):
                 is_early = error.errno == errno.EINVAL and route.source in self._ips
                 kind = _SourceNotReady if is_early and len(route.source) != IPV4_BYTES else OSError
                 raise kind(f"the kernel refuses the route to {route}: {error.strerror}") from None
+        self._routes_at = self._now()
 
     def _announce_soon(self) -> None:
         now = self._looked_at = self._now()
@@ -337,9 +357,9 @@ class _Service(_Added):
 
     # Ending.
 
-    def remove(self) -> None:
+    def remove(self, most: int | None = None) -> None:
         self._is_up = False
-        super().remove()
+        super().remove(most)
         self._has_routes = False
 
     def fence(self) -> None:

@@ -15,13 +15,10 @@ from nefia.services.guard.netlink import (
     promote_secondaries,
 )
 
-LIFETIME_MARGIN_SECONDS = 2
-"""An address outlives the lease by so much, so that it needs only one renewal a second."""
-
 
 def is_leased(address: Address) -> bool:
     """Whether the address expires as soon as one that nefia has added."""
-    return address.lifetime <= MAX_LEASE_SECONDS + LIFETIME_MARGIN_SECONDS
+    return address.lifetime <= MAX_LEASE_SECONDS
 
 
 def is_link_local(ip: bytes) -> bool:

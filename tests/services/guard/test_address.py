@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
@@ -64,14 +65,16 @@ class Recorded:
         self.refreshed: list[float] = []
         monkeypatch.setattr(address, "Netlink", lambda _: self)
         monkeypatch.setattr(address, "announce", lambda *_: self.announced.append(self.now))
-        monkeypatch.setattr(address._Service, "_is_broken", lambda *_: False)
+        monkeypatch.setattr(address._Service, "_missing", lambda *_: [])
         monkeypatch.setattr(address._Service, "_seen", None)
         config = AddressConfig(name="ip", address="2001:db8::10/128", interface="eth0", **values)
         self.plan = address.plan_of(config, lambda: self.now)
 
     def add(self, lease=0.5):
         self.plan.renew(self.now + lease)
-        next(s for s in self.plan.start if isinstance(s, Do) and s.what.startswith("add")).action()
+        for step in self.plan.start:
+            if isinstance(step, Do) and step.what.startswith(("find", "add")):
+                step.action()
 
     def run(self, seconds, *, lease=0.5, step=0.1):
         for _ in range(round(seconds / step)):
@@ -114,6 +117,18 @@ def test_the_lifetime_outlasts_the_lease(monkeypatch, lease, lifetime) -> None:
         assert service.plan.status()["lifetime_s"] == lifetime
         assert service.refreshed[-1] + lifetime >= service.now + lease + 0.99
     assert len(service.refreshed) <= service.now + 1
+
+
+def test_a_thousand_ipv6_addresses_are_renewed_a_few_at_a_time(monkeypatch) -> None:
+    service = Recorded(monkeypatch, addresses=tuple(f"2001:db8:1::{n:x}/128" for n in range(999)))
+    service.add()
+    service.run(20)
+    assert service.plan.status()["lifetime_s"] == 7
+    assert max(Counter(service.refreshed[1000:]).values()) <= 21
+    assert len(service.refreshed) >= 4999
+    assert all(
+        b - a < 5.2 for a, b in zip(service.refreshed, service.refreshed[1000:], strict=False)
+    )
 
 
 @contextmanager
