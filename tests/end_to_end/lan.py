@@ -1,0 +1,92 @@
+"""Real daemons and a client on one switch, for tests of virtual IPs.
+
+Node n has 192.0.2.n and 2001:db8::1n on eth0, and runs Raft over eth1. The client has 192.0.2.100.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
+from tests.hosts import Host, Switch
+from tests.opened import Opened
+from tests.waiting import until
+
+V4, V6 = "192.0.2.10", "2001:db8::10"
+SERVICE = {"name": "ip", "kind": "address", "addresses": [f"{V4}/24", f"{V6}/64"]}
+
+
+class Lan(Opened):
+    """The nodes are configured but not started: `form` does that."""
+
+    def __init__(self, directory: Path, services, *, count=3, raft=PATIENT, over_ipv6=False):
+        self._directory, self._services, self._count = directory, services, count
+        self._raft, self._over_ipv6 = raft, over_ipv6
+
+    def open(self, stack):
+        self.switch, private = (stack.enter_context(Switch()) for _ in range(2))
+        self.client = stack.enter_context(Host())
+        self._plug_in(self.client, 100)
+        self.hosts: dict[Daemon, Host] = {}
+        for number in range(1, self._count + 1):
+            host = stack.enter_context(Host())
+            self._plug_in(host, number)
+            private.plug_in(host, f"10.231.7.{number}/24", "eth1")
+            at = f"[2001:db8::1{number}]" if self._over_ipv6 else f"10.231.7.{number}"
+            node = Daemon(
+                self._directory, f"n{number}", f"{at}:9700", prefix=host.prefix, raft=self._raft
+            )
+            self.hosts[node] = host
+            self.configure(node, self._services)
+        self.nodes = [*self.hosts]
+        self.cluster = stack.enter_context(Cluster(self.nodes))
+
+    def _plug_in(self, host, number):
+        self.switch.plug_in(host, f"192.0.2.{number}/24")
+        host.run("ip", "address", "add", f"2001:db8::1{number}/64", "dev", "eth0", "nodad")
+
+    @staticmethod
+    def configure(node, services):
+        values = json.loads(node.config.read_text()) | {"services": services}
+        node.config.write_text(json.dumps(values))
+
+    def form(self):
+        self.cluster.form()
+        return self.serving()
+
+    def serving(self):
+        """The leader, once it runs all services."""
+
+        def runs():
+            leader = self.cluster.leader()
+            listed = leader and leader.ask("service_list")
+            return listed and all(e["state"] == "running" for e in listed["services"]) and leader
+
+        return until(runs, "a leader runs all services")
+
+    def ip(self, node, words):
+        return self.hosts[node].run("ip", *words.split())
+
+    def has(self, node, ip):
+        return f" {ip}/" in self.ip(node, "address")
+
+    def mac(self, node):
+        return self.ip(node, "-brief link show eth0").split()[2]
+
+    def signal_all(self, node, number: signal.Signals):
+        """To every process on the node's host."""
+        host = self.hosts[node]
+        for pid in set(host.processes()) - {host.pid}:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def kill_all(self, node):
+        self.signal_all(node, signal.SIGSTOP)  # so that neither daemon nor guard can clean up
+        self.signal_all(node, signal.SIGKILL)
+        with suppress(subprocess.TimeoutExpired):
+            node.process.wait(10)
