@@ -10,14 +10,14 @@ queue, the sessions and the requests is true. It selects these rules:
 * The default back-off starts at a second and doubles.
 * One change expires a fixed number of records, whatever their size.
 * Only pushed payloads are bounded in bytes. Sessions and request ids are bounded in number.
-* The fingerprint of a claim has fewer fields, and a repeated claim is not marked.
+* Fingerprints of claims and events have fewer fields, and a repeated claim is not marked.
 
 These rules never change. fixtures/releases/e82f0cb holds the states that they must produce.
 """
 
 from __future__ import annotations
 
-from nefia.state.commands import Batch, Change, ClaimTasks, Command
+from nefia.state.commands import Batch, Change, ClaimTasks, Command, RecordEvent
 
 BACKOFF_MS = (*(1000 << doublings for doublings in range(10)), 600_000)
 
@@ -34,4 +34,6 @@ def content(command: Command) -> object:
     """Return what the first release hashed into the fingerprint of this request."""
     if type(command) is ClaimTasks and not command.or_no_host:
         return command.worker, command.queue, command.host, command.lease_ms, command.limit
+    if type(command) is RecordEvent:
+        return command.kind, command.node_id, command.term, command.detail, command.reason
     return command.content()

@@ -26,6 +26,7 @@ from nefia.state.application import Application, Host, hosted, other_machine
 from nefia.state.budget import Budget
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
+from nefia.state.format3 import Format3Change
 from nefia.state.history import History
 from nefia.state.limits import task_number
 from nefia.state.queue import Queue, shared
@@ -187,9 +188,11 @@ class Machine:
         """
         self.skip(index)
         outcomes: list[Outcome] = []
+        is_format3 = changes and type(changes[0]) is Format3Change
+        perform = self._perform_format3 if is_format3 else self._perform
         try:
             # What came before an exception stays in the list, and so tells which one failed.
-            outcomes.extend(map(self._perform, changes if failing is None else changes[:failing]))
+            outcomes.extend(map(perform, changes if failing is None else changes[:failing]))
             self._queue.settle()
             self.budget.end_entry()
         except Exception as error:
@@ -238,6 +241,15 @@ class Machine:
         if outcome is None:
             outcome = self._handlers[type(command)](command, now)
             self.budget.remember(request_id, command, outcome, now)
+        return outcome
+
+    def _perform_format3(self, change: Change) -> Outcome:
+        parts = self._sessions, self._queue, self._requests
+        for part in parts:
+            part.format3 = True
+        outcome = self._perform(change)
+        for part in parts:
+            part.format3 = False
         return outcome
 
     def _expire(self, now: int) -> bool:

@@ -32,7 +32,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
-from nefia.state import commands, footprint
+from nefia.state import commands, footprint, format3
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
     MAX_ANSWER_BYTES,
@@ -81,13 +81,13 @@ _NO_ROOM_FOR_TEXT = Refusal(
 )
 
 
-def backoff_ms(number: int, attempt: int) -> int:
+def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS) -> int:
     """How long a task waits after its failure at `attempt`, which counts from 1.
 
-    Half of `BACKOFF_MS` and a part of the other half that depends on task and attempt only: tasks
+    Half of its delay and a part of the other half that depends on task and attempt only: tasks
     that failed together do not come back together, and all nodes agree.
     """
-    delay_ms = BACKOFF_MS[min(attempt, len(BACKOFF_MS)) - 1]
+    delay_ms = delays_ms[min(attempt, len(delays_ms)) - 1]
     jitter = blake2b(f"{number} {attempt}".encode(), digest_size=4).digest()
     half_ms = delay_ms // 2
     return half_ms + int.from_bytes(jitter) % (half_ms + 1)
@@ -114,6 +114,8 @@ class Queue:
         self.index = TaskIndex(tasks, ready_before)
         self._pushed: list[Task] = []
         """Not yet where it is found (see `settle`)."""
+        self.format3 = False
+        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.removed: Callable[[Task], None] = lambda task: None
         """Called with each task that goes for good."""
 
@@ -157,7 +159,7 @@ class Queue:
         if len(command.tasks) == 1:
             task, added = self._push_one(command.tasks[0], now)
             return TasksOutcome((task,), (added,))
-        if self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
+        if not self.format3 and self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
             return _NAMES_TOO_MUCH
         pushed = [self._push_one(new, now) for new in command.tasks]
         return TasksOutcome(
@@ -231,7 +233,7 @@ class Queue:
         claimed: list[Task] = []
         claimed_bytes = 0
         for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
-            if isinstance(command, commands.ClaimOldestTasks):
+            if self.format3 or isinstance(command, commands.ClaimOldestTasks):
                 number = oldest_to_claim(among)
             else:
                 number = next_to_claim(among, command.rotation + taken)
@@ -247,7 +249,7 @@ class Queue:
                 lease_expires_ms=now + command.lease_ms,
                 updated_ms=now,
             )
-            claimed_bytes += leased.answer_bytes
+            claimed_bytes += task.size_bytes if self.format3 else leased.answer_bytes
             if claimed and claimed_bytes > MAX_ANSWER_BYTES:
                 break
             self.last_token += 1
@@ -267,7 +269,7 @@ class Queue:
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
-        if self.index.size_bytes > MAX_GROWN_TASKS_BYTES and command.result != b"null":
+        if self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
         return self._finish(task, TaskState.DONE, now, result=command.result, error="")
 
@@ -275,13 +277,14 @@ class Queue:
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
-        if self.index.size_bytes > MAX_GROWN_TASKS_BYTES and command.error:
+        if self._has_grown_too_much and command.error:
             return _NO_ROOM_FOR_TEXT
         if task.attempt >= task.max_attempts:
             return self._finish(task, TaskState.DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
         if delay_ms is None:
-            delay_ms = backoff_ms(task.number, task.attempt)
+            delays_ms = format3.BACKOFF_MS if self.format3 else BACKOFF_MS
+            delay_ms = backoff_ms(task.number, task.attempt, delays_ms)
         waiting = replace(
             task,
             state=TaskState.PENDING,
@@ -291,6 +294,10 @@ class Queue:
             updated_ms=now,
         )
         return self._change(task, waiting)
+
+    @property
+    def _has_grown_too_much(self) -> bool:
+        return self.index.size_bytes > MAX_GROWN_TASKS_BYTES and not self.format3
 
     def release(self, claimed: Sequence[Task], now: int) -> TasksOutcome:
         """Take tasks back that were claimed like this and not begun: it was no attempt."""
@@ -396,12 +403,15 @@ class Queue:
             task = self.table[turn_number(turn)]
             if task.state is TaskState.LEASED:
                 self._lose_lease(task, now)
-                left -= effort(task.size_bytes)
+                left -= self._effort(task)
             else:
                 self.index.promote(task)
                 left -= 1
         all_removed = [self._remove_finished(has_key, now) for has_key in self.index.finished]
         return all_ready and all(all_removed)
+
+    def _effort(self, task: Task) -> int:
+        return 1 if self.format3 else effort(task.size_bytes)
 
     def has_backlog(self, now: int) -> bool:
         most = MAX_EXPIRIES_PER_APPLY // effort(self.index.largest_bytes)
@@ -422,7 +432,7 @@ class Queue:
         while left > 0:
             if not finished or turn_ms(turn := finished[0]) + kept_ms > now:
                 return True
-            left -= effort(self._remove(turn_number(turn)).size_bytes)
+            left -= self._effort(self._remove(turn_number(turn)))
         return False
 
     @property

@@ -19,7 +19,7 @@ from hashlib import blake2b
 
 from msgspec.structs import replace
 
-from nefia.state import footprint
+from nefia.state import footprint, format3
 from nefia.state.commands import ClaimTasks, Command, PushTasks
 from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
@@ -37,8 +37,9 @@ AS_PUSHED = b"="
 """Stands for the payload in the remembered outcome of a push. It is no JSON, so no task has it."""
 
 
-def fingerprint(command: Command) -> bytes:
-    encoded = canonical_plain((command.action, command.content()))
+def fingerprint(command: Command, *, as_format3: bool = False) -> bytes:
+    content = format3.content(command) if as_format3 else command.content()
+    encoded = canonical_plain((command.action, content))
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()
 
 
@@ -56,6 +57,8 @@ class Requests:
         self._numbers = {request.id: n for n, request in enumerate(self.table.snapshot())}
         self._first, self._next = 0, len(self.table)
         """No number below the first has a request; the next one is the next to be given."""
+        self.format3 = False
+        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.size_bytes = 0
         self.footprint_bytes = 0
         """What the requests count against the state limit."""
@@ -74,7 +77,8 @@ class Requests:
 
     def refusal(self) -> Refusal | None:
         """The answer to a new request id if the fixed bounds leave no room for it."""
-        if len(self._numbers) < MAX_REQUESTS and self.size_bytes < MAX_REQUESTS_BYTES:
+        has_room = self.size_bytes < MAX_REQUESTS_BYTES or self.format3
+        if has_room and len(self._numbers) < MAX_REQUESTS:
             return None
         return Refusal(
             "overloaded",
@@ -89,8 +93,9 @@ class Requests:
         first = None if number is None else self.table[number]
         if first is None or first.expires_ms <= now:
             return None
-        if first.fingerprint == fingerprint(command):
-            if isinstance(command, ClaimTasks) and not first.repeated:
+        is_same = first.fingerprint == fingerprint(command)
+        if is_same or first.fingerprint == fingerprint(command, as_format3=True):
+            if isinstance(command, ClaimTasks) and not (first.repeated or self.format3):
                 assert number is not None
                 self.table.put(number, replace(first, repeated=True), first)
             if type(command) is PushTasks:
@@ -106,7 +111,8 @@ class Requests:
         expired = self._numbers.get(request_id)
         if expired is not None:
             self._forget(expired)
-        request = Request(request_id, fingerprint(command), now + REQUEST_MEMORY_MS, outcome)
+        asked = fingerprint(command, as_format3=self.format3)
+        request = Request(request_id, asked, now + REQUEST_MEMORY_MS, outcome)
         number, self._next = self._next, self._next + 1
         self.table.put(number, request, None)
         self._count(request)
@@ -137,7 +143,8 @@ class Requests:
             oldest = self._oldest()
             if oldest is None or oldest.expires_ms > now:
                 return True
-            left -= effort(self._forget(self._first))
+            size_bytes = self._forget(self._first)
+            left -= 1 if self.format3 else effort(size_bytes)
         return False
 
     @property

@@ -46,6 +46,8 @@ class Sessions:
         self.size_bytes = sum([session.size_bytes for session in records.values()])
         self.footprint_bytes = sum(map(footprint.of_session, records.values()))
         """What the sessions count against the state limit."""
+        self.format3 = False
+        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
 
     # Commands.
 
@@ -161,9 +163,8 @@ class Sessions:
     # Keeping the records and what is derived from them together.
 
     def _has_room(self, added: int, added_bytes: int) -> bool:
-        return (
-            len(self.ids) + added <= MAX_SESSIONS
-            and self.size_bytes + added_bytes <= MAX_SESSIONS_BYTES
+        return len(self.ids) + added <= MAX_SESSIONS and (
+            self.format3 or self.size_bytes + added_bytes <= MAX_SESSIONS_BYTES
         )
 
     def _full(self) -> Refusal:
