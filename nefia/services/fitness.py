@@ -18,9 +18,11 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.keys import values_of
+from nefia.config.systemd import SystemdConfig
 from nefia.node.roster import MAX_REASON_CHARACTERS, Roster
 from nefia.services.health import Health
 from nefia.services.interface import Guard
+from nefia.services.units import why_cannot_run
 
 GUARD_GRACE_SECONDS = 1.0
 """A guard that has died is followed by the next, and a clean-up is done, within so long, mostly."""
@@ -85,6 +87,9 @@ class SelfExamination:
         yield "links", self._watch_links
         if files_of(self._configs) or programs_of(self._configs):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
+        if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
+            ask_systemd = partial(why_cannot_run, units)
+            yield "units", partial(self._repeat, "units", ask_systemd, FILES_SECONDS)
         for config in self._configs:
             if config.has_can_run:
                 ask = partial(self._can_run, config)
