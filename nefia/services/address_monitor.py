@@ -120,12 +120,12 @@ class AddressMonitor:
                 self._examine, self._configs, is_serving, abandon_on_cancel=True
             )
         except OSError as error:
-            self._findings.report("stray_address_stays", str(error))
+            self._findings.report("stray_service_stays", str(error))
             return
         if strays:
             first, more = strays[0], f" and {len(strays) - 1} more" if strays[1:] else ""
             self._findings.report(
-                "stray_address",
+                "stray_service",
                 f"{self._name(first.link)} had the virtual IP {first}{more} although this node "
                 "did not run its service, so nefia removed it; find out what adds it, such as "
                 "keepalived or the network configuration",
