@@ -8,7 +8,7 @@ changed: what one leader did not live to write, the next one finds.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from nefia.base.clock import sleep
 from nefia.base.text import format_duration
@@ -16,6 +16,7 @@ from nefia.node.caretaker import Caretaker
 from nefia.node.leading import CERTIFICATE_EXPIRING, DISK_LOW, LOG_DAMAGED, UNFIT, UNREACHABLE
 from nefia.node.report import room_is_low
 from nefia.node.roster import MAX_REASON_CHARACTERS, Roster
+from nefia.node.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.raft.preference import UNKNOWN, Ability
 from nefia.storage.store import LogStore
 
@@ -27,7 +28,7 @@ QUIET_MS = 60_000
 REMINDER_SECONDS = 24 * 3600.0
 HEALED_SECONDS = 30.0
 """For so long under a leader a node says that its log was damaged: it may have healed unseen."""
-TROUBLES = (DISK_LOW, CERTIFICATE_EXPIRING, LOG_DAMAGED)
+TROUBLES = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_DAMAGED)
 """The kinds of events that a member can have written about itself."""
 
 
@@ -36,6 +37,9 @@ class Lookout:
 
     def __init__(self, caretaker: Caretaker, roster: Roster, store: LogStore) -> None:
         self.certificate_due: Callable[[], str | None] = lambda: None
+        self.limit_troubles: Callable[[], Iterable[tuple[str, str]]] = tuple
+        self.fullness: Callable[[], str] = str
+        """These two are set to `StateLimiter.troubles` and `StateLimiter.fullness`."""
         self._silent = caretaker.silent
         self._membership = caretaker.membership
         self._replica = self._membership.replica
@@ -57,6 +61,7 @@ class Lookout:
         raft = self._replica.raft
         if self._store.room.is_low:
             yield DISK_LOW, room_is_low(self._store.room)
+        yield from self.limit_troubles()
         if due := self.certificate_due():
             yield CERTIFICATE_EXPIRING, due
         if self._damage_told_for > 0 and raft.hard_state.healing is None and raft.leader_id:
@@ -83,6 +88,8 @@ class Lookout:
         """Kind, member and detail. What a silent member said last may be so no longer."""
         raft = self._replica.raft
         patience = SILENT_TIMEOUTS * raft.options.heartbeat_timeout
+        if fullness := self.fullness():
+            yield STATE_FULL, raft.node_id, fullness
         silent = list(self._silent(now, patience))
         for node_id in sorted(raft.log.configuration.ids):
             if node_id in silent:
