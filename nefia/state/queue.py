@@ -46,6 +46,11 @@ from nefia.state.limits import (
     task_number,
 )
 from nefia.state.records import (
+    CANCELLED,
+    DEAD,
+    DONE,
+    LEASED,
+    PENDING,
     RECORD_OVERHEAD_BYTES,
     Counters,
     Outcome,
@@ -193,7 +198,7 @@ class Queue:
             0,  # attempt
             new.max_attempts,
             new.key,
-            TaskState.PENDING,
+            PENDING,
             "",  # worker
             0,  # token
             0,  # lease_expires_ms
@@ -242,7 +247,7 @@ class Queue:
             task = self.table[number]
             leased = replace(
                 task,
-                state=TaskState.LEASED,
+                state=LEASED,
                 attempt=task.attempt + 1,
                 worker=worker,
                 token=self.last_token + 1,
@@ -271,7 +276,7 @@ class Queue:
             return task
         if self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
-        return self._finish(task, TaskState.DONE, now, result=command.result, error="")
+        return self._finish(task, DONE, now, result=command.result, error="")
 
     def fail(self, command: commands.FailTask, now: int) -> Outcome:
         task = self._leased(command.id, command.token, now)
@@ -280,14 +285,14 @@ class Queue:
         if self._has_grown_too_much and command.error:
             return _NO_ROOM_FOR_TEXT
         if task.attempt >= task.max_attempts:
-            return self._finish(task, TaskState.DEAD, now, result=b"", error=command.error)
+            return self._finish(task, DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
         if delay_ms is None:
             delays_ms = format3.BACKOFF_MS if self.format3 else BACKOFF_MS
             delay_ms = backoff_ms(task.number, task.attempt, delays_ms)
         waiting = replace(
             task,
-            state=TaskState.PENDING,
+            state=PENDING,
             run_at_ms=now + delay_ms,
             lease_expires_ms=0,
             error=command.error,
@@ -307,7 +312,7 @@ class Queue:
             if isinstance(task, Task):
                 waiting = replace(
                     task,
-                    state=TaskState.PENDING,
+                    state=PENDING,
                     attempt=task.attempt - 1,
                     lease_expires_ms=0,
                     updated_ms=now,
@@ -321,17 +326,17 @@ class Queue:
         task = self.find(command.id)
         if isinstance(task, Refusal):
             return task
-        if task.state is TaskState.CANCELLED:
+        if task.state is CANCELLED:
             return TasksOutcome((task,), (False,))
-        if task.state in (TaskState.DONE, TaskState.DEAD):
+        if task.state in (DONE, DEAD):
             return Refusal("conflict", f"Task {task.id} is {task.state.value} already.")
-        return self._finish(task, TaskState.CANCELLED, now, result=b"", error=task.error)
+        return self._finish(task, CANCELLED, now, result=b"", error=task.error)
 
     def retry(self, command: commands.RetryTask, now: int) -> Outcome:
         task = self.find(command.id)
         if isinstance(task, Refusal):
             return task
-        if task.state not in (TaskState.DEAD, TaskState.CANCELLED):
+        if task.state not in (DEAD, CANCELLED):
             return Refusal(
                 "conflict", f"Task {task.id} is {task.state.value}, not dead or cancelled."
             )
@@ -342,7 +347,7 @@ class Queue:
             self.index.hold_key(task)
         reborn = replace(
             task,
-            state=TaskState.PENDING,
+            state=PENDING,
             run_at_ms=now,
             attempt=0,
             lease_expires_ms=0,
@@ -380,7 +385,7 @@ class Queue:
         if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
             return _NAMES_TOO_MUCH
         for task in tasks:
-            if task.state is TaskState.LEASED:
+            if task.state is LEASED:
                 return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
         for task in tasks:
             self._remove(task.number)
@@ -401,7 +406,7 @@ class Queue:
                 all_ready = True
                 break
             task = self.table[turn_number(turn)]
-            if task.state is TaskState.LEASED:
+            if task.state is LEASED:
                 self._lose_lease(task, now)
                 left -= self._effort(task)
             else:
@@ -447,12 +452,12 @@ class Queue:
         """Its attempt is counted. The token stays known, for the worker may yet be heard."""
         error = f'The lease of worker "{task.worker}" has expired.'
         if task.attempt >= task.max_attempts:
-            end = TaskState.DEAD
+            end = DEAD
             self._replace(
                 task, replace(task, state=end, error=error, updated_ms=now, finished_ms=now)
             )
         else:
-            waiting = replace(task, state=TaskState.PENDING, error=error, updated_ms=now)
+            waiting = replace(task, state=PENDING, error=error, updated_ms=now)
             self._replace(task, waiting)
 
     # Reading.
@@ -492,7 +497,7 @@ class Queue:
             return Refusal(
                 "conflict", f"Token {token} is not, or no longer, the one of task {task_id}."
             )
-        if task.lease_expires_ms <= now or task.state is not TaskState.LEASED:
+        if task.lease_expires_ms <= now or task.state is not LEASED:
             return Refusal("lease_lost", f"The lease of task {task_id} has expired.")
         return task
 

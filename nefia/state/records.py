@@ -399,12 +399,15 @@ class Request(_Value, frozen=True):
     @property
     def size_bytes(self) -> int:
         """No less than its outcome takes in a snapshot or in memory, whatever else has a part."""
-        match self.outcome:
+        outcome = self.outcome
+        if type(outcome) is TasksOutcome:  # the common case, for which a pattern is too slow
+            total = OUTCOME_OVERHEAD_BYTES * (1 + len(outcome.tasks))
+            for task in outcome.tasks:
+                total += len(task.payload) + len(task.result) + len(task.error)
+            return total
+        match outcome:
             case SessionOutcome(session):
                 return session.size_bytes
-            case TasksOutcome(tasks):
-                texts = [len(each.payload) + len(each.result) + len(each.error) for each in tasks]
-                return OUTCOME_OVERHEAD_BYTES * (1 + len(tasks)) + sum(texts)
             case TunnelOutcome():
                 return RECORD_OVERHEAD_BYTES
             case ApplicationOutcome(result):
@@ -562,6 +565,7 @@ MAX_ERROR_CHARACTERS = 200
 """Of a task's error, in a happening."""
 
 PENDING, LEASED, DONE, DEAD, CANCELLED = TaskState
+"""Quicker to look up than the members of the enumeration."""
 
 _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
     (PENDING, LEASED): "claimed",
