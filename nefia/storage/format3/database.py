@@ -22,6 +22,7 @@ from lmdb.verify import VerifyError, verify
 from nefia.base.errors import DataDamaged, DiskFailed, OldFormat
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.state import wire
+from nefia.storage import files
 from nefia.storage.format3 import journal
 from nefia.storage.store import Identity
 
@@ -57,7 +58,7 @@ class OldLog:
 
 @contextmanager
 def opened(path: Path, journal_path: Path) -> Iterator[OldLog]:
-    """Raises DataDamaged, OldFormat, DiskFailed and OSError, also while entries are read."""
+    """Raises DataDamaged, OldFormat, Undecodable, DiskFailed and OSError, also while reading."""
     try:
         _check_pages(path)
         options = {"subdir": False, "readonly": True, "lock": False, "max_dbs": 2, "lib_version": 0}
@@ -69,6 +70,10 @@ def opened(path: Path, journal_path: Path) -> Iterator[OldLog]:
                 yield _log_of(path, journal_path, values, records)
     except _CORRUPTION as error:
         raise _corrupt(path, str(error)) from error
+    except wire.Malformed as error:
+        raise files.undecodable(f"A record of {path}", error) from error
+    except lmdb.MemoryError as error:
+        raise MemoryError(str(error)) from error
     except lmdb.Error as error:
         raise DiskFailed(f"{path} cannot be read: {error}", full=False) from error
 
@@ -92,10 +97,10 @@ def _check_pages(path: Path) -> None:
 def _log_of(
     path: Path, journal_path: Path, meta: dict[bytes, bytes], records: Iterator[tuple[int, bytes]]
 ) -> OldLog:
-    if meta.get(b"format") != b"%d" % FORMAT and b"format" in meta:
+    if (found := int(meta.get(b"format", FORMAT))) != FORMAT:
         raise OldFormat(
-            f"{path} has log format {meta[b'format'].decode()}, which no release has written",
-            hint="Start and stop the first release on it once: that makes it format 3.",
+            f"{path} has log format {found}, which is older than the first release",
+            hint="Nothing was changed. Run nefia snapshot save with the build that wrote it.",
         )
     if missing := {b"format", b"identity", b"generation"} - meta.keys():
         raise _corrupt(path, f"the record {min(missing).decode()} is missing")
