@@ -1,0 +1,48 @@
+"""Today's daemons start on the data directories of each release's cluster."""
+
+import pytest
+
+from nefia.state.wire import FEATURES
+from tests.end_to_end.cluster import all_tasks
+from tests.releases import RELEASES, data
+from tests.releases.record import cluster_of
+from tests.waiting import until
+
+pytestmark = pytest.mark.end_to_end
+
+
+def start_and_check(cluster, expected, *, keeps_tail):
+    """Start the lagging node with one other, whose log must win, and then the third."""
+    had_tail, compacted, lagging = cluster.daemons
+    first, last = (had_tail, compacted) if keeps_tail else (compacted, had_tail)
+    first.start()
+    lagging.start()
+    until(lambda: first.ask("queue_stats") or lagging.ask("queue_stats"), "a leader commits")
+    last.start()
+    leader = cluster.wait_healthy()
+    until(lambda: leader.status()["feature_level"] == FEATURES, "today's feature level")
+    cluster.wait_equal()
+    for daemon in cluster.daemons:
+        data.check_listings(daemon, expected)
+    tail = [(task["queue"], task["state"]) for task in all_tasks(leader)[len(expected["tasks"]) :]]
+    data.check_requests(leader, expected)
+    data.check_listings(leader, expected)
+    data.check_tokens(leader, expected)
+    cluster.wait_equal()
+    return tail
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_nodes_that_stopped_at_different_indexes_end_with_equal_state(release, tmp_path):
+    """The two cases run in turn, because the directories fix the addresses."""
+    tails = {}
+    for keeps_tail in (True, False):
+        directory = tmp_path / f"keeps-tail-{keeps_tail}"
+        data.unpack(release, directory)
+        with cluster_of(release, directory) as cluster:
+            expected = data.answers(release)
+            tails[keeps_tail] = start_and_check(cluster, expected, keeps_tail=keeps_tail)
+    assert tails[False] == []
+    assert sorted(state for _, state in tails[True]) == ["leased", "pending"]
+    if release == "e82f0cb":
+        assert tails[True] == [("tail-b", "leased"), ("tail-a", "pending")]

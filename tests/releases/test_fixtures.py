@@ -1,0 +1,80 @@
+"""What each release wrote is read today as that release meant it."""
+
+import lzma
+from hashlib import sha256
+
+import pytest
+
+from nefia.state import wire
+from nefia.state.commands import Change
+from nefia.state.machine import Machine
+from nefia.state.records import Session, Task
+from nefia.state.replacing import steps
+from nefia.storage.file_store import open_store
+from nefia.storage.snapshot_saved import newest_in
+from tests.releases import FIXTURES, RELEASES, data
+from tests.releases.record import NODES
+
+CHECKSUMS = {
+    "e82f0cb": "d7722bc6b702a0dc806bb0f7582bffe89b1c37a2090331ea48e8159c3d7fadd5",
+    "c22b662": "610eadad50888663b4de8aae31b0a94ab89ec2f470709e72913271ea6958b251",
+}
+
+each_release = pytest.mark.parametrize("release", RELEASES)
+
+
+@each_release
+def test_the_fixtures_were_not_written_again(release):
+    content = b"".join(path.read_bytes() for path in sorted((FIXTURES / release).iterdir()))
+    assert sha256(content).hexdigest() == CHECKSUMS[release]
+
+
+def stories(release):
+    return lzma.decompress((FIXTURES / release / "stories.msgpack.xz").read_bytes())
+
+
+@each_release
+def test_entries_make_the_state_that_they_made_in_their_release(release):
+    assert data.check_stories(stories(release), data.batch_byte(release)) == 36
+
+
+def test_todays_rules_would_make_another_state_of_format_3_entries():
+    with pytest.raises(AssertionError, match="after entry"):
+        data.check_stories(stories("e82f0cb"), wire.BATCH_BYTE)
+
+
+@each_release
+async def test_every_node_arrives_at_the_state_of_the_saved_snapshot(release, tmp_path):
+    """Each starts from its own snapshot and log, and gets the rest from the leader's log."""
+    data.unpack(release, tmp_path)
+    for node in NODES:
+        await (await open_store(tmp_path / node / "cluster", node)).close()
+    leader, compacted, lagging = (data.stored_in(tmp_path / node / "cluster") for node in NODES)
+    saved = data.machine_of(FIXTURES / release / "saved.snapshot")
+    assert leader.last_index == saved.applied_index + 2
+    assert lagging.last_index < compacted.first_index < compacted.last_index == saved.applied_index
+    committed = leader.tail[:-2]
+    assert lagging.tail + compacted.tail == tuple(
+        entry for entry in committed if not lagging.last_index < entry.index < compacted.first_index
+    )
+    middle = data.machine_of(newest_in(tmp_path / "node-2" / "cluster"))
+    for machine in (data.replay(Machine(), committed), data.replay(middle, compacted.tail)):
+        assert data.records_of(machine) == data.records_of(saved)
+        assert machine.digest() == saved.digest()
+
+
+@each_release
+def test_the_saved_snapshot_restores_every_session_task_and_token(release):
+    saved, restored = data.machine_of(FIXTURES / release / "saved.snapshot"), Machine()
+    restore = steps("restore", saved.snapshot_records(), 1)
+    restored.apply(1, [Change(1, "", step) for step in restore])
+
+    def held(machine, kind):
+        return [record for record in data.records_of(machine) if isinstance(record, kind)]
+
+    assert held(restored, Session | Task) == held(saved, Session | Task)
+    listed = data.answers(release)
+    assert [each.id for each in held(restored, Session)] == [s["id"] for s in listed["sessions"]]
+    assert [(each.id, each.state, each.token) for each in held(restored, Task)] == [
+        (task["id"], task["state"], task["token"]) for task in listed["tasks"]
+    ]
