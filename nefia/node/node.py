@@ -53,6 +53,7 @@ from nefia.node.roster import Readiness, Roster
 from nefia.node.settings import Settings
 from nefia.node.snapshot_repair import SnapshotRepair
 from nefia.node.snapshotter import SnapshotSender, Snapshotter
+from nefia.node.state_limit import StateLimiter
 from nefia.node.steward import Steward
 from nefia.node.waiters import Waiters
 from nefia.node.watching import Watching
@@ -198,7 +199,12 @@ class Node:
         self.roster = Roster(self.replica, clock, self._mesh.ask, self._mesh.met, own)
         self.steward = Steward(self.membership, self.roster)
         self._caretaker = Caretaker(self.membership, settings.features, settings.dead_peer_cleanup)
+        self.limiter = StateLimiter(
+            self.chronicle, self.roster, settings.state_limit, settings.memory
+        )
         self.lookout = Lookout(self._caretaker, self.roster, store)
+        self.lookout.limit_troubles = self.limiter.troubles
+        self.lookout.fullness = self.limiter.fullness
         self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
 
     def _wire_snapshots(self) -> SnapshotRepair:
@@ -273,6 +279,7 @@ class Node:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._housekeeping.advance_time)
                 nursery.start_soon(self._housekeeping.set_retention)
+                nursery.start_soon(self.limiter.lead)
                 nursery.start_soon(self._caretaker.run)
                 nursery.start_soon(self._write_history)
                 nursery.start_soon(self.chronicle.tell_of_damage)
@@ -343,6 +350,7 @@ class Node:
         if self.joining.is_waiting:
             shown["hint"] = self.joining.hint
         shown["disk"] = asdict(self._store.room)
+        shown["state_size"] = self.limiter.status()
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
         if warning := self._warning(now):
@@ -366,6 +374,7 @@ class Node:
             self.rivals.warning,
             self._left_out.warning,
             report.room_is_low(room) if room.is_low else None,
+            *self.limiter.warnings(),
             self.proofs.warning,
             self._comparing.doubts,
         )
