@@ -40,7 +40,7 @@ def name_in(comments: Iterable[str]) -> str:
 def _candidate(comment: str) -> tuple[int, str] | None:
     if len(comment) > MAX_COMMENT_CHARACTERS:
         return None
-    text = comment.strip("# \t")
+    text = " ".join(comment.split()).strip("# ")
     label = _LABEL.match(text)
     text = _ID.sub("", text[label.end() :] if label else text)
     name, words = as_name(text), len(text.split())

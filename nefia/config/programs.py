@@ -30,15 +30,20 @@ INTERPRETERS = {
 """The options with which each runs no file that is named, and those that a value follows."""
 
 _PROGRAMS = ("env", "nice", "ionice", "nohup", "setsid", "stdbuf", "sudo")
-_WORDS = ("exec", "command", "time", "if", "then", "else", "elif", "while", "until", "do", "!", "{")
+_WORDS = ("exec", "command", "time")
 _WITH_OPERAND = ("timeout", "flock", "chrt", "taskset")
 WRAPPERS = dict.fromkeys((*_PROGRAMS, *_WORDS), 0) | dict.fromkeys(_WITH_OPERAND, 1)
 """They go on to another program, behind so many words that are neither it nor an option."""
 
+KEYWORDS = frozenset({"if", "then", "else", "elif", "while", "until", "do", "!", "{"})
+"""The next word is the command, even one of the shell's own such as `[[`."""
+
 QUOTED = r"""(?:'[^']*'|"[^"]*")"""
-SUBSTITUTION = re.compile(r"\$\(([^()$]*)|`([^`]*)`")
+SUBSTITUTION = re.compile(r"\$\((?!<)([^()$]*)|`([^`]*)`")
 """It is run even within quotes."""
 SHELL_COMMAND = re.compile(rf"(?:{QUOTED}|[^;&|()`\n])+")
+REDIRECTION = re.compile(rf"""{QUOTED}|(?:>>?\s*|\$\(<)(?:{QUOTED}|[^\s<>;&|()'"])+""")
+"""A file that is written, or only read. Quoted text is matched so that it can be passed over."""
 SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 
@@ -129,10 +134,12 @@ def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterat
 def _programs_in(script: str) -> Iterator[str]:
     """Of a line of shell; names that are not in the PATH are taken for the shell's own."""
     substituted = map("".join, SUBSTITUTION.findall(script))
-    for command in SHELL_COMMAND.findall("\n".join([script, *substituted])):
+    lines = "\n".join([script, *substituted])
+    lines = REDIRECTION.sub(lambda found: found[0] if found[0][0] in "'\"" else " ", lines)
+    for command in SHELL_COMMAND.findall(lines):
         written = SHELL_WORD.findall(command)
         unquoted = [re.sub(QUOTED, lambda found: found[0][1:-1], word) for word in written]
         words = [word for word in unquoted if not word.startswith("$")]
-        while words and "=" in words[0]:
+        while words and ("=" in words[0] or words[0] in KEYWORDS):
             del words[0]
         yield from (each for each in _programs(words) if "/" in each or shutil.which(each))
