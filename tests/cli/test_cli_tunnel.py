@@ -1,14 +1,27 @@
-"""`nefia tunnel add`: its key is made once, and goes to nobody but the operator."""
+"""`nefia tunnel`: the files that it writes, and what it asks of the daemon."""
 
 from __future__ import annotations
 
 import stat
+from ipaddress import ip_interface
 from pathlib import Path
 
-from nefia.base.errors import EXIT_UNKNOWN_OUTCOME, EXIT_USAGE, NoLeader, OutcomeUnknown
+import pytest
+
+from nefia.base.errors import (
+    EXIT_FAILED,
+    EXIT_UNKNOWN_OUTCOME,
+    EXIT_USAGE,
+    InvalidArgument,
+    NoLeader,
+    OutcomeUnknown,
+)
+from nefia.cli import tunnel_init
+from nefia.config import load
 from nefia.config.wg_quick import read_hub
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.state.test_state_tunnels import key
 
 HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}
 PEER = {"name": "a", "allowed_ips": ["10.0.0.2/32"], "expires_at": None, "has_preshared_key": False}
@@ -49,3 +62,116 @@ def test_nobody_is_added_whose_configuration_would_be_lost(tmp_path: Path) -> No
         fake.answers["tunnel_list"] = {"hub": HUB | {"endpoint": None}}
         assert "endpoint of wg0 is not known" in run("tunnel", "add", "a").stderr
     assert file.read_text() == "another key"
+
+
+@pytest.mark.parametrize(
+    ("options", "lines"),
+    [
+        ((), ["MTU = 1300", "AllowedIPs = 10.0.0.0/24"]),
+        (("--mtu", "1280", "--full-tunnel"), ["MTU = 1280", "AllowedIPs = 0.0.0.0/0, ::/0"]),
+        (("--dns", "10.0.0.1,corp.example.org"), ["DNS = 10.0.0.1, corp.example.org"]),
+    ],
+)
+def test_what_a_client_is_told(tmp_path: Path, options, lines) -> None:
+    hub = {"hub": HUB | {"mtu": 1300}}
+    with FakeDaemon(tmp_path, tunnel_list=hub, tunnel_add=ADDED):
+        assert set(lines) <= set(run("tunnel", "add", "a", *options).stdout.splitlines())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [("--dns", "10.0.0.300"), ("--dns", "a;b"), ("--mtu", "9"), ("--mtu", "900", "--full-tunnel")],
+)
+def test_nobody_is_added_with_a_configuration_that_cannot_work(tmp_path: Path, options) -> None:
+    with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}) as fake:
+        assert run("tunnel", "add", "a", *options).exit_code == EXIT_USAGE
+    assert {each.action for each in fake.requests} <= {"tunnel_list"}
+
+
+NO_PEERS = {"hub": HUB, "peers": [], "cursor": None}
+
+
+def peers_file(directory: Path, names) -> str:
+    sections = (
+        f"# {name}\n[Peer]\nPublicKey = {key(str(n))}\nAllowedIPs = fd00::{n + 1:x}\n"
+        for n, name in enumerate(names)
+    )
+    (directory / "many.conf").write_text("".join(sections))
+    return str(directory / "many.conf")
+
+
+def test_an_import_takes_a_request_for_each_thousand(tmp_path: Path) -> None:
+    file = peers_file(tmp_path, ["twin", "twin-2", "twin", *(f"p{n}" for n in range(1000))])
+    imported = {"refused": {key("5"): "It is in the way."}, "in_effect": True}
+    with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=imported) as fake:
+        result = run("tunnel", "import", file)
+    first, second = (each.params for each in fake.requests[1:])
+    assert [(len(each.peers), each.wait) for each in (first, second)] == [(1000, False), (3, True)]
+    assert [each.name for each in first.peers[:3]] == ["twin", "twin-2", "twin-3"]
+    assert "p2 is not imported: It is in the way." in result.stderr
+    assert result.stdout.endswith("1002 imported, 0 known already, 1 refused.\n")
+    assert result.exit_code == EXIT_FAILED
+
+
+def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) -> None:
+    unknown = InvalidArgument('unknown action "tunnel_import"')
+    with FakeDaemon(
+        tmp_path, tunnel_list=NO_PEERS, tunnel_import=unknown, tunnel_add=ADDED
+    ) as fake:
+        assert run("tunnel", "import", peers_file(tmp_path, "ab")).exit_code == 0
+    assert [each.params.name for each in fake.requests[2:]] == ["a", "b"]
+
+
+@pytest.fixture
+def init(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """Runs `nefia tunnel init` on a machine that has 10.77.0.5/16 and the tools."""
+    for tool in ("wg", "ip", "bash", "nft"):
+        (tmp_path / tool).touch(mode=0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(
+        tunnel_init, "_own_addresses", lambda: {ip_interface("10.77.0.5/16"): "lan"}
+    )
+    config = tmp_path / "nefia.yaml"
+    config.write_text("# Our gateway.\n")
+    options = ("--config", str(config), "--directory", str(tmp_path))
+    return lambda *arguments: run("tunnel", "init", *options, *arguments)
+
+
+def test_init_writes_tunnels_that_do_not_get_in_each_others_way(tmp_path: Path, init) -> None:
+    for arguments in (("--virtual-ip", "192.0.2.10/24"), ("wg1", "--nat")):
+        result = init(*arguments)
+        assert result.exit_code == 0, result.stderr
+    config = tmp_path / "nefia.yaml"
+    address, *tunnels = load(config, state_dir="/s", environ={}, is_root=False).services
+    assert address.address == "192.0.2.10/24"
+    assert [each.source for each in tunnels] == ["192.0.2.10"] * 2
+    hubs = [read_hub(each.config) for each in tunnels]
+    assert [(str(*hub.addresses), hub.listen_port, bool(hub.hooks)) for hub in hubs] == [
+        ("10.78.0.1/24", 51820, False),
+        ("10.79.0.1/24", 51821, True),
+    ]
+    assert hubs[0].private_key != hubs[1].private_key
+    assert stat.S_IMODE(tunnels[0].config.stat().st_mode) == 0o600
+    assert config.read_text().startswith("# Our gateway.\n")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        (("wg0", "--endpoint", "hub:7"), "wg0.conf exists already"),
+        (("wg1",), "where clients will reach the hub"),
+        (("../x", "--endpoint", "hub:7"), "names an interface"),
+        (("wg1", "--endpoint", "hub"), "would be wrong: services[1].endpoint"),
+        (("wg1", "--endpoint", "hub:7", "--port", "51820"), "wg0 has the port 51820"),
+        (("wg1", "--endpoint", "hub:7", "--network", "10.77.3.0/24"), "10.77.0.5/16 of lan"),
+        (("wg1", "--endpoint", "hub:7", "--network", "10.1.0.1/32"), "no room for a peer"),
+        (("wg1", "--virtual-ip", "192.0.2.10"), "with a prefix"),
+    ],
+)
+def test_a_refused_init_changes_nothing(tmp_path: Path, init, arguments, cause) -> None:
+    assert init("--endpoint", "hub:7").exit_code == 0
+    before = {path: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()}
+    result = init(*arguments)
+    assert result.exit_code != 0
+    assert cause in result.stderr
+    assert {path: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()} == before

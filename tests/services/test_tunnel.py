@@ -19,7 +19,7 @@ from nefia.config import ServiceConfig
 from nefia.config.services import WireguardConfig
 from nefia.config.wg_quick import parse_hub
 from nefia.services.interface import Tenure
-from nefia.services.tunnel import endpoints
+from nefia.services.tunnel import endpoints, forwarding
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.device import PeerFigures, parse_dump
 from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS
@@ -305,6 +305,7 @@ def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
         return function(*arguments)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(forwarding, "SYSCTLS", tmp_path)
     own = {"PublicKey": C, "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
     first, own["AllowedIPs"] = {"PublicKey": A, "AllowedIPs": "10.77.0.11"}, "10.77.0.13"
     return Inner(write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": B}, own))

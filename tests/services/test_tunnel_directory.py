@@ -69,3 +69,24 @@ def test_whom_to_remove_is_not_guessed() -> None:
         command = DIRECTORY.removal(key(name), force=name == "elsewhere", level=3)
         command.check()
         assert command.public_key == key(name)
+
+
+def directory_of(text: str) -> PeerDirectory:
+    return PeerDirectory("wg0", FilePeers(parse_hub(text)), DIRECTORY.register)
+
+
+def test_a_disabled_peer_of_the_file_keeps_its_address() -> None:
+    directory = directory_of(FILE + "#[disabled] [Peer]\n#[disabled] AllowedIPs = 10.0.0.3/32\n")
+    reserved = directory.addition(addition("new"), "", {}).reserved
+    assert reserved == ("10.0.0.1/32", "10.0.0.2/31", "10.0.0.9/32")
+
+
+def test_an_address_without_a_network_is_named_as_the_cause() -> None:
+    with pytest.raises(Conflict, match="names no network"):
+        directory_of("[Interface]\nAddress = 10.13.13.1\n").addition(addition("new"), "", {})
+
+
+def test_a_peer_is_found_by_the_name_in_its_comment() -> None:
+    directory = directory_of(f"# Client: Jürgen K (2)\n[Peer]\nPublicKey = {key('j')}\n")
+    assert directory.removal("Jürgen K", force=False, level=3).name == "Jürgen-K"
+    directory.removal("Jürgen K", force=False, level=2).check()

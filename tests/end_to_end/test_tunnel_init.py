@@ -1,0 +1,75 @@
+"""A gateway from nothing, by the commands alone, with a hook that sets a preshared key."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nefia.tls.tunnel_keys import new_preshared_key
+from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.tunnel_peers import reaches
+from tests.end_to_end.tunnels import FLOATING, Network, needs_wireguard
+from tests.waiting import until
+
+pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
+
+FORWARDING = ("cat", "/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding")
+
+
+@needs_wireguard
+def test_a_gateway_from_nothing(tmp_path):
+    with Network(tmp_path, hubs=1, with_nat=False) as network:
+        [hub], (client, server) = network.hubs, network.remotes
+        hub.run("sysctl", "-qw", "net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0")
+        daemon = Daemon(tmp_path, "node-1", "10.231.8.1:9700", prefix=hub.prefix)
+        file, laptop = tmp_path / "wg0.conf", tmp_path / "laptop.conf"
+
+        def nefia(*words):
+            return hub.run(*daemon.argv(*words))
+
+        def listed():
+            [peer] = daemon.call("tunnel_list")["peers"]
+            return peer
+
+        def await_hub():
+            until(lambda: daemon.status()["services"][-1]["state"] == "running", "the hub runs")
+
+        where = ("--virtual-ip", f"{FLOATING}/24", "--directory", str(tmp_path))
+        nefia("tunnel", "init", "--nat", "--network", "10.77.0.0/24,fd77::/64", *where)
+        with Cluster([daemon]).form():
+            await_hub()
+            nefia("tunnel", "add", "Jürgen", "--route", "10.231.8.22", "--output", str(laptop))
+            client.run("wg-quick", "up", str(laptop))
+            # The server has no route back into the tunnel.
+            until(lambda: reaches(client, "10.231.8.22"), "the client is masqueraded")
+            assert "10.77.0" not in server.run("ip", "route")
+            assert reaches(client, "fd77::1")
+
+            hub.run("ip", "address", "delete", "10.77.0.1/24", "dev", "wg0")
+            until(lambda: reaches(client), "the hub's address is back")
+            until(lambda: listed()["latest_handshake"], "the handshake is noticed")
+
+            nefia("tunnel", "disable", "Jürgen")
+            assert not reaches(client)
+            secret, key = tmp_path / "secret", listed()["public_key"]
+            secret.write_text(new_preshared_key())
+            with file.open("a") as more:
+                more.write(f"PostUp = wg set %i peer {key} preshared-key {secret}\n")
+            nefia("service", "restart", "wg0")
+            await_hub()
+            assert key not in hub.run("wg", "show", "wg0", "peers")
+            peer = listed()
+            assert (peer["state"], peer["has_preshared_key"]) == ("disabled", True)
+            assert peer["latest_handshake"], "of the hub before"
+
+            hub_key = hub.run("wg", "show", "wg0", "public-key").strip()
+            client.run("wg", "set", "laptop", "peer", hub_key, "preshared-key", str(secret))
+            nefia("tunnel", "enable", "Jürgen")
+            until(lambda: reaches(client), "the hub calls it with the hook's key")
+            assert secret.read_text() in hub.run("wg", "show", "wg0", "preshared-keys")
+            history = json.dumps(daemon.call("history"), ensure_ascii=False)
+            assert "Jürgen of wg0 is enabled" in history
+            assert daemon.stop() == 0
+        assert hub.run(*FORWARDING).split() == ["0", "0"]
+        assert hub.run("nft", "list", "ruleset") == ""

@@ -1,0 +1,222 @@
+"""A hub keeps what its hooks have set, puts back what is lost, and remembers all its peers."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import trio
+
+from nefia.services.tunnel import forwarding
+from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, Recorder
+from nefia.services.tunnel.hub import LOCK_OUT_SECONDS, POLL_SECONDS
+from nefia.state import tunnels
+from nefia.state.commands import SetKeyDisabled
+from tests.end_to_end.tunnels import write_tunnel
+from tests.services.test_tunnel import A, B, C, Kept, Wire, peer, simulated, started, watch
+from tests.services.test_tunnel import inner as inner
+from tests.state.test_state_tunnels import add, key, remove
+
+SECRET = key("secret")
+DUMPED = ("PresharedKey", "Endpoint", "AllowedIPs", "handshake", "rx", "tx", "PersistentKeepalive")
+
+
+class Link(Wire):
+    """wg as it behaves: `peers` has what it was told, by public key."""
+
+    def __init__(self):
+        super().__init__()
+        self.peers = {}
+        self.private_key = "(none)"
+
+    def set(self, public_key, **values):
+        blank = dict(zip(DUMPED, ("(none)",) * 3 + ("0",) * 3 + ("off",), strict=True))
+        self.peers.setdefault(public_key, blank).update(values)
+
+    async def run(self, argv, text):
+        for section in text.split("[Peer]\n")[1:]:
+            values = dict(line.split("=", 1) for line in section.splitlines())
+            self.set(values.pop("PublicKey"), **values)
+        if argv[-1] == "remove":
+            for public_key in argv[4::3]:
+                del self.peers[public_key]
+        lines = ["\t".join([each, *values.values()]) for each, values in self.peers.items()]
+        self.dump = "\n".join([f"{self.private_key}\t-\t7\toff", *lines])
+        self.dump = self.dump.replace("A" * 43 + "=", "(none)")
+        return await super().run(argv, text)
+
+    def has(self, public_key, name):
+        return self.peers[public_key][name]
+
+
+@pytest.fixture
+def link():
+    return Link()
+
+
+def with_post_up(inner, hook):
+    """`hook` is what the guard does for the file's PostUp."""
+    path = inner.config.config
+    path.write_text(path.read_text().replace("[Interface]\n", "[Interface]\nPostUp = x\n"))
+
+    async def finish():
+        await trio.lowlevel.checkpoint()
+        if waiting := hook():
+            await waiting
+
+    inner.finish = finish
+
+
+@simulated
+async def test_post_up_finds_peers_and_routes_and_nobody_is_called_before_it(inner, link):
+    found = {}
+    inner.config.config.write_text(inner.config.config.read_text() + "AllowedIPs = 10.8.0.0/16\n")
+    with_post_up(inner, lambda: found.update(dump=link.dump, routes={*link.routes}))
+    await started(inner, link, Kept(**{A: "192.0.2.1:7"}))
+    assert "10.8.0.0/16" in found["routes"]
+    assert re.findall(r"\t(\S+)$", found["dump"], re.MULTILINE) == ["off"] * 4
+    assert [link.has(each, "PersistentKeepalive") for each in (A, B, C)] == ["8", "off", "3"]
+    assert link.has(A, "Endpoint") == "192.0.2.1:7"
+
+
+@simulated
+async def test_what_a_hook_has_set_stays_in_force(inner, link):
+    def hook():
+        link.private_key = key("hub")
+        link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32,10.77.0.13/32")
+        link.set(C, AllowedIPs="(none)")
+        link.set(key("new"), AllowedIPs="10.9.0.0/16", PersistentKeepalive="5")
+        del link.peers[B]
+        link.routes.discard("10.77.0.0/24")
+
+    with_post_up(inner, hook)
+    kept = Kept()
+    tunnel = await started(inner, link, kept)
+    add(kept.driver, "A", allowed_ips=("10.77.0.11/32",))  # as an import does
+    await tunnel.reload()
+    link.set(A, PresharedKey="(none)")  # as wg syncconf does
+    await watch(tunnel, 1)
+    assert link.peers.keys() == {A, C, key("new")}
+    assert link.has(A, "PresharedKey") == SECRET
+    assert link.has(A, "AllowedIPs") == "10.77.0.11/32,10.77.0.13/32"
+    assert link.routes == set()
+    assert (await tunnel.file()).private_key == key("hub")
+    link.told.clear()
+    await watch(tunnel, 2 * POLL_SECONDS)
+    assert link.told == []
+    assert "warning" not in tunnel.status()
+
+
+@simulated
+@pytest.mark.parametrize("has_spoken", [True, False])
+async def test_a_session_from_before_the_preshared_key_is_ended(inner, link, has_spoken):
+    with_post_up(inner, lambda: link.set(A, PresharedKey=SECRET, rx=str(int(has_spoken))))
+    await started(inner, link)
+    assert (f"wg set wg0 peer {A} remove" in link.told) == has_spoken
+    assert (link.has(A, "PresharedKey"), link.has(A, "rx")) == (SECRET, "0")
+
+
+@simulated
+@pytest.mark.parametrize("how", ["removed", "disabled"])
+async def test_no_hook_lets_a_barred_key_in(inner, link, how):
+    async def hook():
+        link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32")
+        await trio.sleep(1.5 * LOCK_OUT_SECONDS)
+        assert A not in link.peers, "not even while the hooks still run"
+
+    with_post_up(inner, hook)
+    kept = Kept()
+    remove(kept.driver, "A") if how == "removed" else kept.driver.do(SetKeyDisabled(A, True))
+    tunnel = await started(inner, link, kept)
+    await watch(tunnel, 1)
+    assert A not in link.peers
+    kept.driver.do(SetKeyDisabled(A, False))
+    await tunnel.align()
+    assert link.peers.get(A, {}).get("PresharedKey") == (SECRET if how == "disabled" else None)
+
+
+@simulated
+async def test_a_keepalive_waits_for_an_endpoint(inner, link, tmp_path):
+    write_tunnel(tmp_path, {}, {"PublicKey": A, "PersistentKeepalive": "15"})
+    tunnel = await started(inner, link)
+    await tunnel.align()
+    assert (link.has(A, "PersistentKeepalive"), len(link.told)) == ("off", 1)
+    link.set(A, Endpoint="192.0.2.1:7", handshake="5")
+    for _ in range(2):
+        await tunnel.align()
+    assert (link.has(A, "PersistentKeepalive"), len(link.told)) == ("15", 2)
+
+
+@simulated
+@pytest.mark.parametrize("lost", ["10.8.0.0/16", "fd08::/64", "10.77.0.0/24"])
+async def test_a_route_that_somebody_deletes_returns(inner, link, lost):
+    kept = Kept()
+    add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "fd08::/64"))
+    tunnel = await started(inner, link, kept)
+    link.routes.remove(lost)
+    link.refused_routes.add(lost)
+    await watch(tunnel, 1)
+    assert f"{lost} cannot be routed into it" in tunnel.status()["warning"]
+    link.refused_routes.clear()
+    await watch(tunnel, 1)
+    assert lost in link.routes
+    assert "warning" not in tunnel.status()
+
+
+@simulated
+@pytest.mark.parametrize(
+    ("network", "switch", "warns"),
+    [("10.8.0.0/16", "0", True), ("10.8.0.0/16", "1", False), ("10.8.0.1/32", "0", False)],
+)
+async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, switch, warns):
+    directory = inner.config.config.with_name("net") / "ipv4/conf/wg0"
+    directory.mkdir(parents=True)
+    (directory / "forwarding").write_text(f"{switch}\n")
+    monkeypatch.setattr(forwarding, "SYSCTLS", directory.parents[2])
+    kept = Kept()
+    add(kept.driver, "site", allowed_ips=(network,))
+    tunnel = await started(inner, link, kept)
+    await watch(tunnel, 1)
+    assert ("set net.ipv4.ip_forward to 1" in tunnel.status().get("warning", "")) == warns
+
+
+@simulated
+async def test_status_warns_before_the_limit(inner, link, monkeypatch):
+    monkeypatch.setattr(tunnels, "MAX_LIVE_NETWORKS", 5)
+    kept = Kept()
+    kept.has_sightings = True
+    add(kept.driver, "a")
+    tunnel = await started(inner, link, kept)
+    assert "warning" not in tunnel.status()
+    add(kept.driver, "b")
+    assert "the tunnels have 4 of at most 5 networks" in tunnel.status()["warning"]
+
+
+@pytest.mark.parametrize("has_sightings", [True, False])
+async def test_all_endpoints_are_remembered_or_status_says_so(has_sightings):
+    kept = Kept()
+    kept.has_sightings, recorder = has_sightings, Recorder(kept)
+    peers = [peer(key(str(number))) for number in range(MAX_ENDPOINTS + 1)]
+    await recorder.update(peers, {each.public_key for each in peers}, 0)
+    assert len(kept.sightings()) == len(peers) * has_sightings
+    assert ("until all members are upgraded" in recorder.trouble) != has_sightings
+
+
+@simulated
+async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
+    kept = Kept(**{A: "192.0.2.9:9", B: "192.0.2.8:8"})
+    kept.has_sightings, recorder = True, Recorder(kept)
+
+    async def hears(now, endpoint, handshake):
+        await recorder.update([peer(A, endpoint, handshake)], {A, B}, now)
+        return kept.sightings()[A].endpoint, kept.sightings()[A].handshake
+
+    assert await hears(0, "192.0.2.1:1", 100) == ("192.0.2.1:1", 100)
+    assert await hears(3, "192.0.2.1:1", 220) == ("192.0.2.1:1", 100)
+    assert await hears(HANDSHAKE_SECONDS, "192.0.2.1:1", 220) == ("192.0.2.1:1", 220)
+    assert await hears(HANDSHAKE_SECONDS + 3, "192.0.2.1:2", 220) == ("192.0.2.1:2", 220)
+    assert kept.known == {B: "192.0.2.8:8"}
+    await started(inner, link, kept)
+    assert [link.has(each, "Endpoint") for each in (A, B)] == ["192.0.2.1:2", "192.0.2.8:8"]
+    await recorder.update([], {B}, 0)
+    assert kept.sightings() == {}
