@@ -135,8 +135,8 @@ def upgrade(session: nox.Session) -> None:
 def lowest(session: nox.Session) -> None:
     """The tests that use each dependency, at the oldest versions that pyproject.toml allows."""
     oldest = ("--resolution", "lowest-direct", "--only-binary", ":all:")
-    session.install(*oldest, "-e", ".[lmdb,mcp]")
-    session.install(*nox.project.dependency_groups(PYPROJECT, "test"))
+    session.install(*oldest, "--requirements", "pyproject.toml", "--all-extras")
+    install(session, "test")
     session.run("pytest", *(session.posargs or LOWEST))
 
 
