@@ -1,0 +1,324 @@
+"""Upgrades from the releases, which are installed from git history: `nox -s upgrade [-- TRIAL...]`.
+
+| trial    | what it shows                                                                     |
+|----------|-----------------------------------------------------------------------------------|
+| rolling  | a rolling upgrade from c22b662 under load, with commands and snapshots both ways  |
+| guard    | a guard that was left running is named as the cause, and a restart cures it       |
+| format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
+| killed   | a daemon that is killed at each step of the migration loses nothing               |
+| replay   | random entries make the same state as in each release                             |
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+import nefia
+from nefia.base.build import build_id
+from nefia.base.errors import EXIT_CODES
+from nefia.services.guard import ipc
+from nefia.state.wire import FEATURES
+from nefia.storage.format3.migration import migrate_if_needed
+from nefia.storage.snapshot_saved import newest_in
+from tests.end_to_end.cluster import PATIENT, new_cluster
+from tests.releases import FIXTURES, RELEASES, data
+from tests.releases.installed import ReleaseDaemon, install
+from tests.releases.load import Load
+from tests.releases.record import cluster_of, stories_of
+from tests.waiting import until
+
+FIRST, PREVIOUS, TODAY = RELEASES[0], RELEASES[-1], None
+SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
+SHORT_LOG = {"trailing_logs": 10}
+"""A node that was away needs a snapshot once the leader has taken one."""
+BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged", "Traceback")
+REPLAYED_SEEDS = range(100, 150)
+
+
+def configure(daemon, **keys):
+    daemon.config.write_text(json.dumps(json.loads(daemon.config.read_text()) | keys))
+
+
+@contextmanager
+def running(release, directory, size=3):
+    with new_cluster(directory, size, raft=PATIENT | SHORT_LOG, of=ReleaseDaemon) as cluster:
+        for daemon in cluster.daemons:
+            daemon.release = release
+            configure(daemon, services=SERVICES)
+        yield cluster
+
+
+def start_as(release, daemon):
+    daemon.release = release
+    daemon.start()
+    daemon.wait_ready()
+
+
+def serving(cluster):
+    """Wait for a healthy leader whose service runs."""
+
+    def leader_serves():
+        leader = cluster.wait_healthy()
+        listed = leader.ask("service_list") or {"services": []}
+        return [each["state"] for each in listed["services"]] == ["running"] and leader
+
+    return until(leader_serves, "the leader runs the service")
+
+
+def run(release, daemon, *words, status=0):
+    """Run a release's command against a node, and return what it printed."""
+    done = daemon.run(daemon.argv_of(release, *words))
+    assert done.returncode == status, (release, words, done.returncode, done.stderr)
+    return done.stdout.strip() if status == 0 else done.stderr
+
+
+def check_logs(cluster):
+    for daemon in cluster.daemons:
+        bad = [line for line in daemon.log_text.splitlines() if any(e in line for e in BAD_EVENTS)]
+        assert not bad, (daemon.node_id, bad[:3])
+
+
+def rolling(directory):
+    with running(PREVIOUS, directory) as cluster:
+        one, two, three = cluster.form().daemons
+        cluster.lead_with(one)
+        with Load(cluster) as load:
+            load.goes_on()
+            restart_by_snapshot(cluster, load, three, TODAY)
+            restart_by_snapshot(cluster, load, three, PREVIOUS)  # A downgrade is still possible.
+            restart_by_snapshot(cluster, load, three, TODAY)
+            commands(cluster, TODAY, leader=one, follower=three)
+            commands(cluster, PREVIOUS, leader=three, follower=one)
+            restart_by_snapshot(cluster, load, two, PREVIOUS)
+            builds = {m["id"]: (m["version"], m["build"]) for m in three.call("members")["members"]}
+            assert builds["node-1"] == ("0.1.0", None), builds
+            assert builds["node-3"] == (nefia.__version__, build_id()), builds
+            restart_by_snapshot(cluster, load, two, TODAY)
+            cluster.lead_with(one)
+            assert serving(cluster).status()["feature_level"] < FEATURES
+            assert one.stop() == 0
+            load.goes_on()
+            start_as(TODAY, one)
+            until(lambda: serving(cluster).status()["feature_level"] == FEATURES, "the level rises")
+            load.goes_on()
+        cluster.wait_equal()
+        for daemon in cluster.daemons:
+            load.check(daemon)
+        data.check_requests(serving(cluster), {"requests": load.answered})
+        assert run(TODAY, one, "cluster", "members", "-o", "wide").count(build_id()) == 3
+        check_logs(cluster)
+        newer_data_is_refused(cluster, directory / "level-3.snapshot")
+    return f"{len(load.answered)} changes, none lost; longest wait {load.longest_silence:.1f} s"
+
+
+def restart_by_snapshot(cluster, load, follower, release):
+    """Restart a follower as `release`, so far behind that it needs the leader's snapshot."""
+    assert follower.stop() == 0
+    load.goes_on()
+    index = cluster.wait_leader().call("snapshot")["index"]
+    start_as(release, follower)
+    until(lambda: follower.status()["applied_index"] > index, f"{follower.node_id} catches up")
+    assert newest_in(follower.state_dir / "cluster").name.endswith(f"-{index}")
+    serving(cluster)
+    with load.paused():
+        cluster.wait_equal()
+
+
+def commands(cluster, release, *, leader, follower):
+    """Use one release's command with a leader of the other, directly and through a follower."""
+    cluster.lead_with(leader)
+    serving(cluster)
+    for daemon in (leader, follower):
+        push = "queue push 1 --queue commands --priority -1"  # The load's claims pass it over.
+        task = run(release, daemon, *push.split())
+        claim = "queue claim --worker w --queue commands -o json"
+        token = json.loads(run(release, daemon, *claim.split()))["task"]["token"]
+        run(release, daemon, "queue", "ack", task, "--token", str(token))
+    for words in (
+        "cluster status",
+        "cluster status -o wide",
+        "cluster members -o wide",
+        "cluster history",
+        "cluster why",
+        "service list",
+        "queue stats",
+        "queue list --queue commands",
+        "session open --host web-1",
+        "session list",
+        f"cluster drain {follower.node_id}",
+        f"cluster resume {follower.node_id}",
+    ):
+        assert run(release, leader, *words.split()), words
+    saved = str(leader.state_dir / "saved.snapshot")
+    run(release, leader, "snapshot", "save", saved)
+    for client in (TODAY, PREVIOUS):
+        run(client, leader, "snapshot", "inspect", saved)
+
+
+def newer_data_is_refused(cluster, saved):
+    """Level 3 alone leaves a snapshot readable. With its records it is newer, and never corrupt."""
+    leader, newer = serving(cluster), EXIT_CODES["newer_format"]
+    run(TODAY, leader, "snapshot", "save", str(saved))
+    run(PREVIOUS, leader, "snapshot", "inspect", str(saved))
+    for daemon in cluster.daemons:
+        configure(daemon, state_limit="256MiB")
+        daemon.process.send_signal(signal.SIGHUP)
+
+    def has_level_3_record():
+        run(TODAY, leader, "snapshot", "save", str(saved))
+        return b'"state_limit"' in saved.read_bytes()
+
+    until(has_level_3_record, "the state limit is in a snapshot")
+    assert "has format 2" in run(PREVIOUS, leader, "snapshot", "inspect", str(saved), status=newer)
+    assert leader.stop() == 0
+    leader.config.write_text(leader.config.read_text().replace(', "state_limit": "256MiB"', ""))
+    snapshots = sorted((leader.state_dir / "cluster" / "snapshots").rglob("*"))
+    assert "has format 2" in run(PREVIOUS, leader, "daemon", status=newer)
+    assert sorted((leader.state_dir / "cluster" / "snapshots").rglob("*")) == snapshots
+    start_as(TODAY, leader)
+    serving(cluster)
+    cluster.wait_equal()
+    check_logs(cluster)
+
+
+@contextmanager
+def own_guard(daemon, release):
+    """Run the guard as nefia-guard.service does: as a process that outlives the daemon."""
+    with daemon.log.open("ab") as log:
+        process = subprocess.Popen(daemon.argv_of(release, "guard"), stdout=log, stderr=log)
+    try:
+        until((daemon.state_dir / ipc.SOCKET_NAME).exists, "the guard listens")
+        yield
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def guard(directory):
+    with running(PREVIOUS, directory, size=1) as cluster:
+        [node] = cluster.daemons
+        with own_guard(node, PREVIOUS):
+            serving(cluster.form())
+            assert node.stop() == 0
+            start_as(TODAY, node)
+            until(lambda: "the guard speaks version" in node.log_text, "the daemon says why")
+            assert "systemctl restart nefia-guard" in node.log_text
+        serving(cluster)
+        assert node.stop() == 0
+        for release in (PREVIOUS, TODAY):  # The package stops both units, and starts both.
+            with own_guard(node, release):
+                start_as(release, node)
+                serving(cluster)
+                assert node.stop() == 0
+    return f"the guard's version is {ipc.VERSION}"
+
+
+def format3(directory):
+    with running(FIRST, directory) as cluster:
+        one, two, three = cluster.form().daemons
+        cluster.lead_with(one)
+        with Load(cluster) as load:
+            load.goes_on(100)
+            two.call("snapshot")
+            load.goes_on(100)
+            three.kill()
+            start_as(TODAY, three)
+            refuse_each_other(old=one, new=three)
+            index = three.status()["last_index"]
+            load.goes_on(300)
+            assert three.status()["last_index"] == index
+            take_back(three)
+            until(lambda: three.status()["last_index"] > index, "it follows its old leader again")
+            three.kill()
+            start_as(TODAY, three)
+            load.goes_on()
+            one.kill()
+            two.kill()
+            start_as(FIRST, one)
+            start_as(TODAY, two)
+            load.goes_on()
+            refuse_each_other(old=one, new=two)
+            assert one.status()["leader_id"] is None
+            assert one.stop() == 0
+            start_as(TODAY, one)
+            until(lambda: serving(cluster).status()["feature_level"] == FEATURES, "the level rises")
+            load.goes_on()
+        cluster.wait_equal()
+        for daemon in cluster.daemons:
+            load.check(daemon)
+        data.check_requests(serving(cluster), {"requests": load.answered})
+        check_logs(cluster)
+    return f"{len(load.answered)} changes, none lost, and each repetition answered as before"
+
+
+def take_back(daemon):
+    """Undo a migration as docs/upgrading.md says."""
+    assert daemon.stop() == 0
+    data_dir = daemon.state_dir / "cluster"
+    shutil.rmtree(data_dir / "raft.db")
+    (data_dir / "identity").unlink()
+    for path in [*(data_dir / "format3").iterdir()]:
+        path.rename(data_dir / path.name)
+    start_as(FIRST, daemon)
+
+
+def refuse_each_other(*, old, new):
+    said = f"{old.node_id} runs nefia 0.1.0, which cannot run together with {new.node_id}"
+    until(lambda: said in old.log_text and said in new.log_text, "both logs say why")
+    assert said in run(TODAY, new, "cluster", "why")
+
+
+def killed(directory):
+    data.unpack(FIRST, directory / "original")
+    saved = data.machine_of(FIXTURES / FIRST / "saved.snapshot")
+    for step in count():
+        place = shutil.copytree(directory / "original", directory / "copy")
+        with cluster_of(FIRST, place) as cluster:
+            node = cluster.daemons[1]
+            program = node.argv("daemon")
+            program[2:3] = "tests.releases.crashing", str(step)
+            node.program = program.copy
+            node.start()
+            until(lambda n=node: n.process.poll() or n.ask("status"), "it is killed, or starts")
+            if node.process.poll() is None:
+                break
+            assert node.process.returncode == -signal.SIGKILL, node.log_text
+        data_dir = node.state_dir / "cluster"
+        migrate_if_needed(data_dir, node.node_id)
+        machine = data.replay(data.machine_of(newest_in(data_dir)), data.stored_in(data_dir).tail)
+        assert data.records_of(machine) == data.records_of(saved), step
+        shutil.rmtree(place)
+    return f"killed at each of {step} steps: every record equal"
+
+
+def replay(_):
+    states = sum(
+        data.check_stories(stories_of(release, REPLAYED_SEEDS), data.batch_byte(release))
+        for release in RELEASES
+    )
+    return f"{states} states equal"
+
+
+TRIALS = {trial.__name__: trial for trial in (rolling, guard, format3, killed, replay)}
+
+
+def main(names):
+    if unknown := set(names) - set(TRIALS):
+        sys.exit(f"no such trial: {', '.join(sorted(unknown))}; there are {', '.join(TRIALS)}")
+    for release in RELEASES:
+        install(release)
+    for name in names or TRIALS:
+        with tempfile.TemporaryDirectory(prefix="nefia-upgrade-") as directory:
+            print(f"{name}: {TRIALS[name](Path(directory))}", flush=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
