@@ -11,7 +11,7 @@ import grp
 import math
 import os
 import pwd
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -96,7 +96,9 @@ class GuardClient:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.lease_end = -math.inf
         self._configs = services
-        self.units = units.Units(state_dir, self._units)
+        self.units = units.Units(
+            state_dir, lambda: _units_of(self._configs), lambda: _units_of(self.started.values())
+        )
         self._state_dir = state_dir
         self._clock = clock
         self._environment = environment
@@ -207,11 +209,6 @@ class GuardClient:
     def tell(self, message: ToGuard) -> None:
         if self._connection is not None:
             self._connection.send(message)
-
-    def _units(self) -> set[str]:
-        """One that still runs keeps its gate, even if a reload has taken it out of the file."""
-        services = (*self._configs, *self.started.values())
-        return {each.unit for each in services if isinstance(each, SystemdConfig)}
 
     # One guard after the other.
 
@@ -539,6 +536,10 @@ class UnitService(ExternalService):
 def is_gone(service: ServiceConfig) -> bool:
     """Whether the link of a tunnel that runs here is not there. Raises OSError."""
     return isinstance(service, WireguardConfig) and not cleaning_of(service).is_present()
+
+
+def _units_of(services: Iterable[ServiceConfig]) -> set[str]:
+    return {each.unit for each in services if isinstance(each, SystemdConfig)}
 
 
 def _sections(services: Sequence[ServiceConfig]) -> list[Section]:

@@ -35,13 +35,14 @@ _SCRIPT = (
 _log = structlog.get_logger("nefia.services")
 
 
-def drop_in(state_dir: Path) -> str:
+def drop_in(state_dir: Path, unit: str) -> str:
     """ExecCondition= runs before every start. Restart= can bypass the Condition...= settings."""
+    pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
     return f"""{_heading(state_dir)}
 # This unit starts only while nefia holds the lease for it.
 [Service]
 ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
-EnvironmentFile=-{GATES}/%n.env
+EnvironmentFile=-{GATES}/{pattern}.env
 """
 
 
@@ -63,18 +64,19 @@ def gated_units(state_dir: Path) -> dict[str, str]:
     return found
 
 
-def write_gates(state_dir: Path, units: Collection[str]) -> bool:
-    """Give these units, and no others, the drop-in. Returns whether a file has changed.
+def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
+    """Give these units, and no others, the drop-in. Returns the units whose file has changed.
 
     Blocks. Raises OSError.
     """
-    found, text = gated_units(state_dir), drop_in(state_dir)
-    outdated = [unit for unit in units if found.get(unit) != text]
-    for path in map(_path_of, outdated):
+    found = gated_units(state_dir)
+    outdated = [unit for unit in units if found.get(unit) != drop_in(state_dir, unit)]
+    for unit in outdated:
+        path = _path_of(unit)
         path.parent.mkdir(exist_ok=True)
         path.parent.chmod(0o755)  # The daemon's umask would hide the operator's other drop-ins.
         beside = path.with_suffix(".new")
-        beside.write_text(text)
+        beside.write_text(drop_in(state_dir, unit))
         beside.chmod(0o644)
         beside.replace(path)
     unwanted = found.keys() - set(units)
@@ -82,21 +84,32 @@ def write_gates(state_dir: Path, units: Collection[str]) -> bool:
         path.unlink()
         with suppress(OSError):
             path.parent.rmdir()
-    return bool(outdated or unwanted)
+    return unwanted.union(outdated)
 
 
 class Units:
-    """The units of one daemon. `wanted` gives those that need a drop-in now."""
+    """The units of one daemon.
 
-    def __init__(self, state_dir: Path, wanted: Callable[[], Collection[str]]) -> None:
+    `configured` gives those of nefia.yaml, and `started` those that the guard may be running. One
+    that still runs keeps its gate, even if a reload has taken it out of the file.
+    """
+
+    def __init__(
+        self, state_dir: Path, configured: Callable[[], set[str]], started: Callable[[], set[str]]
+    ) -> None:
         self._state_dir = state_dir
-        self._wanted = wanted
+        self._configured = configured
+        self._started = started
         self._lock = trio.Lock()
-        self._needs_reload = False
+        self._changed: set[str] = set()
+        """The units whose drop-in systemd has yet to read."""
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
         self._watched: dict[trio.MemorySendChannel[str], str] = {}
         """The units that run, by the channel on which their end is awaited."""
+
+    def _wanted(self) -> set[str]:
+        return self._configured() | self._started()
 
     def reconfigured(self) -> None:
         self._reconfigured.set()
@@ -140,7 +153,7 @@ class Units:
         """Raises ServiceFailed."""
         async with self._lock:
             try:
-                self._needs_reload |= await trio.to_thread.run_sync(
+                self._changed |= await trio.to_thread.run_sync(
                     write_gates,
                     self._state_dir,
                     self._wanted(),
@@ -152,9 +165,14 @@ class Units:
                     f"cannot write the start gate: {error}; the daemon has to run as root, and "
                     f"its unit needs ReadWritePaths={DROP_INS}"
                 ) from None
-            if self._needs_reload:
+            if self._changed:
+                changed = set(self._changed)
                 await systemctl("daemon-reload")
-                self._needs_reload = False
+                # Anybody may have started them while they had no gate.
+                if strays := changed & self._configured() - self._started():
+                    with suppress(ServiceFailed):  # One that is not installed does not run.
+                        await systemctl("stop", "--no-block", *sorted(strays))
+                self._changed -= changed
 
     async def prepare(self, unit: str) -> tuple[str, ...]:
         """Make sure that systemd has the unit, with its gate. Returns `Start.triggers`.
@@ -164,7 +182,7 @@ class Units:
         names = ("Id", "LoadState", "ExecCondition", "TriggeredBy")
         [shown] = await show([unit], *names)
         if str(GATES) not in shown["ExecCondition"]:
-            self._needs_reload = True
+            self._changed.add(unit)
             await self.update()
             [shown] = await show([unit], *names)
         if reason := _why_unusable(unit, shown):
@@ -179,7 +197,7 @@ async def remove_gates(state_dir: Path) -> None:
     """For a daemon that starts without a guard, and so without units."""
     if gated_units(state_dir):
         try:
-            await Units(state_dir, tuple).update()
+            await Units(state_dir, set, set).update()
         except ServiceFailed as error:
             _log.error("units_still_gated", error=error.message)
 

@@ -69,7 +69,9 @@ def _removal(unit: _Unit) -> tuple[Run, Do]:
 
 
 def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
-    argv = ("systemctl", "--no-ask-password", verb, *units)
+    argv: tuple[str, ...] = ("systemctl", "--no-ask-password", verb, *units)
+    if may_fail:  # It would complain of each unit that is inactive and so not loaded.
+        argv = ("env", "SYSTEMD_LOG_LEVEL=crit", *argv)
     return Run(argv, may_fail=may_fail, what=f"systemctl {verb} {' '.join(units)}")
 
 

@@ -1,0 +1,80 @@
+"""What status says of the mechanisms that end a service, and of the guard's sandbox."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from nefia.config.services import HookConfig
+from nefia.services.fencing import describe
+from nefia.services.guard import sandbox
+from nefia.services.guard.ipc import Means
+from nefia.services.guard_client import open_guard
+from tests.services.test_guard_client import CLOCK, TENURE, begin
+from tests.waiting import eventually
+
+SHIPPED = Means(unit="nefia-guard.service")
+
+
+@pytest.mark.parametrize(
+    ("kind", "detail", "means", "budget", "states", "warns"),
+    [
+        ("command", {}, SHIPPED, 0.5, "guard cgroup kill_timer guard_unit", False),
+        (
+            "hook",
+            {},
+            Means("why"),
+            0.5,
+            "guard cgroup:missing kill_timer guard_unit:missing",
+            False,
+        ),
+        ("systemd", {}, SHIPPED, 0.2, "guard cgroup fence_unit", False),
+        ("systemd", {}, SHIPPED, 0.1, "guard cgroup fence_unit:too_slow", True),
+        ("wireguard", {"lease_in_kernel": False}, SHIPPED, 0.5, "guard nftables:missing", True),
+        (
+            "address",
+            {"lease_in_kernel": True, "lifetime_s": 3},
+            SHIPPED,
+            0.5,
+            "guard nftables lifetime:too_slow",
+            False,
+        ),
+    ],
+)
+def test_states(
+    kind: str, detail: dict, means: Means, budget: float, states: str, warns: bool
+) -> None:
+    shown = describe(kind, detail, means, budget)
+    found = [f"{each['by']}:{each['state']}".removesuffix(":ok") for each in shown["fencing"]]
+    assert found == states.split()
+    assert all((each["reason"] is None) == (each["state"] == "ok") for each in shown["fencing"])
+    assert ("warning" in shown) == warns
+
+
+async def test_a_service_shows_it_and_says_that_a_reload_does_nothing(tmp_path: Path) -> None:
+    checks = ("sh", "-c", 'test "$OWN" = "a b"')
+    config = HookConfig(name="hook", on_promote=checks, env=(("OWN", "a b"),))
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        service = guard.service(config)
+        await service.start(TENURE)
+        await eventually(service.status)
+        assert "kill_timer" in [each["by"] for each in service.status()["fencing"]]
+        assert await service.reload() == "a service of kind hook has nothing to reload"
+
+
+@pytest.mark.parametrize(
+    ("output", "setting"),
+    [
+        ('open() "/var/log/nginx/error.log" failed (30: Read-only file system)', "ProtectSystem="),
+        ("starting\nsh: 1: /home/me/app: not found", "ProtectHome="),
+        ("cannot run /tmp/app: [Errno 2] No such file or directory", "PrivateTmp="),
+        ("mount: Operation not permitted", "CapabilityBoundingSet="),
+        ("sh: 1: /opt/home/app: not found", None),
+    ],
+)
+def test_the_sandbox_is_named(output: str, setting: str | None) -> None:
+    hint = sandbox.hint(output, "nefia-guard.service")
+    assert setting in hint if setting else not hint
+    assert not sandbox.hint(output, "")

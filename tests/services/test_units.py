@@ -1,0 +1,120 @@
+"""`kind: systemd` as far as it needs no systemd. tests/trials/units.py tries it with one."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from nefia.base.errors import InvalidConfiguration, ServiceFailed
+from nefia.config import load
+from nefia.config.systemd import SystemdConfig
+from nefia.services import units
+from nefia.services.guard import systemd
+from nefia.services.guard.plan import Do
+
+
+@pytest.fixture(autouse=True)
+def _places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "etc").mkdir()
+    monkeypatch.setattr(units, "DROP_INS", tmp_path / "etc")
+    monkeypatch.setattr(units, "GATES", tmp_path / "gates")
+    monkeypatch.setattr(systemd, "GATES", tmp_path / "gates")
+    monkeypatch.setattr(systemd._Unit, "_find_cgroup", lambda self: None)
+
+
+def loaded(tmp_path: Path, *services: dict) -> tuple:
+    path = tmp_path / "nefia.yaml"
+    named = [{"name": f"s{n}", "kind": "systemd"} | each for n, each in enumerate(services)]
+    path.write_text(json.dumps({"services": named}))
+    return load(path, state_dir=tmp_path, environ={}, is_root=False).services
+
+
+@pytest.mark.parametrize(
+    ("written", "unit"),
+    [("nginx", "nginx.service"), ("php8.2-fpm", "php8.2-fpm.service"), (r"a@b\x2dc.service",) * 2],
+)
+def test_unit_names(tmp_path: Path, written: str, unit: str) -> None:
+    assert loaded(tmp_path, {"unit": written})[0].unit == unit
+
+
+@pytest.mark.parametrize(
+    ("services", "said"),
+    [
+        ([{"unit": "../x"}], "is not a unit's name"),
+        ([{"unit": "--all"}], "is not a unit's name"),
+        ([{"unit": "ssh*"}], "is not a unit's name"),
+        ([{"unit": "ssh.socket"}], "is not a service unit"),
+        ([{"unit": "getty@.service"}], "is a template"),
+        ([{"unit": "nefia-guard"}], "nefia's own unit"),
+        ([{"unit": "a"}, {"unit": "a.service"}], "is also that of services"),
+        ([{"unit": "a", "env": {"A=B": "c"}}], "is not a variable's name"),
+        ([{"unit": "a", "env": {"NEFIA_TERM": "1"}}], "is set by nefia"),
+    ],
+)
+def test_mistakes(tmp_path: Path, services: list[dict], said: str) -> None:
+    with pytest.raises(InvalidConfiguration, match=said):
+        loaded(tmp_path, *services)
+
+
+@pytest.mark.skipif(shutil.which("flock") is None, reason="needs flock")
+def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
+    line = units.drop_in(tmp_path, "a.service").partition("ExecCondition=+")[2].splitlines()[0]
+    condition = shlex.split(line.replace("$$", "$").replace("%n", "a.service"))
+
+    def is_open() -> bool:
+        return subprocess.run(condition, capture_output=True).returncode == 0
+
+    def perform(steps: tuple) -> None:
+        for step in steps:
+            if isinstance(step, Do):
+                step.action()
+
+    plan = systemd.plan_of(SystemdConfig(name="a", unit="a.service"), {}, ())
+    assert not is_open()
+    for end in (lambda: perform(plan.stop), plan.fence):
+        perform(plan.start)
+        assert is_open()
+        end()
+        assert not is_open()
+        plan.fence()
+        perform(plan.after)
+        assert not list((tmp_path / "gates").iterdir())
+
+
+def test_a_daemon_removes_only_its_own_drop_ins(tmp_path: Path) -> None:
+    ours, theirs, etc = tmp_path / "ours", tmp_path / "theirs", tmp_path / "etc"
+    assert units.write_gates(ours, ["a.service", "b.service"]) == {"a.service", "b.service"}
+    assert units.write_gates(theirs, ["c.service"]) == {"c.service"}
+    assert not units.write_gates(ours, ["a.service", "b.service"])
+    (etc / "b.service.d/override.conf").touch()
+    assert units.write_gates(ours, []) == {"a.service", "b.service"}
+    assert sorted(str(path.relative_to(etc)) for path in etc.rglob("*")) == [
+        "b.service.d",
+        "b.service.d/override.conf",
+        "c.service.d",
+        "c.service.d/zz-nefia.conf",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("shown", "said"),
+    [
+        ("Id=a.service\nLoadState=not-found", "is not installed"),
+        ("Id=b.service\nLoadState=loaded", "is an alias; write unit: b.service"),
+        ("Id=a.service\nLoadState=loaded", "a drop-in resets ExecCondition="),
+    ],
+)
+async def test_a_unit_without_a_working_gate_is_not_started(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shown: str, said: str
+) -> None:
+    async def systemctl(*arguments: str) -> str:
+        return shown
+
+    monkeypatch.setattr(units, "systemctl", systemctl)
+    with pytest.raises(ServiceFailed, match=said):
+        await units.Units(tmp_path, set, lambda: {"a.service"}).prepare("a.service")

@@ -1,0 +1,57 @@
+"""The guard's tests with the guard on a 32-bit Python: python -m tests.trials.i386 [PYTEST ARGS]
+
+As root, with mmdebstrap, on a kernel that runs i386 programs. pytest itself stays on this Python;
+every process that the tests start with `sys.executable` is Debian's Python for i386.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests import ROOT
+from tools.debian_system import system
+
+TESTS = ("kill_timer", "frozen_guard", "cgroups", "guard_loop", "address")
+PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
+PYTHON = """#!/bin/sh
+lib={root}/lib/i386-linux-gnu
+export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/opt:{root}/usr/lib/python3/dist-packages
+exec $lib/ld-linux.so.2 --library-path $lib:{root}/usr/lib/i386-linux-gnu {root}/usr/bin/python3 "$@"
+"""
+
+
+def build_msgspec(root: Path) -> None:
+    """It has no wheel for i386."""
+    with tempfile.TemporaryDirectory() as directory:
+        pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", directory)
+        subprocess.run([*pip, "--no-binary=msgspec", "msgspec"], check=True)
+        shutil.unpack_archive(next(Path(directory).iterdir()), directory)
+        source = next(Path(directory).rglob("_core.c")).parent
+        shutil.copytree(source, root / "opt/msgspec", dirs_exist_ok=True)
+    (root / "tmp").mkdir(exist_ok=True)
+    gcc = ("gcc", "-shared", "-fPIC", "-I/usr/include/python3.11", "-o", "/opt/msgspec/_core.so")
+    subprocess.run(["chroot", root, *gcc, "/opt/msgspec/_core.c"], check=True)
+
+
+def main() -> int:
+    root = system("bookworm", "--architectures=i386", "--variant=extract", f"--include={PACKAGES}")
+    if not (root / "opt/msgspec/_core.so").exists():
+        build_msgspec(root)
+    with tempfile.TemporaryDirectory() as directory:
+        python = Path(directory, "python")
+        python.write_text(PYTHON.format(root=root, checkout=ROOT))
+        python.chmod(0o755)
+        subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
+        sys.executable = str(python)
+        files = [str(ROOT / f"tests/services/guard/test_{name}.py") for name in TESTS]
+        return pytest.main([*files, *sys.argv[1:]])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,497 @@
+"""Commands and systemd units under the shipped units, on three Debian machines with a real systemd.
+
+    python -m tests.trials.units [--count 20] [TRIAL ...]
+
+As root, with mmdebstrap and systemd-nspawn. The machines run this checkout, with the default
+timeouts. Their cgroups are watched from outside: no service may have processes on two at once.
+A trial named `without_...` takes one mechanism away, and fails unless that shows.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import tomllib
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from nefia.admin.client import AdminClient
+from nefia.base.errors import NefiaError
+from nefia.services.guard import cgroups
+from tests import ROOT
+from tests.end_to_end.documents import blocks
+from tests.end_to_end.nspawn import Machine
+from tests.end_to_end.patched import Patch, planted
+from tests.hosts import Switch
+from tests.opened import Opened
+from tests.waiting import at_leisure, until
+from tools.debian_system import system
+
+PACKAGES = "systemd-sysv,dbus,iproute2,python3,nftables,nginx-light,wireguard-tools,wireguard-go"
+CODE = "opt/nefia"
+SAMPLE_SECONDS = 0.002
+CLUSTER = """
+cluster:
+  enabled: true
+  node_id: {name}
+  bind_addr: "{address}:9700"
+  advertise_addr: "{address}:9700"
+  peers: [{{id: node-1, address: "10.99.0.1:9700"}}]
+"""
+NGINX = next(each.text for each in blocks("docs/systemd-units.md") if each.kind == "yaml")
+OTHERS = r"""
+  - name: stubborn
+    kind: systemd
+    unit: stubborn@a\x2db
+    env: {OWN: 'a "b" $c \d'}
+  - {name: echo, kind: systemd, unit: echo}
+  - name: hidden
+    kind: command
+    run: [sh, -c, "trap '' TERM; setsid -f env -i sleep infinity; exec sleep infinity"]
+    stop_timeout: 200ms
+"""
+STUBBORN = r"stubborn@a\x2db.service"
+FILES = {
+    "usr/bin/nefia": """#!/usr/bin/python3
+from nefia.cli import main
+main()
+""",
+    "usr/lib/python3/dist-packages/nefia.pth": f"/{CODE}\n",
+    # It ignores SIGTERM, asks to be restarted, and has systemd leave its other processes alone.
+    "etc/systemd/system/stubborn@.service": """[Service]
+ExecStart=sh -c 'env > /run/stubborn.env; trap "" TERM; setsid -f sleep infinity; sleep infinity'
+ExecStop=sh -c 'sleep 0.6; touch /run/stopped-gracefully; kill -9 $MAINPID'
+Restart=always
+KillMode=process
+""",
+    "etc/systemd/system/echo.service": "[Service]\nExecStart=sleep infinity\n",
+    "etc/systemd/system/echo.socket": "[Socket]\nListenStream=7\n",
+}
+CGROUPS = {
+    "nginx": "nginx.service",
+    "stubborn": "system-stubborn.slice/stubborn@*",
+    "hidden": "nefia-guard.service/nefia-*/hidden-*",
+}
+"""By service, where its processes are, below system.slice."""
+
+
+class Site(Opened):
+    """Three machines that run the services."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def open(self, stack: ExitStack) -> None:
+        image = system("bookworm", f"--include={PACKAGES}")
+        software = self._software()
+        switch = stack.enter_context(Switch())
+        layers = Path(f"{software}:{image}")
+        self.machines = [
+            stack.enter_context(
+                Machine(layers, self._directory, f"node-{n}", switch, f"10.99.0.{n}")
+            )
+            for n in (1, 2, 3)
+        ]
+        stack.push(self._show_journals)
+        first, *others = self.machines
+        for machine in self.machines:
+            until(lambda m=machine: is_active(m, "nginx"), "Debian has started nginx")
+            configure(machine, NGINX + OTHERS)
+        first.run("nefia", "cluster", "init")
+        for machine in self.machines:
+            machine.run("systemctl", "enable", "--now", "nefia")
+        for machine in others:
+            peer = ("--id", machine.name, "--addr", f"{machine.address}:9700")
+            first.run("nefia", "cluster", "add-peer", "--forward", *peer)
+
+    def _software(self) -> Path:
+        """A layer above Debian with nefia, its units and the units that it is to run."""
+        root = self._directory / "software"
+        needs = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+        pip = (sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore")
+        options = ("--python-version=3.11", "--only-binary=:all:", "--target", root / CODE)
+        subprocess.run([*pip, *options, *needs], check=True)
+        shutil.copytree(ROOT / "nefia", root / CODE / "nefia")
+        shipped = {
+            f"etc/systemd/system/{p.name}": for_debian(p.read_text())
+            for p in ROOT.glob("packaging/*.service")
+        }
+        for name, text in (FILES | shipped).items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_text(text)
+        (root / "usr/bin/nefia").chmod(0o755)
+        (root / "etc/nefia").mkdir()
+        return root
+
+    def _show_journals(self, _kind, error, _trace) -> None:
+        for machine in self.machines if error else ():
+            with suppress(AssertionError):
+                shown = machine.run("journalctl", "-n", "50", "-o", "short-precise").stdout
+                print(f"=== {machine.name}\n{shown}")
+
+    def settled(self) -> tuple[Machine, Machine]:
+        """The leader and a follower, once the leader alone runs all and every node could."""
+
+        def found() -> tuple[Machine, Machine] | None:
+            statuses = {machine: call(machine, "status") for machine in self.machines}
+            for status in statuses.values():
+                if not status or not status["healthy"]:
+                    return None
+                if status["evidence"]["fitness"]["fitness"] == "unfit":
+                    return None
+            for machine, status in statuses.items():
+                runs = {each["state"] for each in status["services"]} == {"running"}
+                if runs and all(self.holders(name) == [machine] for name in CGROUPS):
+                    return machine, next(each for each in self.machines if each is not machine)
+            return None
+
+        return at_leisure(found, "one node runs all services", 120)
+
+    def holders(self, service: str) -> list[Machine]:
+        """One round could see a service both before and after its move."""
+        first = [machine for machine in self.machines if runs(machine, service)]
+        return [machine for machine in first if runs(machine, service)]
+
+    @contextmanager
+    def watched(self) -> Iterator[dict[tuple[str, Machine], list[float]]]:
+        """By service and machine, the times at which it had processes there."""
+        seen: dict[tuple[str, Machine], list[float]] = {}
+        ended = threading.Event()
+
+        def sample() -> None:
+            while not ended.wait(SAMPLE_SECONDS):
+                for service in CGROUPS:
+                    for machine in self.holders(service):
+                        seen.setdefault((service, machine), []).append(time.monotonic())
+
+        with ThreadPoolExecutor(1) as thread:
+            sampling = thread.submit(sample)
+            try:
+                yield seen
+            finally:
+                ended.set()
+        sampling.result()
+
+    def fail_over(self, fault) -> dict[str, float]:
+        """By service, the seconds from its last process on the old leader to the first on the new
+        one. Below zero, it has run on both."""
+        old, _ = self.settled()
+        others = [machine for machine in self.machines if machine is not old]
+        with self.watched() as seen, fault(old):
+            until(lambda: any(("hidden", each) in seen for each in others), "a successor")
+            time.sleep(0.2)
+            seen = {key: list(times) for key, times in list(seen.items())}
+        return {
+            name: min(seen[name, each][0] for each in others if (name, each) in seen)
+            - seen.get((name, old), [0])[-1]
+            for name in CGROUPS
+        }
+
+    @contextmanager
+    def without(self, *patches: Patch) -> Iterator[None]:
+        """Within the block, all machines run nefia with these changes."""
+        self._install({patch.file: planted(patch) for patch in patches})
+        yield
+        self._install({patch.file: (ROOT / patch.file).read_text() for patch in patches})
+
+    def _install(self, files: dict[str, str]) -> None:
+        for machine in self.machines:
+            machine.run("systemctl", "stop", "nefia", "nefia-guard")
+        for machine in self.machines:
+            for name, text in files.items():
+                place = (
+                    f"etc/systemd/system/{Path(name).name}"
+                    if "packaging" in name
+                    else f"{CODE}/{name}"
+                )
+                (machine.root / place).write_text(for_debian(text))
+            machine.run("sh", "-c", "systemctl daemon-reload && systemctl start nefia")
+
+
+def for_debian(unit: str) -> str:
+    return unit.replace("/usr/local/bin/nefia", "/usr/bin/nefia")
+
+
+def configure(machine: Machine, services: str) -> None:
+    cluster = CLUSTER.format(name=machine.name, address=machine.address)
+    (machine.root / "etc/nefia/nefia.yaml").write_text(cluster + services)
+
+
+def call(machine: Machine, action: str, **params):
+    with suppress(NefiaError), AdminClient(machine.root / "var/lib/nefia/admin.sock") as client:
+        return client.call(action, timeout=5, **params)
+    return None
+
+
+def system_slice(machine: Machine) -> Path:
+    return machine._group / "payload/system.slice"
+
+
+def runs(machine: Machine, service: str) -> bool:
+    with suppress(OSError):  # A cgroup has gone while it was listed.
+        return any(map(cgroups.is_populated, system_slice(machine).glob(CGROUPS[service])))
+    return False
+
+
+def is_active(machine: Machine, unit: str) -> bool:
+    return machine.run("systemctl", "is-active", unit, check=False).returncode == 0
+
+
+def prop(machine: Machine, unit: str, name: str) -> str:
+    return machine.run("systemctl", "show", "--value", f"--property={name}", unit).stdout.strip()
+
+
+def service(machine: Machine, name: str) -> dict:
+    return next(each for each in call(machine, "status")["services"] if each["name"] == name)
+
+
+def signal_nefia(machine: Machine, number: signal.Signals, units: str = "nefia*") -> None:
+    """The daemon, the guard, their helpers and the fence units; not the guard's services."""
+    for procs in list(system_slice(machine).glob(f"{units}.service/cgroup.procs")):
+        with suppress(OSError):
+            for pid in procs.read_text().split():
+                with suppress(ProcessLookupError):
+                    os.kill(int(pid), number)
+
+
+@contextmanager
+def frozen(machine: Machine) -> Iterator[None]:
+    """The guard that systemd starts next could clean up, so it is kept from starting."""
+    hold = machine.root / "etc/systemd/system/nefia-guard.service.d/hold.conf"
+    hold.parent.mkdir(exist_ok=True)
+    hold.write_text("[Service]\nRestart=no\n")
+    machine.run("systemctl", "daemon-reload")
+    signal_nefia(machine, signal.SIGSTOP)
+    yield
+    hold.unlink()
+    signal_nefia(machine, signal.SIGCONT)
+    machine.run("sh", "-c", "systemctl daemon-reload && systemctl start nefia-guard")
+
+
+@contextmanager
+def daemon_frozen(machine: Machine) -> Iterator[None]:
+    signal_nefia(machine, signal.SIGSTOP, "nefia")
+    yield
+    signal_nefia(machine, signal.SIGCONT, "nefia")
+
+
+def killed(units: str):
+    @contextmanager
+    def fault(machine: Machine) -> Iterator[None]:
+        signal_nefia(machine, signal.SIGKILL, units)
+        yield
+
+    return fault
+
+
+def report(site: Site, fault, count: int) -> None:
+    rounds = [site.fail_over(fault) for _ in range(count)]
+    for name in CGROUPS:
+        gaps = [each[name] * 1000 for each in rounds]
+        print(
+            f"  {name}: silent before its successor {sum(gap > 0 for gap in gaps)} of {count} "
+            f"times, by {statistics.median(gaps):.0f} ms in the median and {min(gaps):.0f} at least"
+        )
+    assert all(gap > 0 for each in rounds for gap in each.values()), rounds
+
+
+def overlaps(site: Site, fault) -> set[str]:
+    return {name for name, gap in site.fail_over(fault).items() if gap < 0}
+
+
+# The trials.
+
+
+def all_stopped(site: Site, count: int) -> None:
+    report(site, frozen, count)
+
+
+def daemon_stopped(site: Site, count: int) -> None:
+    report(site, daemon_frozen, max(1, count // 4))
+
+
+def daemon_killed(site: Site, count: int) -> None:
+    """The guard's proof lets the successor start at once."""
+    report(site, killed("nefia"), max(1, count // 4))
+
+
+def all_killed(site: Site, count: int) -> None:
+    report(site, killed("nefia*"), max(1, count // 4))
+
+
+def planned(site: Site, _count: int) -> None:
+    """nginx serves on the new leader, and the old one has stopped its units gracefully."""
+    old, new = site.settled()
+    old.run("rm", "-f", "/run/stopped-gracefully")
+
+    @contextmanager
+    def transfer(machine: Machine) -> Iterator[None]:
+        machine.run("nefia", "cluster", "transfer-leader", "--to", new.name)
+        yield
+
+    report(site, transfer, 1)
+    get = f"import urllib.request as r; print(r.urlopen('http://{new.address}').read())"
+    assert "Welcome to nginx" in old.run("python3", "-c", get).stdout
+    old.run("test", "-e", "/run/stopped-gracefully")
+    assert old.run("ls", "/run/nefia-units").stdout == ""
+    assert old.run("systemctl", "list-jobs", "--no-legend").stdout == ""
+    assert old.run("systemctl", "list-units", "--no-legend", "--all", "nefia-fence-*").stdout == ""
+    environment = new.run("cat", "/run/stubborn.env").stdout.splitlines()
+    assert {'OWN=a "b" $c \\d', f"NEFIA_TERM={call(new, 'status')['term']}"} <= set(environment)
+
+
+def gate(site: Site, _count: int) -> None:
+    """Neither a hand nor a connection starts a unit on a follower, and both work on the leader."""
+    leader, follower = site.settled()
+    follower.run("systemctl", "start", "nginx", "echo.socket")
+    assert not is_active(follower, "nginx")
+    assert "only the leader" in follower.run("journalctl", "-u", "nginx").stdout
+    follower.run("bash", "-c", "echo > /dev/tcp/127.0.0.1/7")
+    at_leisure(lambda: prop(follower, "echo.socket", "ActiveState") == "failed", "it gives up")
+    assert not is_active(follower, "echo")
+    leader.run("systemctl", "restart", "nginx")
+    before = prop(leader, STUBBORN, "MainPID")
+    leader.run("systemctl", "kill", "--signal=KILL", STUBBORN)
+    at_leisure(lambda: prop(leader, STUBBORN, "MainPID") not in ("0", before), "Restart=")
+    time.sleep(2)
+    assert [service(leader, name)["failures"] for name in ("web", "stubborn")] == [0, 0]
+    leader.run("systemctl", "stop", "nginx")
+    at_leisure(lambda: "is inactive" in (service(leader, "web")["error"] or ""), "it has failed")
+    site.settled()
+    leader.run("nefia", "cluster", "transfer-leader", "--to", follower.name)
+    assert site.settled()[0] is follower
+    assert is_active(follower, "echo.socket")
+    follower.run("systemctl", "stop", "echo.socket")
+
+
+def revert(site: Site, _count: int) -> None:
+    """A gate that is removed comes back, and a node whose unit is masked is not eligible."""
+    _, follower = site.settled()
+    follower.run("sh", "-c", "systemctl revert nginx && systemctl start nginx")
+    at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
+    follower.run("systemctl", "mask", "nginx")
+    fitness = lambda: call(follower, "status")["evidence"]["fitness"]  # noqa: E731
+    at_leisure(lambda: "is masked" in (fitness()["unfit_because"] or ""), "it says so")
+    follower.run("systemctl", "unmask", "nginx")
+
+
+def reboot(site: Site, _count: int) -> None:
+    """The leader hands over at its shutdown, and comes back without its enabled nginx."""
+    leader, _ = site.settled()
+    began = time.monotonic()
+    leader.run("systemctl", "reboot", check=False)
+    leader.await_shutdown()
+    print(f"  the shutdown took {time.monotonic() - began:.1f} s")
+    leader.boot()
+    site.settled()
+    journal = leader.run("journalctl", "-b", "-u", "nginx").stdout
+    assert "only the leader" in journal, journal
+    assert "Started nginx" not in journal, journal
+
+
+def reload(site: Site, _count: int) -> None:
+    leader, follower = site.settled()
+    assert "has been reloaded" in follower.run("nefia", "service", "reload", "web").stdout
+    assert "Reloaded nginx" in leader.run("journalctl", "-u", "nginx").stdout
+    assert "no ExecReload=" in follower.run("nefia", "service", "reload", "echo").stdout
+    assert "nothing to reload" in follower.run("nefia", "service", "reload", "hidden").stdout
+    assert not (leader.root / "usr/bin/kill").exists()
+    leader.run("systemctl", "reload", "nefia")
+    for each in call(leader, "status")["services"]:
+        assert {fence["state"] for fence in each["detail"]["fencing"]} == {"ok"}, each
+
+
+def reconfigure(site: Site, _count: int) -> None:
+    """A unit that is no service any more is as before, and nginx as a command says why it fails."""
+    site.settled()
+    command = "services: [{name: web, kind: command, run: [nginx, -g, 'daemon off;']}]"
+    for services in (command, "", NGINX + OTHERS):
+        for machine in site.machines:
+            configure(machine, services)
+            machine.run("systemctl", "restart", "nefia")
+        if services == command:
+            listed = lambda: machine.run("nefia", "service", "list", check=False).stdout  # noqa: B023, E731
+            at_leisure(lambda: "sandbox of nefia-guard.service" in listed(), "the hint")  # noqa: B023
+        if services != NGINX + OTHERS:
+            assert not list(machine.root.glob("etc/systemd/system/*.service.d/zz-nefia.conf"))
+    site.settled()
+
+
+def without_kill_timer(site: Site, _count: int) -> None:
+    with site.without(Patch("nefia/services/guard/loop.py", "self._kill_timer.set(when)", "pass")):
+        assert overlaps(site, frozen) == set(CGROUPS)
+
+
+def without_fence_unit(site: Site, _count: int) -> None:
+    with site.without(Patch(SYSTEMD, "            _fence_unit(unit),\n", "")):
+        assert overlaps(site, frozen) == {"nginx", "stubborn"}
+
+
+def without_binds_to(site: Site, _count: int) -> None:
+    with site.without(Patch(SYSTEMD, 'f"BindsTo={guard}", ', "")):
+        assert overlaps(site, frozen) == {"nginx", "stubborn"}
+
+
+def without_cgroup_kill(site: Site, _count: int) -> None:
+    """It alone works while systemd is busy, here because it cannot start the fence's commands."""
+    no_fence = Patch(SYSTEMD, "            _fence_unit(unit),\n", "")
+    with site.without(no_fence):
+        assert not overlaps(site, daemon_frozen)
+    no_kill = Patch(
+        "nefia/services/guard/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass"
+    )
+    with site.without(no_fence, no_kill):
+        assert "stubborn" in overlaps(site, daemon_frozen)
+        for machine in site.machines:
+            machine.run("systemctl", "kill", "--signal=KILL", "nefia-guard", STUBBORN, check=False)
+
+
+def without_guard_unit(site: Site, _count: int) -> None:
+    """systemd empties the cgroup of a guard that has died."""
+    with site.without(Patch("packaging/nefia-guard.service", "KillMode=mixed", "KillMode=process")):
+        assert overlaps(site, frozen) == {"hidden"}
+
+
+def without_gate(site: Site, _count: int) -> None:
+    with site.without(Patch("nefia/services/units.py", "exit 1; }", "exit 0; }")):
+        _, follower = site.settled()
+        follower.run("systemctl", "start", "nginx")
+        assert len(site.holders("nginx")) == 2
+
+
+SYSTEMD = "nefia/services/guard/systemd.py"
+TRIALS = {
+    each.__name__: each
+    for each in (
+        *(planned, gate, reload, all_stopped, daemon_stopped, daemon_killed, all_killed),
+        *(revert, reboot, reconfigure, without_kill_timer, without_fence_unit, without_binds_to),
+        *(without_cgroup_kill, without_guard_unit, without_gate),
+    )
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.units")
+    parser.add_argument("trials", nargs="*", metavar="TRIAL", help=", ".join(TRIALS))
+    parser.add_argument("--count", type=int, default=20, help="failovers with all stopped")
+    options = parser.parse_args()
+    trials = [TRIALS[name] for name in options.trials or TRIALS]
+    with tempfile.TemporaryDirectory(prefix="nefia-units-") as name, Site(Path(name)) as site:
+        for trial in trials:
+            print(trial.__name__, flush=True)
+            trial(site, options.count)
+    print("All passed.")
+
+
+if __name__ == "__main__":
+    main()
