@@ -69,6 +69,8 @@ from nefia.services.guard.tenure import TenureMachine
 
 MAX_ROUNDS = 64
 """Inputs that may follow from effects before other events have their turn."""
+MAX_SETTLE_SECONDS = 0.02
+"""The same limit in time: adding a thousand addresses must not keep a renewal waiting."""
 MAX_SIGNALS_AT_ONCE = 4096
 MAX_LINES_AT_ONCE = 50
 """Of a command's output that are logged, the last of what has come; to log takes time."""
@@ -304,6 +306,7 @@ class GuardLoop:
 
     def _settle(self) -> bool:
         """Whether nothing is left to be done."""
+        until = boottime() + MAX_SETTLE_SECONDS
         for _ in range(MAX_ROUNDS):
             if boottime() >= self._machine.lease_end:
                 self._reap()  # else force spends its time on those who died while it stood still
@@ -313,6 +316,8 @@ class GuardLoop:
             self._children.look_anew()
             for effect in effects:
                 self._perform(effect)
+            if boottime() >= until:
+                break
         return False
 
     def _perform(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
