@@ -159,6 +159,7 @@ LIMITS: tuple[tuple[str, str, str], ...] = (
     ("`delay`, `retry_after`", f"up to {_duration(limits.MAX_DELAY_MS)}", "invalid_argument"),
     ("`priority`", f"{-limits.MAX_PRIORITY} to {limits.MAX_PRIORITY}", "invalid_argument"),
     ("`max_attempts`", f"1 to {limits.MAX_ATTEMPTS}", "invalid_argument"),
+    ("tasks, sessions and request ids together", "[`state_limit`](memory.md)", "overloaded"),
     (
         "sessions",
         f"{limits.MAX_SESSIONS}, and {limits.MAX_SESSIONS_BYTES} bytes, each counted as "
