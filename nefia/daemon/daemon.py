@@ -435,6 +435,8 @@ class Daemon:
             await store.close()
 
     async def _open_node(self, store: FileStore) -> Node:
+        if self._node is not None:  # two states at once might not fit into memory
+            self._node.replica.applier.close()
         peers = known_peers(self._config) if self._config.cluster.enabled else ()
         return await open_node(
             settings=evolve(Settings.of(self._config), peers=peers),
@@ -511,6 +513,7 @@ class Daemon:
         self._config = reloaded.config
         if self._node is not None:
             self._node.roster.say(priority=self._config.priority)
+            self._node.limiter.configure(self._config.state_limit)
         await self._equipment.reload(self._config.services)
         if self._node is not None:
             self._node.likeness.take(reloaded.alike)
