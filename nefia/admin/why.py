@@ -55,8 +55,6 @@ def degradations(status: Status) -> list[str]:
         found.append("no leader is known")
     found += [f"{_who(peer)} {_silence(peer)}" for peer in _silent_voters(status)]
     found += [f"{healing} heals from a damage of its log" for healing in _who_heal(status)]
-    if _lacks_snapshot(status):
-        found.append(f"{node} has no sound snapshot and waits for one from a member")
     if not status["healthy"] and not found:
         found.append("not all voters answer")
     if _disk_hangs(status):
@@ -211,7 +209,7 @@ def _damage(status: Status) -> Iterator[str]:
     """What this node's log has lost, and who can bring it back."""
     evidence = status["evidence"]
     node, healing = status["node_id"], evidence["healing"]
-    if healing is None:
+    if healing is None or (healing["first"] == 1 and _lacks_snapshot(status)):
         return
     others = [voter for voter in evidence["voters"] if voter != node]
     silent = [peer["id"] for peer in _silent_voters(status)]

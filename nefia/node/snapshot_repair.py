@@ -233,6 +233,8 @@ class SnapshotRepair:
         wanted, lacks_snapshot = self._wanted, self._raft.healing.lacks_snapshot
         if lacks_snapshot:
             status.update(healthy=False, applied_index=0)
+            missing = {"first": 1, "last": self._raft.log.base_index}
+            status["evidence"]["healing"] = status["evidence"]["healing"] or missing
         if wanted is None and not waiting:
             return
         answers = sorted(self._answers.items()) if wanted else []

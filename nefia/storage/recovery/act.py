@@ -17,7 +17,7 @@ from nefia.base.streams import TcpNetwork
 from nefia.config import Config
 from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Healing, SnapshotMeta
+from nefia.raft.entries import NOTHING, Healing
 from nefia.raft.healing import GENERATION_BITS
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.log_files import DIRECTORY
@@ -35,6 +35,7 @@ from nefia.storage.restoring import (
 )
 from nefia.storage.snapshots import read_through
 from nefia.storage.state_files import IDENTITY_FILE
+from nefia.storage.store import Stored
 
 LINEAGE_BYTES = 8
 DIAL_SECONDS = 2.0
@@ -112,10 +113,10 @@ async def recover(
             )
         # As at every start: should what follows fail, the node heals in the cluster that there was.
         await note_damage(store, Random())
-        if me.needs_index:
-            await _discard_log(store)
-        elif me.first_index > 1 and await _newest_snapshot(store) is None:
+        if me.uses_discarded:
             await store.snapshots.reinstate_discarded()
+        elif me.needs_index:
+            await _discard_log(store)
         await begin_behind_snapshot(store, read_through)
         lineage = secrets.token_hex(LINEAGE_BYTES)
         await store.recover(lineage, plan.write)
@@ -171,13 +172,10 @@ async def _summary(store: FileStore) -> Summary:
     await _use_set_aside(store)
     stored = await store.load(0)
     base_index = stored.first_index - 1
-    place = await _newest_snapshot(store)
-    if place is None and base_index:
-        discarded = [info.place for info in await store.snapshots.discarded()]
-        place = max(discarded, key=lambda each: each.index, default=None)
-        if place is None or place.index < base_index:
-            older, _ = await newest_sound_snapshot(store, 0, read_through, set_aside=False)
-            return Summary.of(store.identity, stored).without_log(older)
+    try:
+        place, _ = await newest_sound_snapshot(store, base_index, read_through, set_aside=False)
+    except SnapshotMissing:
+        return await _summary_without_snapshot(store, stored)
     if place is None and not stored.last_index and (missing := missing_from(stored)):
         raise DataDamaged(f"nothing is left here: {missing}", hint=NOTHING_REPAIRED)
     if not store.identity.cluster_id or (place is None and not stored.last_index):
@@ -190,12 +188,15 @@ async def _summary(store: FileStore) -> Summary:
     return summary.beginning_behind(place)
 
 
-async def _newest_snapshot(store: FileStore) -> SnapshotMeta | None:
-    """The place of the newest sound snapshot that reaches the log."""
-    base_index = (await store.load(0)).first_index - 1
-    with suppress(SnapshotMissing):
-        return (await newest_sound_snapshot(store, base_index, read_through, set_aside=False))[0]
-    return None
+async def _summary_without_snapshot(store: FileStore, stored: Stored) -> Summary:
+    summary, log = Summary.of(store.identity, stored), log_of(stored)
+    discarded = [info.place for info in await store.snapshots.discarded()]
+    newest = max(discarded, key=lambda place: place.index, default=None)
+    if newest is not None and log.term_at(newest.index) == newest.term:
+        missing = "only a snapshot that was discarded as wrong reaches it"
+        return evolve(summary, needs_index=log.base_index, missing=missing)
+    older, _ = await newest_sound_snapshot(store, 0, read_through, set_aside=False)
+    return summary.without_log(older)
 
 
 async def _use_set_aside(store: FileStore) -> None:

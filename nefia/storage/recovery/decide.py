@@ -41,8 +41,8 @@ class Summary:
     missing: str = ""
     """What a damage has taken from this log, a clause; empty if it is whole."""
     needs_index: int = 0
-    """If not 0, the log needs a snapshot of this entry and has none. The other fields then describe
-    what is left without the log."""
+    """If not 0, the log needs a snapshot of this entry and has no trusted one. The other fields
+    describe what is left: the log if a discarded snapshot reaches it, else an older snapshot."""
 
     @classmethod
     def of(cls, identity: Identity, stored: Stored) -> Summary:
@@ -94,6 +94,11 @@ class Summary:
             f"them, up to entry {self.last_index}, cannot be applied",
             needs_index=base_index,
         )
+
+    @property
+    def uses_discarded(self) -> bool:
+        """Whether the log is usable only with a snapshot that was discarded."""
+        return 0 < self.needs_index <= self.last_index
 
     @property
     def position(self) -> tuple[int, int]:
@@ -263,16 +268,16 @@ def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
 
 def _check_repairs(survivors: Sequence[Summary]) -> None:
     """No log is given up that another survivor's snapshot can repair, and some state is left."""
-    best = survivors[0]
+    best = next((each for each in survivors if not each.uses_discarded), None)
     for each in survivors:
-        if 0 < each.needs_index <= best.last_index:
+        if best is not None and 0 < each.needs_index <= best.last_index:
             raise RecoveryRefused(
                 f"{each.node_id} has no sound snapshot, but {best.node_id} can supply one, and "
                 f"the log of {each.node_id} may be the newer",
                 hint="start both daemons, wait for log_healed in the log of "
                 f"{each.node_id}, stop them, and run this again",
             )
-    if not best.last_index:
+    if not (best := survivors[0]).last_index:
         raise DataDamaged(
             f"nothing is left on {best.node_id}: {best.missing}", hint=NOTHING_REPAIRED
         )
