@@ -63,8 +63,8 @@ HEALING_MUTANTS = (
         20,
         "who has a gap stands for election",
         HEALING,
-        "        return self._raft.hard_state.healing is None\n",
-        "        return not self.forgotten\n",
+        "        return self._raft.hard_state.healing is None and not self.lacks_snapshot\n",
+        "        return not self.forgotten and not self.lacks_snapshot\n",
         STORIES,
     ),
     Mutant(

@@ -33,6 +33,7 @@ MISTAKES = {
     22: "what a stranger or a lying member sends costs more than it may",
     23: "one client's greed, wait or end is another's loss",
     24: "who leads cannot serve, while another could",
+    25: "sound data are erased, or a repair that is possible does not happen",
 }
 
 

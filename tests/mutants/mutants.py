@@ -8,6 +8,7 @@ from tests.mutants.healing_mutants import HEALING_MUTANTS
 from tests.mutants.liar_mutants import LIAR_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.proof_mutants import PROOF_MUTANTS
+from tests.mutants.repair_mutants import REPAIR_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
 from tests.mutants.storage_mutants import STORAGE_MUTANTS
 
@@ -273,9 +274,9 @@ MUTANTS = (
         13,
         "the log is compacted before its snapshot is written",
         "nefia/node/snapshotter.py",
-        "            info = await self._write()\n",
-        "            self.replica.post(partial(self._compact, wanted_index))\n"
-        "            info = await self._write()\n",
+        "                info = await self._write()\n",
+        "                self.replica.post(partial(self._compact, wanted_index))\n"
+        "                info = await self._write()\n",
         ("tests/node/test_node_snapshots.py",),
         simulated=False,
     ),
@@ -479,6 +480,7 @@ MUTANTS = (
     *PROOF_MUTANTS,
     *FITNESS_MUTANTS,
     *HEALING_MUTANTS,
+    *REPAIR_MUTANTS,
     *STORAGE_MUTANTS,
     *STATE_MUTANTS,
     *LIAR_MUTANTS,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Callable
 from random import Random
@@ -10,7 +11,9 @@ import trio
 
 from nefia.raft.entries import HardState
 from nefia.raft.quorum import majority
+from nefia.storage.memory import Disk
 from tests.node.cluster import Process
+from tests.simulation.copies import corrupt, without_copy
 from tests.simulation.daemon_world import Pair, World
 
 BUSY_STEPS = 30
@@ -19,6 +22,14 @@ HOUR_MS = 3_600_000
 SLOW_FACTOR = 20.0
 CALM_DELAY = 0.005
 """Of the heartbeat timeout: the longest that a message takes between healed nodes."""
+
+
+def _copy_of(disk: Disk) -> Disk:
+    """One that can be corrupted on trial."""
+    twin = copy.copy(disk)
+    twin.entries, twin.shelf = [*disk.entries], copy.copy(disk.shelf)
+    twin.shelf.snapshots = dict(disk.shelf.snapshots)
+    return twin
 
 
 class Faults:
@@ -59,6 +70,43 @@ class Faults:
         for kind, interval in self.world.scenario.faults:
             self._nursery.start_soon(self._repeat, kind, interval)
         self._nursery.start_soon(self._links_fail, Random(f"links {self.world.scenario.seed}"))
+        self._nursery.start_soon(self._threaten_data, Random(f"data {self.world.scenario.seed}"))
+
+    async def _threaten_data(self, random: Random) -> None:
+        """Allocation failures and double corruptions, in half of the seeds."""
+        interval = random.choice([math.inf, random.uniform(3.0, 15.0)])
+        while interval < math.inf:
+            await trio.sleep(random.expovariate(1 / interval))
+            random.choice([self._starve, self._corrupt_two])(random)
+
+    def _starve(self, random: Random) -> None:
+        """Some nodes are short of memory for a while, through their restarts too."""
+        world = self.world
+        starved = set(random.sample(world.names, random.randint(1, len(world.names))))
+        world.journal.record("-", f"short of memory: {sorted(starved)}")
+        world.starved |= starved
+        self._later(random.uniform(0.05, 3.0), lambda: world.starved.difference_update(starved))
+
+    def _corrupt_two(self, random: Random) -> None:
+        """Two whole nodes at once, if all that they lose survives on some member."""
+        world = self.world
+        members = sorted(world.named())
+        if len(members) < 2 or not all(map(world.is_whole, members)):
+            return
+        victims = random.sample(members, 2)
+        for name in victims:
+            self._crash(name)
+        seed, trial = random.random(), {name: world.disks[name] for name in members}
+        for name in victims:
+            trial[name] = _copy_of(trial[name])
+            corrupt(trial[name], Random(f"{seed} {name}"))
+        held = [*world.checkers.entries.values(), *(e for n in victims for e in trial[n].lost)]
+        if without_copy(trial.values(), held):
+            return
+        world.journal.count("double corruptions")
+        for name in victims:
+            what = corrupt(world.disks[name], Random(f"{seed} {name}"))
+            world.journal.record(name, f"is corrupt: {what}")
 
     async def _repeat(self, kind: str, interval: float) -> None:
         while True:
@@ -233,6 +281,7 @@ class Faults:
         world.troubles = None
         world.blocks.clear()
         world.slow.clear()
+        world.starved.clear()
         world.crash_in_write.clear()
         longest = world.scenario.options.heartbeat_timeout * CALM_DELAY
         world.network.delay_seconds = min(world.network.delay_seconds, longest)

@@ -21,6 +21,7 @@ from nefia.raft.quorum import majority
 from tests.node.simulated import run_simulated
 from tests.simulation import linearizability
 from tests.simulation.checkers import Violation, require
+from tests.simulation.copies import failing_allocations
 from tests.simulation.core_simulator import CONVERGENCE_TIMEOUTS, RECOVERY_TIMEOUTS
 from tests.simulation.daemon_clients import PATIENCE_SECONDS, Client, Operator
 from tests.simulation.daemon_faults import Faults
@@ -61,7 +62,8 @@ class Simulation:
                 async with trio.open_nursery() as nursery:
                     world = World(nursery, self.scenario, self.journal)
                     try:
-                        await self._phases(world)
+                        with failing_allocations(world.allocation_fails):
+                            await self._phases(world)
                     finally:
                         world.switch_off()
                     nursery.cancel_scope.cancel()

@@ -12,12 +12,14 @@ import trio
 from attrs import evolve
 
 from nefia.admin.actions import SessionLifetimes
-from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.admin.protocol import encode_error
+from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, OutcomeUnknown
 from nefia.raft.quorum import majority
 from nefia.storage.memory import Disk
 from tests.net.net_memory import MemoryNetwork
 from tests.node.cluster import SETTINGS, Cluster, PausableClock, Process
 from tests.node.service_stubs import ServiceCluster
+from tests.simulation.copies import Copies, lacks_snapshot
 from tests.simulation.daemon_checkers import Checkers
 from tests.simulation.daemon_journal import NODE, Journal
 from tests.simulation.daemon_scenario import Scenario
@@ -33,6 +35,7 @@ REVIVE_SECONDS = 0.1
 DAY_MS = 86_400_000
 MAX_STALL_STEPS = 100
 MAX_STALL_SECONDS = 3.0
+ALLOCATION_FAILURE_CHANCE = 0.3
 CRASH_SHARE = 0.9
 """Of a write's time: the latest that a crash in the middle of it comes."""
 
@@ -119,7 +122,10 @@ class World(Cluster):
         self.checkers = Checkers(journal, scenario.options.leader_lease)
         self.recorder = Recorder(trio.current_time)
         self.kept_down: set[str] = set()
+        self.copies = Copies(self.disks, self.checkers.entries)
         self.slow: set[str] = set()
+        self.starved: set[str] = set()
+        """The nodes that are short of memory."""
         self.crash_in_write: set[str] = set()
         self.blocks: list[frozenset[Pair]] = []
         self.starting: dict[str, trio.CancelScope] = {}
@@ -139,6 +145,14 @@ class World(Cluster):
 
     def new_disk(self, name: str) -> None:
         self.disks[name] = Disk(write_latency=partial(self._write_seconds, name))
+        self.copies.watch(name)
+
+    def allocation_fails(self) -> bool:
+        """For `copies.failing_allocations`."""
+        fails = NODE.get() in self.starved and self.random.random() < ALLOCATION_FAILURE_CHANCE
+        if fails:
+            self.journal.count("allocations failed")
+        return fails
 
     def _write_seconds(self, name: str) -> float:
         seconds = self.scenario.write_seconds * self.random.uniform(0.2, 2.0)
@@ -174,8 +188,8 @@ class World(Cluster):
                 process.actions.lifetimes = SessionLifetimes(DAY_MS, DAY_MS)
                 self.journal.count("process starts")
                 self.journal.record(name, "started")
-        except DiskFailed as error:
-            self.journal.record(name, f"could not start: {error.message}")
+        except (DiskFailed, MemoryError) as error:
+            self.journal.record(name, f"could not start: {error!r}")
         finally:
             NODE.reset(token)
             del self.starting[name]
@@ -212,7 +226,7 @@ class World(Cluster):
         try:
             with process.scope:
                 await process.node.run(listeners)
-        except* (DiskFailed, DataDamaged):
+        except* (DiskFailed, DataDamaged, MemoryError):
             self.journal.record(process.name, "ends, to read its disk anew")
             self.journal.count("nodes ended by a failed disk")
             if self.up.get(process.name) is process:
@@ -280,6 +294,10 @@ class World(Cluster):
         token = NODE.set(name)
         try:
             return await self._answer(name, json.dumps(request).encode())
+        except MemoryError:
+            self.bring_down(name)
+            self.revive_later(name)
+            return encode_error(None, OutcomeUnknown("the daemon ran out of memory"))
         finally:
             NODE.reset(token)
 
@@ -299,7 +317,7 @@ class World(Cluster):
 
     def is_whole(self, name: str) -> bool:
         disk = self.disks[name]
-        return disk.damage is None and disk.hard_state.healing is None
+        return disk.damage is None and disk.hard_state.healing is None and not lacks_snapshot(disk)
 
     def decides(self, names: Collection[str]) -> bool:
         """Whether those of them whose logs are whole are a majority of all that may be in force."""

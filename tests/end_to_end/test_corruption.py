@@ -1,0 +1,11 @@
+"""A share of `python -m tests.trials.corruption`, on real daemons."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.trials.corruption import two_corrupt_snapshots
+
+
+def test_two_corrupt_snapshots_lose_nothing(place: Path) -> None:
+    two_corrupt_snapshots(place)

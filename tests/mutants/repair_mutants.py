@@ -1,0 +1,123 @@
+"""Mistakes that erase sound data or prevent a repair: see `mistakes`."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+CORE = "nefia/raft/core.py"
+GAPS = "nefia/node/gaps.py"
+LOG_FILES = "nefia/storage/log_files.py"
+LOG_INDEX = "nefia/storage/log_index.py"
+SNAPSHOT_FILES = "nefia/storage/snapshot_files.py"
+SNAPSHOT_REPAIR = "nefia/node/snapshot_repair.py"
+
+NODES = "tests/node/test_node_repair.py"
+FILES = "tests/storage/test_nothing_erased.py"
+
+
+def simulated(name: str, file: str, old: str, new: str) -> Mutant:
+    return Mutant(25, name, file, old, new, (NODES,), simulator="corruptions")
+
+
+def tested(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(25, name, file, old, new, (test,), simulated=False)
+
+
+REPAIR_MUTANTS = (
+    simulated(
+        "a lack of memory is taken for malformed bytes",
+        "nefia/state/wire.py",
+        "    except MemoryError:\n        raise\n",
+        "",
+    ),
+    simulated(
+        "a node without a sound snapshot erases its log",
+        "nefia/storage/restoring.py",
+        "        machine = None\n",
+        "        machine = None\n"
+        "        from nefia.raft.entries import NOTHING\n"
+        "        await store.write(Write(0, snapshot=NOTHING))\n",
+    ),
+    simulated(
+        "a fetched snapshot replaces the entries after it",
+        CORE,
+        "                self._go_on_from(snapshot)\n        elif",
+        "                self.commit_index = 0\n"
+        "                self.restore(snapshot)\n        elif",
+    ),
+    simulated(
+        "a node without a snapshot stands for election",
+        "nefia/raft/healing.py",
+        "healing is None and not self.lacks_snapshot\n",
+        "healing is None\n",
+    ),
+    simulated(
+        "only a leader is asked for a snapshot",
+        SNAPSHOT_REPAIR,
+        "            if wanted is None:\n                break\n",
+        "            if wanted is None or peer != self._raft.leader_id:\n                break\n",
+    ),
+    tested(
+        "a member does not learn from the question what is committed",
+        SNAPSHOT_REPAIR,
+        "                self._replica.post(learn)\n",
+        "",
+        f"{NODES}::test_a_member_applies_its_log_to_make_the_snapshot",
+    ),
+    tested(
+        "a member of the previous release is asked for a snapshot",
+        SNAPSHOT_REPAIR,
+        "        if welcome.features < FEATURE_LEVEL:\n",
+        "        if False:\n",
+        f"{NODES}::test_a_node_without_its_snapshot_votes_and_stores_but_never_leads",
+    ),
+    tested(
+        "the end of a log is filled from another branch",
+        GAPS,
+        "found.pop(0).term != end[1]:",
+        "found.pop(0).term < 0:",
+        f"{NODES}::test_entries_of_another_branch_do_not_fill_the_end_of_a_log",
+    ),
+    tested(
+        "a snapshot inside a gap drops the entries behind the gap",
+        LOG_INDEX,
+        "            conflicts = later[0].first_place[1] < place.term\n",
+        "            conflicts = later[0].first_index > place.index + 1\n",
+        "tests/storage/test_store_contract.py::test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap",
+    ),
+    tested(
+        "a decoder decides that a snapshot is corrupt",
+        SNAPSHOT_FILES,
+        "                    if _is_whole(where, info):\n",
+        "                    if False:\n",
+        f"{FILES}::test_a_failure_of_the_environment_is_no_verdict_on_the_data",
+    ),
+    tested(
+        "state files that cannot be read count as lost",
+        "nefia/storage/state_files.py",
+        "            raise each\n",
+        "            pass\n",
+        f"{FILES}::test_a_failure_of_the_environment_is_no_verdict_on_the_data",
+    ),
+    tested(
+        "a corrupt log is replaced without being set aside",
+        LOG_FILES,
+        "            if self._must_set_aside:\n",
+        "            if False:\n",
+        f"{FILES}::test_entries_outlive_the_state_files",
+    ),
+    tested(
+        "replaced entries come back from a log that was set aside",
+        LOG_INDEX,
+        " and run.term_at(through[0]) == through[1]:",
+        ":",
+        f"{FILES}::test_replaced_entries_of_an_older_log_are_not_taken_back",
+    ),
+    tested(
+        "recover gives up a log that a survivor can repair",
+        "nefia/storage/recovery/decide.py",
+        "        if best is not None and 0 < each.needs_index <= best.last_index:\n",
+        "        if False:\n",
+        f"{FILES}::test_recover_gives_up_no_log_that_a_survivor_can_repair",
+    ),
+)

@@ -1,0 +1,270 @@
+"""Only a checksum condemns data, and what is condemned is kept and can be used again."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from nefia.base.errors import (
+    DataDamaged,
+    DiskFailed,
+    InvalidArgument,
+    NefiaError,
+    RecoveryRefused,
+    unwrapped,
+)
+from nefia.raft.effects import Write
+from nefia.raft.entries import NOTHING, Entry, HardState
+from nefia.state import wire
+from nefia.state.records import Task
+from nefia.storage import files, set_aside, snapshot_files, snapshot_format, state_files
+from nefia.storage.file_store import open_store
+from nefia.storage.recovery import act
+from nefia.storage.recovery.decide import from_json, to_json
+from nefia.storage.restoring import restore
+from nefia.storage.snapshots import MAX_SET_ASIDE
+from tests.storage.recovery.test_recovery_act import config_of
+from tests.storage.snapshots_made import MEMBERS, described, make
+
+LAST = 30
+ALONE = act.RecoveryRequest(lost=("node-2",))
+
+
+@pytest.fixture(autouse=True)
+def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "READ_RETRY_SECONDS", (0, 0))
+    monkeypatch.setattr(files, "PART_BYTES", 64 * 1024)
+    monkeypatch.setattr("nefia.storage.log_files.SEGMENT_BYTES", 64 * 1024)
+
+
+async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:
+    """A stopped node with one piece for each entry, whose log begins behind its last snapshot."""
+    store = await open_store(directory / name, name)
+    await store.join("cluster-a")
+    await store.write(Write(0, HardState(2), (Entry(1, 1, MEMBERS),)))
+    for index in range(2, last + 1):
+        await store.write(Write(0, entries=(Entry(index, 2, b"<entry %02d>" % index),)))
+    for index in snapshots:
+        await make(store.snapshots, index)
+        await store.write(Write(0, compact=described(index).place))
+    await store.close()
+    return directory / name
+
+
+async def start(data_dir: Path) -> tuple[HardState, int, int]:
+    """The hard state, the index of the state and the end of the log that a daemon starts with."""
+    store = await open_store(data_dir, data_dir.name)
+    try:
+        hard_state, log, machine = await restore(store, Random(1))
+    finally:
+        await store.close()
+    return hard_state, machine.applied_index, log.last_index
+
+
+def names(data_dir: Path) -> set[str]:
+    return {*os.listdir(data_dir), *os.listdir(data_dir / "snapshots")}
+
+
+def flip(path: Path, offset: int = 40) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+def raising(error: BaseException):
+    def fail(*_: object, **__: object) -> None:
+        raise error
+
+    return fail
+
+
+FAILURES = {
+    "memory for records": (wire.RECORDS, "_parse_all", MemoryError(), "out_of_resources"),
+    "memory for entries": (wire, "_structure_entries", MemoryError(), "out_of_resources"),
+    "memory for metadata": (snapshot_format.INFOS, "_parse", MemoryError(), "out_of_resources"),
+    "memory for the state": (state_files._STATES, "_parse", MemoryError(), "out_of_resources"),
+    "memory of the kernel": (os, "preadv", OSError(errno.ENOMEM, "no"), "out_of_resources"),
+    "descriptors": (files, "open_regular", OSError(errno.EMFILE, "no"), "out_of_resources"),
+    "permissions": (files, "open_regular", OSError(errno.EACCES, "no"), "permission"),
+    "all reads of segments": (os, "preadv", OSError(errno.EIO, "no"), "disk_failed"),
+    "all reads of the state": (files, "read_regular", OSError(errno.EIO, "no"), "disk_failed"),
+    "a bug in records": (wire.RECORDS, "_parse_all", KeyError("bug"), "undecodable"),
+    "a bug in entries": (wire, "_structure_entries", KeyError("bug"), "undecodable"),
+    "a bug in metadata": (snapshot_format.INFOS, "_parse", KeyError("bug"), "undecodable"),
+    "a bug in the state": (state_files._STATES, "_parse", KeyError("bug"), "undecodable"),
+    "a bug in a check": (Task, "check", InvalidArgument("bug"), "undecodable"),
+}
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+async def test_a_failure_of_the_environment_is_no_verdict_on_the_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: str
+) -> None:
+    data_dir = await node(tmp_path, 20)
+    before = names(data_dir)
+    owner, attribute, error, code = FAILURES[failure]
+    with monkeypatch.context() as patched:
+        patched.setattr(owner, attribute, raising(error))
+        with pytest.raises(NefiaError) as raised:
+            await start(data_dir)
+        assert raised.value.code == code
+        with pytest.raises(NefiaError) as raised:
+            await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
+        assert raised.value.code == code
+    assert names(data_dir) == before
+    assert await start(data_dir) == (HardState(2), 20, LAST)
+
+
+def test_a_daemon_that_runs_out_of_memory_says_so() -> None:
+    error = unwrapped(ExceptionGroup("", [ExceptionGroup("", [MemoryError()])]))
+    assert isinstance(error, DiskFailed)
+    assert NefiaError.from_json(error.to_json()).code == "out_of_resources"
+
+
+async def test_a_snapshot_that_cannot_be_read_for_a_while_stays_in_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data_dir = await node(tmp_path, 20)
+    before = names(data_dir)
+    with monkeypatch.context() as patched:
+        patched.setattr(snapshot_files, "read_metadata", raising(OSError(errno.EIO, "no")))
+        store = await open_store(data_dir, "node-1")
+        _, log, machine = await restore(store, Random(1))
+    assert (machine.applied_index, log.last_index, names(data_dir)) == (0, LAST, before)
+    assert await store.snapshots.reinstate()
+    assert [info.id for info in store.snapshots.found] == ["2-20"]
+    await store.close()
+
+
+async def test_corrupt_snapshots_are_kept_until_a_sound_one_is_durable(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path, 18, 19, 20)
+    for path in (data_dir / "snapshots").iterdir():
+        flip(path / "metadata.json")
+    assert await start(data_dir) == (HardState(2), 0, LAST)
+    assert len(os.listdir(data_dir / "snapshots")) == 3 > MAX_SET_ASIDE
+    store = await open_store(data_dir, "node-1")
+    await make(store.snapshots, 25)
+    await store.snapshots.prune(2)
+    await store.close()
+    assert set(os.listdir(data_dir / "snapshots")) == {"2-25", "damaged-2-19", "damaged-2-20"}
+
+
+async def test_a_snapshot_that_was_misread_is_taken_back(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path, 20)
+    flip(data_dir / "snapshots" / "2-20" / "data")
+    assert await start(data_dir) == (HardState(2), 0, LAST)
+    flip(data_dir / "snapshots" / "damaged-2-20" / "data")
+    assert await start(data_dir) == (HardState(2), 20, LAST)
+
+
+@pytest.mark.parametrize("index", [25, LAST])
+async def test_entries_that_were_misread_are_taken_back(tmp_path: Path, index: int) -> None:
+    data_dir = await node(tmp_path, 20)
+    (segment,) = (data_dir / "raft.db").glob("*.log")
+    offset = segment.read_bytes().index(b"<entry %02d>" % index)
+    flip(segment, offset)
+    for _ in range(set_aside.MAX_LOGS + 1):
+        assert (await start(data_dir))[1:] == (20, index - 1)
+    flip(data_dir / "damaged-log-1" / segment.name, offset)
+    assert (await start(data_dir))[1:] == (20, LAST)
+
+
+async def test_replaced_entries_of_an_older_log_are_not_taken_back(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path)
+    shutil.copytree(data_dir / "raft.db", data_dir / "damaged-log-1")
+    store = await open_store(data_dir, "node-1")
+    await store.write(Write(0, HardState(3), (Entry(25, 3, b"<replaced>"),)))
+    await store.write(Write(0, entries=(Entry(26, 3),)))
+    await store.close()
+    (segment,) = (data_dir / "raft.db").glob("*.log")
+    flip(segment, segment.read_bytes().index(b"<replaced>"))
+    assert (await start(data_dir))[2] == 24
+
+
+@pytest.mark.parametrize("snapshots", [(), (20,)])
+@pytest.mark.parametrize("starts_first", [False, True])
+async def test_entries_outlive_the_state_files(
+    tmp_path: Path, snapshots: tuple[int, ...], starts_first: bool
+) -> None:
+    data_dir = await node(tmp_path, *snapshots)
+    for name in state_files.NAMES:
+        flip(data_dir / "raft.db" / name)
+    if starts_first:
+        hard_state, _, last_index = await start(data_dir)
+        assert (hard_state.healing.forgotten, hard_state.term, last_index) == (True, 2, LAST)
+    done = await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
+    assert done.ticket.last_index == LAST
+    assert (await start(data_dir))[2] == LAST + 1
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+async def test_the_logs_that_are_set_aside_are_bounded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
+) -> None:
+    if not has_links:
+        monkeypatch.setattr(os, "link", raising(OSError(errno.EPERM, "no")))
+    data_dir = await node(tmp_path)
+    store = await open_store(data_dir, "node-1")
+    for term in range(3, 8):
+        await store.write(Write(0, HardState(term), snapshot=NOTHING))
+        await store.write(Write(0, entries=(Entry(1, term, MEMBERS),)))
+    await store.close()
+    kept = sorted(data_dir.glob("*-log-*"))
+    assert [path.name for path in kept] == [f"discarded-log-{number}" for number in (3, 4, 5)]
+    assert [state_files.read(path).hard_state.term for path in kept] == [4, 5, 6]
+
+
+async def test_recover_uses_a_discarded_snapshot_as_a_last_resort(tmp_path: Path) -> None:
+    data_dir, config = await node(tmp_path, 20), config_of(tmp_path, "node-1")
+    store = await open_store(data_dir, "node-1")
+    await store.snapshots.discard(store.snapshots.found[0])
+    await store.close()
+    assert (await act.recover(config, ALONE, plan_only=True)).plan.winner.last_index == LAST
+    assert (await start(data_dir))[1] == 0, "neither a plan nor a start uses it"
+    await act.recover(config, ALONE, plan_only=False)
+    assert (await start(data_dir))[1:] == (20, LAST + 1)
+
+
+async def test_recover_goes_on_from_an_older_snapshot_and_keeps_the_log(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path, 10, 20)
+    flip(data_dir / "snapshots" / "2-20" / "data")
+    done = await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
+    assert "no sound snapshot has entries 11 to 20" in done.plan.winner.missing
+    hard_state, *indexes = await start(data_dir)
+    assert (hard_state.healing, indexes) == (None, [10, 11])
+    assert "discarded-log-1" in names(data_dir)
+
+
+async def test_recover_gives_up_no_log_that_a_survivor_can_repair(tmp_path: Path) -> None:
+    flip(await node(tmp_path, 20) / "snapshots" / "2-20" / "data")
+    await node(tmp_path, name="node-2", last=22)
+    summary = tmp_path / "node-1.json"
+    summary.write_text(to_json(await act.export(config_of(tmp_path, "node-1"))))
+    assert from_json(summary.read_text(), "it").needs_index == 20
+    request = act.RecoveryRequest(summaries=(summary,))
+    with pytest.raises(RecoveryRefused, match="node-2 can supply one"):
+        await act.recover(config_of(tmp_path, "node-2"), request, plan_only=True)
+    with pytest.raises(DataDamaged, match="nothing is left on node-1"):
+        await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=True)
+    alone = act.RecoveryRequest(lost=("node-1",))
+    done = await act.recover(config_of(tmp_path, "node-2"), alone, plan_only=False)
+    with pytest.raises(RecoveryRefused, match="newer than the one that has won"):
+        await act.follow(config_of(tmp_path, "node-1"), done.ticket)
+
+
+async def test_a_log_that_no_survivor_can_repair_follows_the_winner(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path, 20)
+    flip(data_dir / "snapshots" / "2-20" / "data")
+    await node(tmp_path, name="node-2", last=15)
+    request = act.RecoveryRequest(data_dirs=(data_dir,))
+    done = await act.recover(config_of(tmp_path, "node-2"), request, plan_only=False)
+    assert done.plan.configuration.voters == {"node-2"}
+    await act.follow(config_of(tmp_path, "node-1"), done.ticket)
+    hard_state, *indexes = await start(data_dir)
+    assert (hard_state.healing.forgotten, indexes) == (True, [0, 0])
+    assert {"discarded-log-1", "damaged-2-20"} <= names(data_dir)

@@ -1,0 +1,320 @@
+"""Real daemons with corrupt disks or too little memory lose nothing that survived on any disk.
+
+python -m tests.trials.corruption memory       # 4,500 tasks of 100 KB, started under 512 MiB
+python -m tests.trials.corruption snapshots    # two corrupt snapshots, and a third node that lags
+python -m tests.trials.corruption double --count 200
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import os
+import runpy
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import structlog
+
+from nefia.admin.why import explain
+from nefia.base.errors import NefiaError
+from nefia.raft.entries import Forgotten
+from nefia.storage import snapshot_saved
+from nefia.storage.log_files import DIRECTORY, LogFiles
+from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.waiting import until
+
+MEMORY_BYTES = 512 * 1024 * 1024
+REPAIR_SECONDS = 120.0
+ROUNDS_PER_CLUSTER = 10
+
+
+class Child:
+    """As much of `subprocess.Popen` as `Daemon` needs, for a forked process."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.returncode: int | None = None
+
+    def poll(self, flags: int = os.WNOHANG) -> int | None:
+        if self.returncode is None:
+            pid, status = os.waitpid(self.pid, flags)
+            self.returncode = os.waitstatus_to_exitcode(status) if pid else None
+        return self.returncode
+
+    def wait(self) -> int | None:
+        return self.poll(0)
+
+    def kill(self) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, signal.SIGKILL)
+
+
+class ForkedDaemon(Daemon):
+    """Its process is forked from this one, which saves the imports at each of many starts."""
+
+    def start(self) -> None:
+        for module in ("nefia.daemon.daemon", "nefia.cli.root"):
+            importlib.import_module(module)
+        sys.stdout.flush()
+        if pid := os.fork():
+            self.process = Child(pid)
+            return
+        try:
+            log = os.open(self.log, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+            os.dup2(log, 1)
+            os.dup2(log, 2)
+            structlog.reset_defaults()
+            sys.argv = self.argv("daemon")[2:]
+            runpy.run_module("nefia", run_name="__main__")
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
+        finally:
+            os._exit(1)
+
+
+def data_dir(daemon: Daemon) -> Path:
+    return daemon.state_dir / "cluster"
+
+
+def snapshots_of(daemon: Daemon) -> list[Path]:
+    """The newest first."""
+    found = (data_dir(daemon) / "snapshots").glob("[0-9]*")
+    return sorted(found, key=lambda path: -int(path.name.partition("-")[2]))
+
+
+def flip_bit(path: Path, offset: int) -> None:
+    with path.open("r+b") as file:
+        byte = os.pread(file.fileno(), 1, offset)[0]
+        os.pwrite(file.fileno(), bytes([byte ^ 4]), offset)
+
+
+def form(cluster: Cluster) -> None:
+    for daemon in cluster.daemons:
+        daemon.start()
+    for daemon in cluster.daemons:
+        daemon.wait_ready()
+    first, *others = cluster.daemons
+    first.call("init")
+    for daemon in others:
+        member = {"id": daemon.node_id, "addr": daemon.address}
+        until(
+            lambda member=member: (
+                cluster.wait_leader().ask("add_peer", timeout=15, **member)
+                or member["id"] in cluster.wait_leader().status()["evidence"]["voters"]
+            ),
+            "it is added",
+        )
+    cluster.wait_healthy()
+
+
+def push(cluster: Cluster, count: int, payload: str = "x") -> set[str]:
+    """The ids of the acknowledged tasks."""
+    ids: set[str] = set()
+    while len(ids) < count:
+        leader = cluster.wait_leader()
+        with suppress(NefiaError):
+            while len(ids) < count:
+                ids.add(leader.call("queue_push", payload=payload)["task"]["id"])
+    return ids
+
+
+def is_repaired(cluster: Cluster) -> bool:
+    statuses = [daemon.ask("status") for daemon in cluster.daemons]
+    return all(status and status["healthy"] for status in statuses)
+
+
+def require_all(cluster: Cluster, acknowledged: set[str]) -> None:
+    until(lambda: is_repaired(cluster), "all nodes are repaired", REPAIR_SECONDS, 0.1, 0.3)
+    cluster.wait_healthy()
+    cluster.wait_equal()
+    for daemon in cluster.daemons:
+        missing = acknowledged - {task["id"] for task in all_tasks(daemon)}
+        assert not missing, f"{daemon.node_id} lacks {len(missing)} of {len(acknowledged)} tasks"
+        assert "Traceback" not in daemon.log_text
+
+
+def out_of_memory(directory: Path, tasks: int = 4500) -> None:
+    """No node can load its snapshot. Each says why, and all is there once the limit is lifted."""
+    with new_cluster(directory, raft=PATIENT | {"trailing_logs": 1}) as cluster:
+        form(cluster)
+        push(cluster, tasks, Random(1).randbytes(50_000).hex())
+        for daemon in cluster.daemons:
+            until(lambda daemon=daemon: daemon.ask("snapshot", timeout=120), "a snapshot", 300)
+        push(cluster, 1)
+        cluster.wait_equal()
+        before = cluster.wait_leader().call("queue_stats")["queues"][0]["pending"]
+        for daemon in cluster.daemons:
+            daemon.kill()
+        for daemon in cluster.daemons:
+            held = snapshots_of(daemon)
+            daemon.prefix = ("prlimit", f"--as={MEMORY_BYTES}")
+            daemon.start()
+            code = daemon.process.wait(120)
+            print(f"{daemon.node_id} exits with {code}: {daemon.log_text.splitlines()[-3:]}")
+            assert "out_of_resources" in daemon.log_text
+            assert "damaged" not in daemon.log_text
+            assert snapshots_of(daemon) == held
+            daemon.prefix = ()
+        for daemon in cluster.daemons:
+            daemon.start()
+        until(lambda: is_repaired(cluster), "a leader", 300, 0.5)
+        after = cluster.wait_healthy().call("queue_stats")["queues"][0]["pending"]
+        cluster.wait_equal()
+        assert after == before > tasks
+        print(f"with the limit lifted, all {after} tasks are on all three nodes")
+
+
+def two_corrupt_snapshots(directory: Path, of: type[Daemon] = Daemon) -> None:
+    """The third node has that snapshot whole, but lacks the last 25 tasks."""
+    raft = PATIENT | {"trailing_logs": 1, "snapshot_retain": 1}
+    with new_cluster(directory, raft=raft, of=of) as cluster:
+        form(cluster)
+        acknowledged = push(cluster, 50)
+        cluster.wait_equal()
+        for daemon in cluster.daemons:
+            daemon.call("snapshot")
+        lagging = next(each for each in cluster.daemons if each is not cluster.wait_leader())
+        lagging.kill()
+        acknowledged |= push(cluster, 25)
+        for daemon in cluster.running:
+            daemon.kill()
+            flip_bit(snapshots_of(daemon)[0] / "data", 100)
+        began = time.monotonic()
+        for daemon in cluster.daemons:
+            daemon.start()
+        require_all(cluster, acknowledged)
+        assert sum("snapshot_missing" in each.log_text for each in cluster.daemons) == 2
+        print(f"all {len(acknowledged)} tasks on all nodes after {time.monotonic() - began:.1f} s")
+
+
+def corrupt(daemon: Daemon, random: Random) -> str:
+    """Corrupt one or two things in the directory of a stopped node. Returns which."""
+    log = data_dir(daemon) / DIRECTORY
+    kinds = ["snapshot"] * 4 + ["metadata", "no snapshot"] + ["entry"] * 4 + ["sector", "state"]
+    kinds = random.sample(kinds, random.choice([1, 1, 1, 2]))
+    segment = max(log.glob("*.log"), key=lambda path: len(path.read_bytes().rstrip(b"\0")))
+    used_bytes = len(segment.read_bytes().rstrip(b"\0"))
+    for kind in dict.fromkeys(kinds):
+        offset = random.randrange(BLOCK_BYTES, max(used_bytes, BLOCK_BYTES + 1))
+        snapshots = snapshots_of(daemon)[: random.choice([1, 2, 2])]
+        if kind == "entry":
+            flip_bit(segment, offset)
+        elif kind == "sector":
+            with segment.open("r+b") as file:
+                os.pwrite(file.fileno(), bytes(SECTOR_BYTES), offset - offset % SECTOR_BYTES)
+        elif kind == "state":
+            for path in log.glob("state.?"):
+                flip_bit(path, 40)
+        for path in snapshots if "snapshot" in kind or kind == "metadata" else ():
+            target = path / ("metadata.json" if kind == "metadata" else "data")
+            if kind == "no snapshot":
+                shutil.rmtree(path)
+            else:
+                flip_bit(target, random.randrange(target.stat().st_size))
+    return "+".join(kinds)
+
+
+def surviving(cluster: Cluster, last_index: int) -> set[int]:
+    """The entries up to `last_index` that a log or a sound snapshot of a stopped node holds."""
+    held: set[int] = set()
+    for daemon in cluster.daemons:
+        for path in snapshots_of(daemon):
+            with suppress(NefiaError):
+                held.update(range(1, snapshot_saved.verify(path).place.index + 1))
+        runs = LogFiles(data_dir(daemon) / DIRECTORY)._runs
+        for run in (runs.log, *runs.behind):
+            held.update(range(run.first_index, run.last_index + 1))
+    return {index for index in held if index <= last_index}
+
+
+def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> tuple[str, str]:
+    """One double corruption. Returns what was done and how it ended."""
+    for _ in range(random.randint(2, 4)):
+        acknowledged |= push(cluster, random.randint(1, 12))
+        for daemon in cluster.running:
+            if random.random() < 0.4:
+                daemon.ask("snapshot", timeout=10)
+        if len(cluster.running) == 3 and random.random() < 0.25:
+            random.choice(cluster.daemons).kill()
+    acknowledged |= push(cluster, random.randint(1, 25))
+    time.sleep(random.choice([0, 0.3]))
+    for daemon in cluster.running:
+        daemon.kill()
+    logs = [data_dir(daemon) / DIRECTORY for daemon in cluster.daemons]
+    last_index = sorted(LogFiles(log).load(0).last_index for log in logs)[1]
+    victims = random.sample(cluster.daemons, 2)
+    what = ", ".join(f"{each.node_id}: {corrupt(each, random)}" for each in victims)
+    survivors = surviving(cluster, last_index)
+    forgotten = sum(isinstance(LogFiles(log).damage, Forgotten) for log in logs)
+    for daemon in cluster.daemons:
+        daemon.start()
+    if len(survivors) == last_index and forgotten < 2:
+        require_all(cluster, acknowledged)
+        return what, "repaired"
+
+    def points_to_recover() -> bool:
+        statuses = [daemon.ask("status") for daemon in victims]
+        return any(each and "cluster recover" in " ".join(explain(each)) for each in statuses)
+
+    time.sleep(5)
+    until(lambda: is_repaired(cluster) or points_to_recover(), "why points to recover", pause=0.3)
+    if is_repaired(cluster):  # The files that were set aside had the rest.
+        require_all(cluster, acknowledged)
+        return what, "repaired"
+    for daemon in cluster.daemons:
+        daemon.kill()
+    assert survivors <= surviving(cluster, last_index), "a last copy was deleted"
+    return what, "two nodes forgot their log's end" if forgotten > 1 else "an entry is on no disk"
+
+
+def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
+    random, ends = Random(seed), Counter[str]()
+    while ends.total() < count:
+        raft = {
+            "trailing_logs": random.choice([1, 8, 40]),
+            "snapshot_retain": random.choice([1, 2]),
+        }
+        place = directory / str(ends.total())
+        with new_cluster(place, raft=raft, of=ForkedDaemon) as cluster:
+            form(cluster)
+            acknowledged: set[str] = set()
+            for _ in range(min(ROUNDS_PER_CLUSTER, count - ends.total())):
+                what, end = corrupt_two(cluster, random, acknowledged)
+                ends[end] += 1
+                print(f"{ends.total()}: {what}: {end}", flush=True)
+                if end != "repaired":
+                    break
+        shutil.rmtree(place)
+    return ends
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("trial", choices=("memory", "snapshots", "double"))
+    parser.add_argument("--count", type=int, default=200)
+    parser.add_argument("--seed", type=int, default=1)
+    options = parser.parse_args()
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
+    directory = Path(tempfile.mkdtemp(prefix="nefia-corruption-"))
+    print(f"in {directory}, which is kept if the trial fails")
+    if options.trial == "memory":
+        out_of_memory(directory)
+    elif options.trial == "snapshots":
+        two_corrupt_snapshots(directory)
+    else:
+        print(dict(double_corruptions(directory, options.count, options.seed)))
+    shutil.rmtree(directory)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
