@@ -112,11 +112,11 @@ class StateLimiter:
                 await changed.wait()
 
     async def _set_limit(self) -> None:
-        if self._wanted() is None:
+        if self._replica.feature_level < SetStateLimit.level or self._wanted() is None:
             return
         await self._replica.read()  # a new leader may not have applied the newest limit yet
         former, wanted = self._in_force, self._wanted()
-        if wanted is None or self._replica.feature_level < SetStateLimit.level:
+        if wanted is None:
             return
         await self._replica.change(SetStateLimit(wanted))
         _log.info("state_limit_set", bytes=wanted, former_bytes=former)

@@ -99,10 +99,10 @@ class Budget:
     ) -> None:
         self.limit = limit
         self.spare_bytes = 0
-        """No more than the room below the limit, or 0. Pushes spend it without adding up the state;
-        whatever else may make the state grow sets it to 0."""
+        """If positive, no more than the room below the limit. Pushes and begun work spend it
+        without adding up the state; whatever else may make the state grow sets it to 0."""
         self.was_full = False
-        """Whether the last push was refused."""
+        """Whether a push was refused when the state was last added up for one."""
         self._sessions = sessions
         self._queue = queue
         self._requests = requests
@@ -168,25 +168,27 @@ class Budget:
     def refusal(self, command: Command, has_id: bool, now: int) -> Refusal | None:
         """Why there is no room for `command`, or None if there is. `has_id`: with a new request id.
 
-        Every change comes by here, so a push far from the limit does not add up the state.
+        Every change comes by here, so the common ones do not add up a state that is far from full.
         """
         limit = self.limit
         if limit is None:
             return self._requests.refusal() if has_id else None
         if type(command) is PushTasks:
-            spare_bytes = self.spare_bytes
+            most_bytes = 0
             for new in command.tasks:
-                spare_bytes -= MAX_NEW_TASK_BYTES + 2 * len(new.payload)
-            if spare_bytes >= 0:
-                self.spare_bytes = spare_bytes
-                return self._requests.refusal() if has_id else None
-            refusal = self._refusal_of_push(command, limit, has_id, now)
+                most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
+        elif type(command) in _BEGUN_WORK:
+            most_bytes = max(0, self._growth_bytes(command, has_id, now))
         else:
             self.spare_bytes = 0
             if _is_essential(command):
                 return None
-            refusal = self._refusal_of_other(command, limit, has_id, now)
-        return refusal or (self._requests.refusal() if has_id else None)
+            most_bytes = 1
+        if most_bytes <= self.spare_bytes:
+            self.spare_bytes -= most_bytes
+        elif refusal := self._exact_refusal(command, limit, has_id, now):
+            return refusal
+        return self._requests.refusal() if has_id else None
 
     def foreseen_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """As `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
@@ -195,46 +197,50 @@ class Budget:
     def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
         """Remember the outcome of an admitted change, unless the last reserve is used up."""
         requests, limit = self._requests, self.limit
+        before_bytes = requests.footprint_bytes
         if limit is None:
             requests.remember(request_id, command, outcome, now)
         elif type(command) is PushTasks:
-            before_bytes = requests.footprint_bytes
             requests.remember(request_id, command, without_payloads(outcome), now)
-            self.spare_bytes -= max(0, requests.footprint_bytes - before_bytes)
         elif _must_be_remembered(command, outcome) or self.used_bytes < _last_ceiling(limit):
             requests.remember(request_id, command, outcome, now)
+        if requests.footprint_bytes > before_bytes:
+            self.spare_bytes -= requests.footprint_bytes - before_bytes
 
-    def _refusal_of_push(
-        self, push: PushTasks, limit: StateLimit, has_id: bool, now: int
-    ) -> Refusal | None:
-        room_bytes = limit.limit_bytes - self.used_bytes
-        growth_bytes = self._queue.growth_bytes(push.tasks, now)
-        if has_id:
-            growth_bytes += footprint.of_pushed_outcome(push.tasks)
-        self.was_full = growth_bytes > max(0, room_bytes)
-        self.spare_bytes = max(0, room_bytes - growth_bytes)
-        return self._full(limit) if self.was_full else None
-
-    def _refusal_of_other(
+    def _exact_refusal(
         self, command: Command, limit: StateLimit, has_id: bool, now: int
     ) -> Refusal | None:
-        growth_bytes = self._growth_bytes(command, has_id, now)
-        if growth_bytes <= 0:
+        used_bytes = self.used_bytes
+        growth_bytes = max(0, self._growth_bytes(command, has_id, now))
+        is_begun = type(command) in _BEGUN_WORK
+        ceiling_bytes = _work_ceiling(limit) if is_begun else limit.limit_bytes
+        fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
+        if type(command) is PushTasks:
+            self.was_full = not fits
+        if is_begun or type(command) is PushTasks:  # others may add more than is reckoned here
+            self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
+        if fits:
             return None
-        if type(command) not in _BEGUN_WORK:
-            return self._full(limit) if self.used_bytes + growth_bytes > limit.limit_bytes else None
-        if self.used_bytes + growth_bytes > _work_ceiling(limit):
-            return self._full(limit, ", and the reserve for claims, results and errors is used up")
-        return None
+        more = ", and the reserve for claims, results and errors is used up" if is_begun else ""
+        usage = self.usage()
+        return Refusal(
+            "overloaded",
+            f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
+            f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
+            "Finished tasks count until task_retention ends, and request ids for an hour.",
+        )
 
     def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
-        """What a change other than a push adds. The outcome of a request id repeats its texts."""
+        """What a change adds. The outcome of a request id repeats its texts."""
         id_bytes, copies = (_ANSWER_BYTES, 2) if has_id else (0, 1)
         if type(command) is commands.AckTask:
             result_bytes = copies * footprint.weighted(len(command.result))
             return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
         if type(command) is commands.FailTask:
             return id_bytes + copies * footprint.weighted(footprint.of_text(command.error))
+        if type(command) is PushTasks:
+            id_bytes = footprint.of_pushed_outcome(command.tasks) if has_id else 0
+            return id_bytes + self._queue.growth_bytes(command.tasks, now)
         if type(command) is commands.OpenSession:
             return id_bytes + copies * footprint.of_session(command)
         if type(command) is commands.UpdateSession:
@@ -245,15 +251,6 @@ class Budget:
         if type(command) is commands.RetryTask or type(command) is commands.SweepTasks:
             return id_bytes + footprint.UNFINISHED_BYTES
         return id_bytes
-
-    def _full(self, limit: StateLimit, more: str = "") -> Refusal:
-        usage = self.usage()
-        return Refusal(
-            "overloaded",
-            f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
-            f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
-            "Finished tasks count until task_retention ends, and request ids for an hour.",
-        )
 
 
 def _is_essential(command: Command) -> bool:

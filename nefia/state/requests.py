@@ -163,9 +163,10 @@ class Requests:
     def _count(self, request: Request) -> None:
         self.size_bytes += request.size_bytes
         self.footprint_bytes += footprint.of_outcome(request.outcome)
-        references = self._references
-        for task in _sharing(request):
-            references[task.number] = references.get(task.number, 0) + 1
+        if type(request.outcome) is TasksOutcome:
+            for task in request.outcome.tasks:
+                if task.payload != AS_PUSHED:
+                    self._references[task.number] = self._references.get(task.number, 0) + 1
 
     def _forget(self, number: int) -> int:
         """The bytes that it took."""
@@ -195,6 +196,8 @@ def without_payloads(outcome: Outcome) -> Outcome:
     """The outcome of a push, without the payloads that the push has brought."""
     if type(outcome) is not TasksOutcome:
         return outcome
+    if outcome.changed == (True,):  # the common case, in a third of the time
+        return TasksOutcome((replace(outcome.tasks[0], payload=AS_PUSHED),), outcome.changed)
     pushed = zip(outcome.tasks, outcome.changed, strict=True)
     tasks = [replace(task, payload=AS_PUSHED) if added else task for task, added in pushed]
     return TasksOutcome(tuple(tasks), outcome.changed)

@@ -202,8 +202,11 @@ class TaskIndex:
         """Tasks as `_enter` takes them, many at once. Those that wait for a turn do so already."""
         self.content_bytes += footprint.of_content(tasks)
         groups: dict[Group, int] = {}
+        ready_ms = self.ready_before[0]
         for task in tasks:
-            number, place = task.number, self.place_of(task)
+            number, place = task.number, _PLACE[task.state]
+            if place == READY and task.run_at_ms >= ready_ms:  # all earlier ones are ready
+                place = self.place_of(task)
             group = task.queue, task.host, place, task.priority, number >> BLOCK_SHIFT
             groups[group] = groups.get(group, 0) | BITS[number & BLOCK_MASK]
             if place != READY:
@@ -225,8 +228,12 @@ class TaskIndex:
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
         line = -task.priority, task.queue
         for shelf in shelves:
-            shelf.remove(old, line, block, bit)
-            shelf.add(new, line, block, bit)
+            if READY in (old, new):
+                shelf.remove(old, line, block, bit)
+                shelf.add(new, line, block, bit)
+            else:  # the same in fewer steps, for every ack
+                shelf.places[old].remove(block, bit)
+                shelf.places[new].add(block, bit)
 
     def _wait(self, task: Task, place: int, shelves: tuple[Shelf, ...]) -> None:
         line, turn = self._waiting(task, place)
@@ -395,6 +402,8 @@ def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
 
     As `rotation` counts up, each queue that has such a task has its turn, once for each of `among`.
     """
+    if len(among) == 1 and len(among[0].by_line) == 1:  # one queue and priority, as is common
+        return among[0].all.first()
     orders = [lines.order for lines in among if lines.by_line]
     if not orders:
         return None
