@@ -67,6 +67,22 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its data."
           action: Make room. Without it the node cannot take part.
 
+      - alert: NefiaStateNearlyFull
+        expr: max by (job) (nefia_state_used_ratio) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The state of {{ $labels.job }} is {{ $value | humanizePercentage }} full; new work is refused at 100%.
+          action: Run `nefia cluster status` for what fills it. Remove tasks, shorten task_retention or raise state_limit.
+
+      - alert: NefiaMemberTooSmall
+        expr: nefia_memory_usable_bytes < 134217728 + 2 * nefia_state_limit_bytes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of memory, too little for a full state."
+          action: Give it more memory, or lower state_limit on all nodes.
+
       - alert: NefiaDiskHangs
         expr: nefia_log_write_age_seconds > 1
         for: 10s

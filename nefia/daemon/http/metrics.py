@@ -147,10 +147,22 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
         "Connections to the Raft port that were cut for what came over them.",
         status["garbage"]["connections"],
     )
+    yield from _state_size(status["state_size"])
     yield from _timing(status)
     yield from _peers(status["evidence"]["peers"])
     yield from _services(status["services"])
     yield from _tunnels(status["services"])
+
+
+def _state_size(size: Mapping[str, Any] | None) -> Iterator[Metric]:
+    for name, key, doc in (
+        ("state_used_bytes", "used_bytes", "What the state counts against its limit."),
+        ("state_limit_bytes", "limit_bytes", "The state_limit in force."),
+        ("state_used_ratio", "ratio", "How full the state is; new work is refused at 1."),
+        ("memory_usable_bytes", "memory_bytes", "The memory that this daemon may use."),
+    ):
+        if size is not None and size[key] is not None:
+            yield _gauge(name, doc, size[key])
 
 
 def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
