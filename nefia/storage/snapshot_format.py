@@ -19,9 +19,9 @@ from typing import Any, BinaryIO, TypeAlias
 import zstandard
 from attrs import frozen
 
-from nefia.base.errors import DataDamaged, NewerFormat, NotFound
+from nefia.base.errors import DataDamaged, InvalidArgument, NewerFormat, NotFound, TooLarge
 from nefia.raft.entries import SnapshotMeta
-from nefia.state.records import KINDS, Record
+from nefia.state.records import KINDS, Record, Request, TunnelOutcome, TunnelPeer
 from nefia.state.wire import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
 
 SNAPSHOT_FORMAT = 2
@@ -42,6 +42,9 @@ FORMAT_1_KINDS = frozenset(
 """Format 2 adds the records of feature level 3. A snapshot without them is written as format 1, so
 that the previous release can read it. That release refuses format 2 as newer, whereas it would take
 an unknown record for corruption."""
+LEVEL_3_VALUES = "level_3_values"
+"""A kind without records. It marks a snapshot as format 2 if a record of a kind of format 1 has a
+value that only feature level 3 allows."""
 
 CHUNK_BYTES = 128 * 1024
 """A chunk is full with so many bytes of records, or one record more."""
@@ -124,6 +127,18 @@ def encode_record(record: Record) -> bytes:
 
 def kind_of(record: Record) -> str:
     return _NAMES[type(record)]
+
+
+def _has_level_3_values(record: Record) -> bool:
+    peer: object = record
+    if type(record) is Request and type(record.outcome) is TunnelOutcome:
+        peer = record.outcome.peer
+    if type(peer) is TunnelPeer:
+        try:
+            peer.check(level=2)
+        except (InvalidArgument, TooLarge):
+            return True
+    return False
 
 
 def seal_chunk(number: int, records: bytes) -> bytes:
@@ -268,6 +283,7 @@ class Encoder:
         self._records = iter(records)
         self._counts = dict.fromkeys(KINDS, 0)
         self._bytes = dict.fromkeys(KINDS, 0)
+        self._is_marked = False
 
     def next_chunk(self) -> bytes:
         """The encoded records of one chunk; empty when there are no more. Some 0.5 ms."""
@@ -278,6 +294,8 @@ class Encoder:
             parts.append(part)
             self._counts[kind] += 1
             self._bytes[kind] += len(part)
+            if kind in ("tunnel_peer", "request") and _has_level_3_values(record):
+                self._is_marked = True
             size_bytes += len(part)
             if size_bytes >= CHUNK_BYTES:
                 break
@@ -286,7 +304,8 @@ class Encoder:
     @property
     def kinds(self) -> tuple[KindSize, ...]:
         """Of what has been given out."""
-        return tuple([KindSize(k, n, self._bytes[k]) for k, n in self._counts.items() if n])
+        kinds = [KindSize(k, n, self._bytes[k]) for k, n in self._counts.items() if n]
+        return (*kinds, KindSize(LEVEL_3_VALUES, 0, 0)) if self._is_marked else tuple(kinds)
 
 
 class Sealer:

@@ -2,6 +2,8 @@
 
 import pytest
 
+from nefia import __version__
+from nefia.base.build import build_id
 from nefia.state.wire import FEATURES
 from tests.end_to_end.cluster import all_tasks
 from tests.releases import RELEASES, data
@@ -22,6 +24,8 @@ def start_and_check(cluster, expected, *, keeps_tail):
     leader = cluster.wait_healthy()
     until(lambda: leader.status()["feature_level"] == FEATURES, "today's feature level")
     cluster.wait_equal()
+    members = leader.call("members")["members"]
+    assert {(each["version"], each["build"]) for each in members} == {(__version__, build_id())}
     for daemon in cluster.daemons:
         data.check_listings(daemon, expected)
     tail = [(task["queue"], task["state"]) for task in all_tasks(leader)[len(expected["tasks"]) :]]

@@ -38,6 +38,13 @@ def test_entries_make_the_state_that_they_made_in_their_release(release):
     assert data.check_stories(stories(release), data.batch_byte(release)) == 36
 
 
+def test_later_bounds_in_bytes_do_not_apply_to_format_3_entries(monkeypatch):
+    monkeypatch.setattr("nefia.state.queue.MAX_GROWN_TASKS_BYTES", 0)
+    monkeypatch.setattr("nefia.state.sessions.MAX_SESSIONS_BYTES", 0)
+    monkeypatch.setattr("nefia.state.requests.MAX_REQUESTS_BYTES", 0)
+    assert data.check_stories(stories("e82f0cb"), wire.FORMAT3_BATCH_BYTE) == 36
+
+
 def test_todays_rules_would_make_another_state_of_format_3_entries():
     with pytest.raises(AssertionError, match="after entry"):
         data.check_stories(stories("e82f0cb"), wire.BATCH_BYTE)

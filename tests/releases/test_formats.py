@@ -32,8 +32,35 @@ def test_the_previous_release_reads_a_snapshot_or_calls_it_newer(kind, monkeypat
             snapshot_format.read_metadata(BytesIO(metadata), "file")
 
 
+def peer(name="laptop", **terms):
+    return records.TunnelPeer("wg0", name, "A" * 43 + "=", ("10.8.0.2/32",), **terms)
+
+
+def request(peer):
+    return records.Request("id", b"", 0, records.TunnelOutcome(peer, True))
+
+
+@pytest.mark.parametrize(
+    ("record", "expected"),
+    [
+        (peer(), 1),
+        (request(peer()), 1),
+        (peer("Jürgen"), 2),
+        (peer(keepalive_seconds=25), 2),
+        (request(peer("Jürgen")), 2),
+    ],
+)
+def test_a_value_that_the_previous_release_would_call_corrupt_makes_format_2(record, expected):
+    written = [(snapshot_format.kind_of(record), record)]
+    encoder, sealer = snapshot_format.Encoder(written), snapshot_format.Sealer()
+    chunk = sealer.seal(encoder.next_chunk())
+    info = sealer.info(described(9), encoder.kinds)
+    assert info.format == expected
+    assert list(snapshot_format.read_records(BytesIO(chunk), info, "file")) == written
+
+
 def test_a_request_record_holds_only_outcomes_of_format_1():
-    """Only the kinds of its records decide a snapshot's format, so a new outcome needs a kind."""
+    """A new outcome has to make its snapshot format 2: see `LEVEL_3_VALUES`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
     assert tags == {1, 2, 3, 4, 5, 6, 10}
 
