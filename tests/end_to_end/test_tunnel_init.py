@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
+from contextlib import suppress
 
 import pytest
+from ruamel.yaml import YAML
 
 from nefia.tls.tunnel_keys import new_preshared_key
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.tunnel_peers import reaches
 from tests.end_to_end.tunnels import FLOATING, Network, needs_wireguard
+from tests.hosts import Host
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
@@ -73,3 +78,28 @@ def test_a_gateway_from_nothing(tmp_path):
             assert daemon.stop() == 0
         assert hub.run(*FORWARDING).split() == ["0", "0"]
         assert hub.run("nft", "list", "ruleset") == ""
+
+
+@needs_wireguard
+def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
+    """Daemon and guard are killed, and nefia.yaml loses the tunnel before they come back."""
+    with Host() as host:
+        daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=host.prefix)
+        host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
+        where = ("--endpoint", "192.0.2.10:51820", "--directory", str(tmp_path))
+        host.run(*daemon.argv("tunnel", "init", "--nat", *where))
+        with Cluster([daemon]).form():
+            until(lambda: daemon.status()["services"][0]["state"] == "running", "the hub runs")
+            for number in (signal.SIGSTOP, signal.SIGKILL):
+                for pid in set(host.processes()) - {host.pid}:
+                    with suppress(ProcessLookupError):
+                        os.kill(pid, number)
+            daemon.kill()
+            assert "masquerade" in host.run("nft", "list", "ruleset")
+            values = YAML(typ="safe").load(daemon.config)
+            values["services"] = [{"name": "other", "kind": "hook"}]
+            daemon.config.write_text(json.dumps(values))
+            daemon.start()
+            until(lambda: host.run("nft", "list", "ruleset") == "", "PostDown has run")
+            assert host.run(*FORWARDING).split()[0] == "0"
+            daemon.stop()

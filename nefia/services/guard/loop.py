@@ -18,7 +18,7 @@ from typing import Any, assert_never
 from nefia.base.errors import NefiaError
 from nefia.base.pledge import SECRET_BYTES
 from nefia.config import ServiceConfig
-from nefia.services.guard import sandbox
+from nefia.services.guard import sandbox, wireguard
 from nefia.services.guard.children import CLOSED, Child, Children
 from nefia.services.guard.herald import Herald, has_ended, process_behind
 from nefia.services.guard.ipc import (
@@ -291,7 +291,7 @@ class GuardLoop:
         self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start] = ()
     ) -> None:
         plans: dict[str, Plan] = {}
-        for config in services:
+        for config in (*services, *wireguard.abandoned(services)):
             try:
                 plans[config.name] = with_env(cleaning_of(config), config)
             except OSError as error:

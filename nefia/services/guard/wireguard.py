@@ -12,10 +12,11 @@ the guard does not wait for a disk there.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -72,20 +73,46 @@ def removal_of(config: WireguardConfig) -> Plan:
     return Plan(leftovers=_Leftovers(config), fence=link.delete, is_present=link.is_present)
 
 
+def abandoned(services: Iterable[object]) -> Iterator[WireguardConfig]:
+    """The tunnels that a dead guard has left, and that are not among `services` any more."""
+    known = {each.interface for each in services if isinstance(each, WireguardConfig)}
+    with suppress(OSError):  # Without the right to read the directory there are none.
+        for script in RECORDS.glob(f"{_prefix()}*.sh"):
+            interface = script.stem.removeprefix(_prefix())
+            if interface not in known and not _is_locked(script):
+                yield WireguardConfig(name=f"link {interface}", config=Path(f"{interface}.conf"))
+
+
+def _is_locked(path: Path) -> bool:
+    with suppress(BlockingIOError), path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return False
+    return True
+
+
+def _prefix() -> str:
+    """Nodes in several network namespaces may share /run."""
+    return f"{os.stat('/proc/self/ns/net').st_ino}-"
+
+
 class _Record:
-    """The files about a tunnel, from its start until its PostDown has run."""
+    """The files about a tunnel, from its start until its PostDown has run.
+
+    The guard locks the script, so that another guard on this machine leaves the tunnel alone.
+    """
 
     def __init__(self, interface: str) -> None:
-        # Several nodes on one machine share /run, but each has a network namespace of its own.
-        namespace = os.stat("/proc/self/ns/net").st_ino
         self._interface = interface
-        self.script = RECORDS / f"{namespace}-{interface}.sh"
+        self._lock: int | None = None
+        self.script = RECORDS / f"{_prefix()}{interface}.sh"
         self.index = Path(f"{self.script}.index")
         self.port = Path(f"{self.script}.port")
 
     def write(self, script: str) -> None:
         RECORDS.mkdir(mode=0o700, exist_ok=True)
         self.remove()
+        self._lock = os.open(self.script, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         self.script.write_text(script, encoding="utf-8")
 
     def run(self, stage: str, *, may_fail: bool) -> Run:
@@ -95,6 +122,16 @@ class _Record:
     def remove(self) -> None:
         for path in (self.port, self.index, self.script):
             path.unlink(missing_ok=True)
+        self._unlock()
+
+    def _unlock(self) -> None:
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def __del__(self) -> None:
+        # A clean-up that takes too long is dropped before its last step.
+        self._unlock()
 
 
 def _number_in(path: Path) -> int | None:
