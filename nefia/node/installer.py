@@ -21,6 +21,7 @@ from nefia.base.errors import (
     NotLeader,
     OtherCluster,
     OtherMachine,
+    OutOfResources,
     Undecodable,
 )
 from nefia.net.surroundings import Inlet
@@ -122,6 +123,9 @@ class Installer:
             machine = await snapshots.restore(info, self._build)
         except DataDamaged:
             await snapshots.set_aside(info)
+            raise
+        except OutOfResources:
+            await snapshots.prune(self._retain + 1)  # The leader keeps offering newer ones.
             raise
         except (Undecodable, OtherMachine, MachineFailed) as error:
             _log.error("snapshot_not_installed", snapshot=info.id, error=error.message)

@@ -333,7 +333,9 @@ class Raft:
 
     def learn_committed(self, now: float, index: int, term: int) -> None:
         """A member has compacted its log up to this entry, so the entry is committed."""
-        if self._observe(now) and not self.leader and self.log.term_at(index) == term:
+        if not self._observe(now) or self.election.hears_leader:
+            return  # A leader says what is committed.
+        if self.log.term_at(index) == term:
             self.advance_commit(index)
 
     def connected(self, now: float, node_id: str) -> None:

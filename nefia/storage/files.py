@@ -137,7 +137,7 @@ def read_past_cache(path: Path) -> Iterator[bytes]:
 
 
 def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
-    """How many bytes there were. Bad sectors are local: a wholly unreadable part raises EIO."""
+    """How many bytes there were. Bad sectors are local: a wholly unreadable part raises Lost."""
     with suppress(Lost):
         return read_surely(partial(os.preadv, fd, [buffer], offset), directory)
     count = min(PART_BYTES, os.fstat(fd).st_size - offset)
@@ -150,7 +150,7 @@ def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
             page[:] = UNREADABLE
             lost_bytes += mmap.PAGESIZE
     if lost_bytes == PART_BYTES:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
+        raise Lost(errno.EIO, os.strerror(errno.EIO))
     return count
 
 

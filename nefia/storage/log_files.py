@@ -415,7 +415,7 @@ class LogFiles:
             return ()
         # Without a known entry to lead to, an older log could bring back replaced entries.
         for path in set_aside.damaged_logs(self._path)[: None if gap else 1]:
-            with suppress(OSError):  # It was set aside because it may be unreadable.
+            with suppress(files.Lost):  # It was set aside because it may be unreadable.
                 reader, runs = replay_set_aside(path, self.identity)
                 if spans := runs.continuation(log, gap.behind if gap else None):
                     return tuple(reader.entries(spans))

@@ -55,7 +55,6 @@ hold up those of the log, which share the disk."""
 READ_BUFFER_BYTES = 1024 * 1024
 
 _ID = re.compile(r"[0-9]+-[0-9]+")
-_SET_ASIDE = re.compile(rf"({DAMAGED_PREFIX}|{files.DISCARDED_PREFIX})[0-9]+-([0-9]+)")
 _log = structlog.get_logger("nefia.storage")
 
 T = TypeVar("T")
@@ -166,9 +165,8 @@ class SnapshotDirectory:
             files.remove(old)
             files.rename(self.place_of(info), old)  # so that no half of it is ever found
             files.remove(old)
-        matches = filter(None, [_SET_ASIDE.fullmatch(each.name) for each in self._path.iterdir()])
-        for match in sorted(matches, key=lambda each: -int(each[2]))[MAX_SET_ASIDE:]:
-            files.remove(self._path / match[0])
+        self._prune_aside(DAMAGED_PREFIX)
+        self._prune_aside(files.DISCARDED_PREFIX)
 
     # Those that count no more.
 
@@ -180,6 +178,17 @@ class SnapshotDirectory:
         if self._forget(info):
             kept = self._rename_aside(self.place_of(info), files.DISCARDED_PREFIX)
             _log.warning("snapshot_discarded", snapshot=info.id, kept_as=str(kept))
+            self._prune_aside(files.DISCARDED_PREFIX)
+
+    def _named_with(self, prefix: str) -> list[Path]:
+        """The directories that are named by `prefix` and an id, the newest first."""
+        named = [each for each in self._path.iterdir() if each.name.startswith(prefix)]
+        named = [each for each in named if _ID.fullmatch(each.name.removeprefix(prefix))]
+        return sorted(named, key=lambda each: -int(each.name.rpartition("-")[2]))
+
+    def _prune_aside(self, prefix: str) -> None:
+        for path in self._named_with(prefix)[MAX_SET_ASIDE:]:
+            files.remove(path)
 
     def _forget(self, info: SnapshotInfo) -> bool:
         """False if it was no longer there."""
@@ -199,13 +208,11 @@ class SnapshotDirectory:
     def sound_among(self, prefix: str) -> list[SnapshotInfo]:
         """Those that count no more, are named with `prefix`, and match their checksums."""
         sound = []
-        for path in sorted(self._path.iterdir()):
+        for path in self._named_with(prefix):
             snapshot_id = path.name.removeprefix(prefix)
-            if not (path.name.startswith(prefix) and _ID.fullmatch(snapshot_id)):
-                continue
             if any(each.id == snapshot_id for each in self.found):
                 continue
-            with suppress(FileNotFoundError, errors.DataDamaged):
+            with suppress(FileNotFoundError, files.Lost, errors.DataDamaged):
                 info = self._described_in(path)
                 if info.id == snapshot_id and _is_whole(path / DATA_FILE, info):
                     sound.append(info)

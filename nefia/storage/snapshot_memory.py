@@ -6,7 +6,7 @@ from io import BytesIO
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
-from nefia.base.errors import DataDamaged
+from nefia.base.errors import DataDamaged, out_of_memory
 from nefia.storage.files import undecodable
 from nefia.storage.snapshot_format import (
     Described,
@@ -81,6 +81,8 @@ class MemorySnapshots:
         data, where = self._data(info), f"the snapshot {info.id}"
         try:
             return build(read_records(BytesIO(data), info, where))
+        except MemoryError:
+            raise out_of_memory() from None
         except DataDamaged as error:
             if is_sound(info, data):
                 raise undecodable(where, error.message) from error

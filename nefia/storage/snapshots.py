@@ -87,7 +87,10 @@ class SnapshotStore(Protocol):
         ...
 
     async def discard(self, info: SnapshotInfo) -> None:
-        """As `set_aside`, for one whose checksum holds. Only `recover` uses it again."""
+        """As `set_aside`, for one whose checksum holds. Only `recover` uses it again.
+
+        The newest `MAX_SET_ASIDE` are kept.
+        """
         ...
 
     async def reinstate(self) -> bool:
@@ -95,7 +98,7 @@ class SnapshotStore(Protocol):
         ...
 
     async def prune(self, retain: int) -> None:
-        """Keep the newest `retain`, and the newest `MAX_SET_ASIDE` of those that count no more.
+        """Keep the newest `retain`, and the newest `MAX_SET_ASIDE` of those set aside.
 
         It is called only when a new snapshot is durable.
         """

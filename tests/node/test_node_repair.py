@@ -9,11 +9,12 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations, explain
-from nefia.base.errors import ChangeInProgress, DiskFailed
+from nefia.base.errors import ChangeInProgress, DiskFailed, OutOfResources
 from nefia.node.settings import SnapshotSettings
 from nefia.node.snapshot_repair import SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
+from nefia.state.wire import RECORDS
 from tests.node.cluster import Cluster
 from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations
@@ -212,9 +213,31 @@ async def test_a_start_without_memory_changes_nothing(nursery: trio.Nursery) -> 
     await stop_all(cluster)
     disk = cluster.disks["n1"]
     before = held(cluster, "n1"), [*disk.entries], disk.hard_state
-    with failing_allocations(lambda: True), pytest.raises(MemoryError):
+    with failing_allocations(lambda: True), pytest.raises(OutOfResources):
         await cluster.start("n1")
     assert (held(cluster, "n1"), disk.entries, disk.hard_state) == before
+
+
+@pytest.mark.parametrize("error", [MemoryError, KeyError])
+async def test_a_received_snapshot_that_does_not_load_costs_nothing(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
+) -> None:
+    cluster = await formed(nursery)
+    cluster.crash("n3")
+    await fill(cluster, 5, seed=2)
+    await compact(cluster, "n1", "n2")
+    before = held(cluster, "n1"), [*cluster.disks["n3"].entries]
+
+    def fail(_: object) -> None:
+        raise error
+
+    with monkeypatch.context() as patched:
+        patched.setattr(RECORDS, "_parse_all", fail)
+        await cluster.start("n3")
+        await trio.sleep(3)
+        assert (held(cluster, "n1"), cluster.disks["n3"].entries) == before
+    await repaired(cluster, 15, *ALL)
+    assert not cluster.failures
 
 
 async def test_a_snapshot_that_runs_out_of_memory_costs_only_itself(

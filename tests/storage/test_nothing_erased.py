@@ -141,6 +141,17 @@ async def test_a_snapshot_that_cannot_be_read_for_a_while_stays_in_place(
     await store.close()
 
 
+async def test_a_snapshot_with_a_large_unreadable_part_does_not_stop_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await open_store(await node(tmp_path, 20), "node-1")
+    monkeypatch.setattr(snapshot_files, "read_records", raising(OSError(errno.EIO, "no")))
+    monkeypatch.setattr(snapshot_files, "_is_whole", raising(files.Lost(errno.EIO, "no")))
+    _, log, machine = await restore(store, Random(1))
+    await store.close()
+    assert (machine.applied_index, log.last_index) == (0, LAST)
+
+
 async def test_corrupt_snapshots_are_kept_until_a_sound_one_is_durable(tmp_path: Path) -> None:
     data_dir = await node(tmp_path, 18, 19, 20)
     for path in (data_dir / "snapshots").iterdir():

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import multiprocessing
 import os
 import runpy
 import shutil
@@ -196,6 +197,20 @@ def two_corrupt_snapshots(directory: Path, of: type[Daemon] = Daemon) -> None:
         print(f"all {len(acknowledged)} tasks on all nodes after {time.monotonic() - began:.1f} s")
 
 
+def zero_sector(segment: Path, offset: int) -> None:
+    """If that would look like a last write that never happened, flip a bit there instead.
+
+    No node can detect such a loss in the 0.1 s after the write (docs/guarantees.md).
+    """
+    before, sound = LogFiles(segment.parent).load(0), segment.read_bytes()
+    with segment.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes(SECTOR_BYTES), offset - offset % SECTOR_BYTES)
+    after = LogFiles(segment.parent).load(0)
+    if after.damage == before.damage and after.last_index < before.last_index:
+        segment.write_bytes(sound)
+        flip_bit(segment, offset)
+
+
 def corrupt(daemon: Daemon, random: Random) -> str:
     """Corrupt one or two things in the directory of a stopped node. Returns which."""
     log = data_dir(daemon) / DIRECTORY
@@ -209,8 +224,7 @@ def corrupt(daemon: Daemon, random: Random) -> str:
         if kind == "entry":
             flip_bit(segment, offset)
         elif kind == "sector":
-            with segment.open("r+b") as file:
-                os.pwrite(file.fileno(), bytes(SECTOR_BYTES), offset - offset % SECTOR_BYTES)
+            zero_sector(segment, offset)
         elif kind == "state":
             for path in log.glob("state.?"):
                 flip_bit(path, 40)
@@ -236,8 +250,8 @@ def surviving(cluster: Cluster, last_index: int) -> set[int]:
     return {index for index in held if index <= last_index}
 
 
-def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> tuple[str, str]:
-    """One double corruption. Returns what was done and how it ended."""
+def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str:
+    """One double corruption. Prints what was done, and returns how it ended."""
     for _ in range(random.randint(2, 4)):
         acknowledged |= push(cluster, random.randint(1, 12))
         for daemon in cluster.running:
@@ -253,13 +267,14 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> tup
     last_index = sorted(LogFiles(log).load(0).last_index for log in logs)[1]
     victims = random.sample(cluster.daemons, 2)
     what = ", ".join(f"{each.node_id}: {corrupt(each, random)}" for each in victims)
+    print(f"{data_dir(victims[0]).parents[1]}: {what}", flush=True)
     survivors = surviving(cluster, last_index)
     forgotten = sum(isinstance(LogFiles(log).damage, Forgotten) for log in logs)
     for daemon in cluster.daemons:
         daemon.start()
     if len(survivors) == last_index and forgotten < 2:
         require_all(cluster, acknowledged)
-        return what, "repaired"
+        return "repaired"
 
     def points_to_recover() -> bool:
         statuses = [daemon.ask("status") for daemon in victims]
@@ -269,15 +284,16 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> tup
     until(lambda: is_repaired(cluster) or points_to_recover(), "why points to recover", pause=0.3)
     if is_repaired(cluster):  # The files that were set aside had the rest.
         require_all(cluster, acknowledged)
-        return what, "repaired"
+        return "repaired"
     for daemon in cluster.daemons:
         daemon.kill()
     assert survivors <= surviving(cluster, last_index), "a last copy was deleted"
-    return what, "two nodes forgot their log's end" if forgotten > 1 else "an entry is on no disk"
+    return "two nodes forgot their log's end" if forgotten > 1 else "an entry is on no disk"
 
 
 def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
     random, ends = Random(seed), Counter[str]()
+    directory /= str(seed)
     while ends.total() < count:
         raft = {
             "trailing_logs": random.choice([1, 8, 40]),
@@ -288,13 +304,17 @@ def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
             form(cluster)
             acknowledged: set[str] = set()
             for _ in range(min(ROUNDS_PER_CLUSTER, count - ends.total())):
-                what, end = corrupt_two(cluster, random, acknowledged)
+                end = corrupt_two(cluster, random, acknowledged)
                 ends[end] += 1
-                print(f"{ends.total()}: {what}: {end}", flush=True)
+                print(f"{end} ({ends.total()})", flush=True)
                 if end != "repaired":
                     break
         shutil.rmtree(place)
     return ends
+
+
+def _quiet() -> None:
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
 
 
 def main() -> int:
@@ -302,8 +322,8 @@ def main() -> int:
     parser.add_argument("trial", choices=("memory", "snapshots", "double"))
     parser.add_argument("--count", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--jobs", type=int, default=1, help="clusters at a time")
     options = parser.parse_args()
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
     directory = Path(tempfile.mkdtemp(prefix="nefia-corruption-"))
     print(f"in {directory}, which is kept if the trial fails")
     if options.trial == "memory":
@@ -311,7 +331,12 @@ def main() -> int:
     elif options.trial == "snapshots":
         two_corrupt_snapshots(directory)
     else:
-        print(dict(double_corruptions(directory, options.count, options.seed)))
+        shares = [
+            (directory, len(range(job, options.count, options.jobs)), options.seed + job)
+            for job in range(options.jobs)
+        ]
+        with multiprocessing.get_context("spawn").Pool(options.jobs, _quiet) as pool:
+            print(dict(sum(pool.starmap(double_corruptions, shares), Counter())))
     shutil.rmtree(directory)
     return 0
 
