@@ -23,6 +23,7 @@ from nefia.base.errors import (
     NefiaError,
     NoDaemon,
     NotInitialized,
+    out_of_memory,
 )
 from nefia.base.text import parse_duration
 from nefia.cli import output
@@ -223,6 +224,9 @@ class Root(Group):
         except NefiaError as error:
             output.show_error(error)
             code = error.exit_code
+        except MemoryError:
+            output.show_error(failure := out_of_memory())
+            code = failure.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
             output.note(error.format_message())
             code = error.exit_code
