@@ -17,6 +17,7 @@ SYSTEM_UNITS = Path("/lib/systemd/system")
 BOOT = """
 echo $$ > "$1/cgroup.procs"
 exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -c '
+    umount --recursive /sys/fs/cgroup
     mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec env -i PATH="$PATH" container=nefia \\
         SYSTEMD_UNIT_PATH="$0" /lib/systemd/systemd --log-target=null --show-status=no' "$2"
 """

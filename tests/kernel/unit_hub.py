@@ -16,6 +16,7 @@ from tests.end_to_end.systemd import BOOT, BUS, SYSTEM_UNITS, TARGETS, only_chil
 from tests.end_to_end.vpn import Hub
 from tests.end_to_end.vpn_network import shell
 from tests.hosts import Host
+from tests.processes import lives
 from tests.waiting import IN_GUEST, until
 
 DAEMON, GUARD = "nefia.service", "nefia-guard.service"
@@ -33,14 +34,21 @@ class UnitHub(Hub):
             "mkdir -p /etc/nefia /var/lib/nefia",
             "mount -t tmpfs -o mode=755 tmpfs /etc/nefia",
             f"cp {self.config} /etc/nefia/nefia.yaml",
+            "mount -t tmpfs -o mode=755 tmpfs /etc/systemd/system",
             f"mount --bind {self.state_dir} /var/lib/nefia",
         )
         group = Path(tempfile.mkdtemp(prefix=f"{self.node_id}-", dir=own_group()))
         stack.callback(end_group, group)
-        booting = host.keep("sh", "-c", BOOT, "sh", str(group), str(self._write_units()))
+        units = self._write_units()
+        booting = host.keep("sh", "-c", BOOT, "sh", str(group), str(units), output=units / "log")
         enter = ("--net", "--mount", "--pid", "--cgroup")
         self.prefix = ("nsenter", f"--target={only_child(booting)}", *enter)
-        until(lambda: self._ask_systemd("start", *BUS).returncode == 0, "systemd has booted")
+
+        def has_booted() -> bool:
+            assert lives(booting), (units / "log").read_text()
+            return self._ask_systemd("start", *BUS).returncode == 0
+
+        until(has_booted, "systemd has booted")
 
     def _write_units(self) -> Path:
         units = Path(tempfile.mkdtemp(prefix="units-", dir=self.config.parent))
