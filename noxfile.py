@@ -96,20 +96,27 @@ def handovers(session: nox.Session) -> None:
 
 
 PROOFS = {
-    "damage": "disasters damage --count 100",
-    "power": "disasters kill --count 100",
-    "crowd": "crowd",
-    "peers": "tunnel_peers",
-    "work": "work_trials",
-    "fast": "handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
-    "siege": "siege",
-    "alerts": "webhooks outage --seconds 600",
-    "heard": "webhooks failovers --rounds 10",
-    "flows": "flows_table --sites nefia nefia-tunnel",
-    "fitness": "fitness_trials --count 20 clients frozen one drain newest preferred",
-    "damping": "fitness_trials kills flapping",
+    "damage": "end_to_end.disasters damage --count 100",
+    "power": "end_to_end.disasters kill --count 100",
+    "crowd": "end_to_end.crowd",
+    "peers": "end_to_end.tunnel_peers",
+    "work": "end_to_end.work_trials",
+    "fast": "end_to_end.handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
+    "siege": "end_to_end.siege",
+    "alerts": "end_to_end.webhooks outage --seconds 600",
+    "heard": "end_to_end.webhooks failovers --rounds 10",
+    "flows": "end_to_end.flows_table --sites nefia nefia-tunnel",
+    "fitness": "end_to_end.fitness_trials --count 20 clients frozen one drain newest preferred",
+    "damping": "end_to_end.fitness_trials kills flapping",
+    "idle": "trials.idle_clients",
+    "addresses": "trials.virtual_ips frozen flushed many services",
+    "units": "trials.units",
+    "i386": "trials.i386",
+    "double": "trials.corruption double --count 200",
+    "snapshots": "trials.corruption snapshots",
+    "allocation": "trials.corruption memory",
 }
-"""What takes minutes on real processes: a module of tests/end_to_end, with its arguments."""
+"""What takes minutes on real processes: a module below tests/, with its arguments."""
 
 
 @nox.session
@@ -120,7 +127,7 @@ def proofs(session: nox.Session) -> None:
     install(session, "test")
     for name in session.posargs or PROOFS:
         module, *arguments = PROOFS[name].split()
-        session.run("python", "-m", f"tests.end_to_end.{module}", *arguments)
+        session.run("python", "-m", f"tests.{module}", *arguments)
 
 
 @nox.session

@@ -340,7 +340,7 @@ def _has_interface(name: str) -> bool:
 
 
 def _check(setup: Setup, config: Path) -> None:
-    """Say what this machine still lacks, such as wg-quick. Raises InvalidConfiguration."""
+    """Say what this machine still lacks, such as wg. Raises InvalidConfiguration."""
     from nefia.tls.credentials import load_credentials, tls_files
 
     try:

@@ -215,7 +215,7 @@ def kind_of(word: str) -> str:
 
 @frozen(kw_only=True)
 class WireguardConfig(ServiceBase):
-    """A tunnel that wg-quick brings up, of WireGuard in the kernel or of wireguard-go."""
+    """A tunnel from a file of wg-quick, by WireGuard in the kernel or of wireguard-go."""
 
     kind: str = kind_of("wireguard")
     config: Path = field(

@@ -73,6 +73,7 @@ NOT_RUN = {
     "nefia cluster init --tls": "tests/end_to_end/test_joining.py does",
     "nefia cluster invite": "the same",
     "nefia cluster join": "the same",
+    "nefia tunnel init": "tests/end_to_end/test_tunnel_init.py does",
     "nefia drill": "tests/end_to_end/test_drill.py does, in every kind",
 }
 """How commands begin that are only looked at, and why."""
