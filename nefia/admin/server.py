@@ -75,6 +75,8 @@ MAX_UNSENT_BYTES = 64 << 20
 """Beyond it the client is cut off: it asks for changes, and does not read what became of them."""
 MAX_UNSENT_BYTES_OF_ALL = 256 << 20
 """With the lines that have not been looked at. Beyond it whoever has most of it is cut off."""
+FULL_BUFFERS_LIMIT_BYTES, LEAST_BUFFERS_LIMIT_BYTES = 512 << 20, 64 << 20
+"""Between these state limits, the two bounds for all clients shrink with the limit."""
 ROUND_BYTES = 128 << 10
 """Of lines that are looked at in one round of the event loop, whoever they come from, so that
 heartbeats come between them."""
@@ -105,6 +107,7 @@ async def serve_admin(
     *,
     proceed: Callable[[], None] = lambda: None,
     unread: Unread = lambda claim: None,
+    state_limit: Callable[[], int | None] = lambda: None,
     group: str | None = None,
     task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -112,12 +115,13 @@ async def serve_admin(
 
     `proceed` is called when `handler` has been given all requests that arrived together, and
     `unread` with the request id of a claim whose client has gone without reading the answer.
+    `state_limit` tells the limit in force, in bytes.
 
     Raises DataInUse if another daemon serves there, InvalidConfiguration if the path or the group
     cannot be, Permission or DiskFailed if the socket cannot be made.
     """
     async with _listening(Path(path), group) as listener:
-        clients = _Clients(unread)
+        clients = _Clients(unread, state_limit)
 
         async def serve(stream: trio.SocketStream) -> None:
             if len(clients.all) < MAX_CONNECTIONS:
@@ -142,16 +146,27 @@ async def serve_connection(
 class _Clients:
     """What the clients of one socket share: the event loop, and room for what they do not read."""
 
-    def __init__(self, unread: Unread = lambda claim: None) -> None:
+    def __init__(
+        self,
+        unread: Unread = lambda claim: None,
+        state_limit: Callable[[], int | None] = lambda: None,
+    ) -> None:
+        self._state_limit = state_limit
         self.all: set[_Connection] = set()
         self.unread = unread
         self.asked_bytes = 0
+        self.most_asked_bytes = MAX_ASKED_BYTES_OF_ALL
         self.lines = Allowance(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_A_ROUND)
 
+    def scaled(self, bound_bytes: int) -> int:
+        """A bound for all clients, as it is under the state limit: their buffers are memory too."""
+        limit_bytes = min(self._state_limit() or FULL_BUFFERS_LIMIT_BYTES, FULL_BUFFERS_LIMIT_BYTES)
+        return bound_bytes * max(limit_bytes, LEAST_BUFFERS_LIMIT_BYTES) // FULL_BUFFERS_LIMIT_BYTES
+
     def make_room(self) -> None:
         """Cut off whoever leaves most unread or unfinished, if all together leave too much."""
-        if sum(each.buffered_bytes for each in self.all) > MAX_UNSENT_BYTES_OF_ALL:
+        if sum(each.buffered_bytes for each in self.all) > self.scaled(MAX_UNSENT_BYTES_OF_ALL):
             max(self.all, key=lambda each: each.buffered_bytes).give_up()
 
 
@@ -246,6 +261,7 @@ class _Connection:
 
     async def _take_in_turns(self, lines: list[bytes | None]) -> None:
         allowance = self._clients.lines
+        self._clients.most_asked_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
         for line in lines:
             while self._is_full():
                 self._room = trio.Event()
@@ -261,10 +277,10 @@ class _Connection:
         self._proceed()
 
     def _is_full(self) -> bool:
-        most_bytes = MAX_ASKED_BYTES
-        if self._clients.asked_bytes > MAX_ASKED_BYTES_OF_ALL:
-            most_bytes = MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
-        return self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION or self._asked_bytes >= most_bytes
+        if self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION or self._asked_bytes >= MAX_ASKED_BYTES:
+            return True
+        has_its_share = self._asked_bytes >= MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
+        return has_its_share and self._clients.asked_bytes > self._clients.most_asked_bytes
 
     def _count(self, asked_bytes: int) -> None:
         """More that is not answered, or less."""

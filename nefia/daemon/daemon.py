@@ -258,6 +258,7 @@ class Daemon:
                 self.handle,
                 proceed=self._proceed,
                 unread=self._returns.add,
+                state_limit=self._state_limit,
                 group=self._config.admin_group,
                 task_status=task_status,
             )
@@ -292,6 +293,9 @@ class Daemon:
         """Return once the node has shown that it goes on, unless it is starting anew."""
         if self._node is not None and self._actions is not None:
             await self._node.replica.pulse()
+
+    def _state_limit(self) -> int | None:
+        return self._node.replica.applier.machine.budget.limit_bytes if self._node else None
 
     def _may_pause(self) -> bool:
         return self._node is None or not self._node.leads
