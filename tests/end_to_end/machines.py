@@ -44,7 +44,10 @@ QUEUE = "machines"
 LATE_SECONDS = 3.0
 """After its systemd has started nefia, a machine gets its address."""
 SETTLE_SECONDS = 2.0
-[CONFIG] = [block.text for block in blocks("README.md") if "hub-address" in block.text]
+[_CLUSTER] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
+[_SERVICES] = [block.text for block in blocks("docs/wireguard.md") if "hub-address" in block.text]
+CONFIG = _CLUSTER + _SERVICES.replace("192.0.2.10", "10.99.0.10")
+"""With a tunnel's file of its own, since an earlier release has no `nefia tunnel init`."""
 
 
 class Hub(Opened):
