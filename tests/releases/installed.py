@@ -26,6 +26,11 @@ def install(commit: str) -> Path:
     return environment / "bin"
 
 
+def program_of(release, name):
+    """Return the command for a release's program, which must not import the checkout."""
+    return ["env", "-u", "PYTHONPATH", str(install(release) / name)]
+
+
 class ReleaseDaemon(Daemon):
     """A node whose daemon and commands are those of `release`, or today's while that is None."""
 
@@ -38,4 +43,4 @@ class ReleaseDaemon(Daemon):
         today = super().argv(*arguments)
         if release is None:
             return today
-        return [str(install(release) / "nefia"), *today[today.index("--config") :]]
+        return [*program_of(release, "nefia"), *today[today.index("--config") :]]

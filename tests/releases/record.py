@@ -16,7 +16,7 @@ from pathlib import Path
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import Cluster
 from tests.releases import FIXTURES, RELEASES
-from tests.releases.installed import ReleaseDaemon, install
+from tests.releases.installed import ReleaseDaemon, program_of
 from tests.waiting import until
 
 NODES = ("node-1", "node-2", "node-3")
@@ -40,7 +40,7 @@ def cluster_of(release, directory, **raft):
 def stories_of(release, seeds):
     """What `stories.py` writes in the release's environment."""
     script = Path(__file__).with_name("stories.py")
-    return subprocess.check_output([install(release) / "python", "-P", script, *map(str, seeds)])
+    return subprocess.check_output([*program_of(release, "python"), "-P", script, *map(str, seeds)])
 
 
 class Client:
