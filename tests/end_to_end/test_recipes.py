@@ -22,7 +22,8 @@ from tests.waiting import until
 
 DOCUMENT = "docs/services.md"
 NODES = 3
-METADATA = "169.254.169.254"
+MOCK = "203.0.113.254"
+"""The address of the mock, in place of both the cloud's API and its metadata service."""
 FLOATING, ROUTED = "192.0.2.10", "198.51.100.10"
 ROUTER = """
 protocol device {}
@@ -64,14 +65,15 @@ def install(name: str, path: Path, **changes: str) -> None:
 def test_a_floating_address_of_a_cloud(place: Path) -> None:
     """It follows the leader, and is put right when it has gone elsewhere."""
     etc, holder = place / "etc", place / "holder"
-    changes = {"https://api.hetzner.cloud": f"http://{METADATA}", "/etc/": f"{etc}/"}
+    changes = {"https://api.hetzner.cloud": f"http://{MOCK}", "/etc/": f"{etc}/"}
+    changes["http://169.254.169.254"] = f"http://{MOCK}"
     install("floating_ip.py", etc / "nefia/floating_ip.py", **changes)
     (etc / "nefia/hcloud-token").write_text(f"{fake_cloud.TOKEN}\n")
     holder.write_text("0")
     with Site(place, [{"services": services("floating_ip.py", etc)}] * NODES) as site:
-        site.outside.run("ip", "address", "add", METADATA, "dev", CLIENT_SIDE)
+        site.outside.run("ip", "address", "add", MOCK, "dev", CLIENT_SIDE)
         for host in site.hosts:
-            host.run("ip", "route", "add", METADATA, "dev", CLIENT_SIDE)
+            host.run("ip", "route", "add", MOCK, "dev", CLIENT_SIDE)
         site.outside.keep(sys.executable, "-I", fake_cloud.__file__, str(holder))
 
         def is_with(daemon: Daemon) -> bool:
