@@ -54,9 +54,8 @@ PROGRAMS = {
 }
 """And the test beside this one that runs them."""
 NOT_RUN = {
-    "python3 -m venv": "the first thing that .ci/run does",
-    ".venv/bin/pip install": "the second",
-    ".venv/bin/nefia dev": "tests/cli/test_dev.py does",
+    "scripts/demo": "tests/cli/test_dev.py runs nefia dev",
+    "scripts/test": "this is part of it",
     ".venv/bin/pytest": "this is part of it",
     ".venv/bin/nox": "takes minutes or hours",
     ".venv/bin/python -m tests.": "takes minutes or hours",
