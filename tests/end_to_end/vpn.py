@@ -186,7 +186,8 @@ class Vpn(Opened):
         senders = [hub for hub, _ in groupby(packet.hub for packet in packets)]
         assert senders == [old, new], f"hubs sent in the order {senders}"
         endpoints = {family.endpoint for family in self.network.families}
-        assert {packet.source for packet in packets} == endpoints
+        strays = [packet for packet in packets if packet.source not in endpoints]
+        assert not strays, f"not from a virtual IP: {strays[:3]}"
         ends = {}
         for family in self.network.families:
             for name in IDLE:

@@ -245,6 +245,8 @@ def _parse(frame: bytes, at: float) -> Packet | None:
         return None
     if mac[:5] != b"\2\0\0\0\0" or protocol != socket.IPPROTO_UDP:
         return None
+    if int.from_bytes(udp[2:4]) == CLUSTER_PORT:
+        return None  # The switch floods what is meant for a hub that it has lost.
     port, sender = int.from_bytes(udp[:2]), ip_address(source)
     endpoint = f"[{sender}]:{port}" if sender.version == 6 else f"{sender}:{port}"
     return Packet(at, mac[5], endpoint, str(ip_address(target)), udp[8])

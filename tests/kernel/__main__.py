@@ -19,7 +19,11 @@ from tests.kernel.guest import run_in_guest
 SESSION = (
     "tests/services/guard/test_kernel_lease.py",
     "tests/services/guard/test_address.py",
+    "tests/services/guard/test_address_fencing.py",
     "tests/services/guard/test_wireguard.py",
+    "tests/end_to_end/test_networkd.py",
+    "tests/end_to_end/test_flows.py",
+    "tests/end_to_end/test_like_wg_quick.py",
     "tests/kernel",
 )
 PYTEST = ("pytest", "-p", "no:cacheprovider", "--timeout=900", "--verbose", "--durations=10")
