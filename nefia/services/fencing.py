@@ -12,6 +12,8 @@ from nefia.services.guard.tenure import FENCE_AT
 
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
+EXPIRY_SECONDS = 1.0
+"""The kernel removes an address up to so long after its lifetime."""
 OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
 
 
@@ -56,7 +58,7 @@ def _mechanisms(
         missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
         yield Mechanism("nftables", 0.0, missing)
     if detail.get("lifetime_s"):
-        yield Mechanism("lifetime", detail["lifetime_s"])
+        yield Mechanism("lifetime", detail["lifetime_s"] + EXPIRY_SECONDS)
 
 
 def _shown(mechanism: Mechanism, budget: float) -> dict[str, Any]:

@@ -48,9 +48,6 @@ PROGRAMS = {
     "floating_ip.py": "test_recipes.py",
     "hub.conf": "test_recipes.py",
     "upgrade.sh": "machines.py",
-    "unit.sh": "test_recipes.py",
-    "nefia.conf": "test_recipes.py",
-    "app-lease.service": "test_recipes.py",
 }
 """And the test beside this one that runs them."""
 NOT_RUN = {

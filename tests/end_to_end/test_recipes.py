@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -12,12 +13,14 @@ from typing import Any
 import pytest
 from ruamel.yaml import YAML
 
+from nefia.services.units import DROP_INS
 from tests.end_to_end import fake_cloud
-from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.documents import blocks, program
 from tests.end_to_end.sites import CLIENT_SIDE, OUTSIDE, Site
 from tests.end_to_end.systemd import Systemd, only_child
 from tests.hosts import TOOLS, needs
+from tests.services.test_guard_client import guard_of
 from tests.waiting import until
 
 DOCUMENT = "docs/services.md"
@@ -130,16 +133,17 @@ def test_only_where_the_uplink_works(place: Path) -> None:
         assert not has_address(leader)
 
 
-@needs(*TOOLS, "systemctl", "dbus-daemon", "flock")
+@needs(*TOOLS, "systemctl", "systemd-run", "dbus-daemon", "flock")
 def test_a_systemd_unit(place: Path) -> None:
-    etc, units = place / "etc", place / "units"
-    install("unit.sh", etc / "nefia/unit.sh")
-    install("app-lease.service", units / "app-lease.service")
-    install("nefia.conf", units / "app.service.d/nefia.conf")
+    """Under a daemon that was started by hand. tests/trials/units.py tries the shipped units."""
+    units = place / "units"
+    units.mkdir()
     (units / "app.service").write_text("[Service]\nExecStart=/bin/sleep 1000\n")
     with Systemd(units) as machine:
-        daemon = Daemon(place, "node-1", "127.0.0.1:9700", prefix=machine.prefix)
-        values = json.loads(daemon.config.read_text()) | {"services": services("flock", etc)}
+        subprocess.run([*machine.prefix, "mount", "--bind", units, DROP_INS], check=True)
+        daemon = Daemon(place, "node-1", "127.0.0.1:9700", prefix=machine.prefix, raft=PATIENT)
+        values = json.loads(daemon.config.read_text())
+        values["services"] = [{"name": "app", "kind": "systemd", "unit": "app"}]
         daemon.config.write_text(json.dumps(values))
 
         def invocation() -> str:
@@ -157,7 +161,10 @@ def test_a_systemd_unit(place: Path) -> None:
             )
             assert daemon.cli("service", "restart", "app").returncode == 0
             until(lambda: invocation() not in {"", first, second}, "it was stopped and started")
-            os.kill(only_child(daemon.pid), signal.SIGKILL)
-            until(lambda: not invocation(), "it ends with the daemon")
+            pid = only_child(daemon.pid)
+            os.kill(pid, signal.SIGSTOP)
+            os.kill(guard_of(daemon.state_dir), signal.SIGKILL)
+            until(lambda: not invocation(), "it ends with the guard")
+            os.kill(pid, signal.SIGKILL)
         machine.systemctl("start", "app")
-        until(lambda: not invocation(), "it cannot be started by hand")
+        assert not invocation(), "it cannot be started by hand"

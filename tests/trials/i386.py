@@ -1,7 +1,8 @@
 """The guard's tests with the guard on a 32-bit Python: python -m tests.trials.i386 [PYTEST ARGS]
 
 As root, with mmdebstrap, on a kernel that runs i386 programs. pytest itself stays on this Python;
-every process that the tests start with `sys.executable` is Debian's Python for i386.
+every process that the tests start with `sys.executable` is Debian's Python for i386. It finds
+the pure-Python packages of this environment.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from pathlib import Path
 
@@ -17,11 +19,11 @@ import pytest
 from tests import ROOT
 from tools.debian_system import system
 
-TESTS = ("kill_timer", "frozen_guard", "cgroups", "guard_loop", "address")
+TESTS = ("kill_timer", "frozen_guard", "cgroups", "guard_loop", "address", "kernel_lease")
 PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
 PYTHON = """#!/bin/sh
 lib={root}/lib/i386-linux-gnu
-export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/opt:{root}/usr/lib/python3/dist-packages
+export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/opt:{packages}
 exec $lib/ld-linux.so.2 --library-path $lib:{root}/usr/lib/i386-linux-gnu {root}/usr/bin/python3 "$@"
 """
 
@@ -45,7 +47,9 @@ def main() -> int:
         build_msgspec(root)
     with tempfile.TemporaryDirectory() as directory:
         python = Path(directory, "python")
-        python.write_text(PYTHON.format(root=root, checkout=ROOT))
+        python.write_text(
+            PYTHON.format(root=root, checkout=ROOT, packages=sysconfig.get_path("purelib"))
+        )
         python.chmod(0o755)
         subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
         sys.executable = str(python)
