@@ -98,7 +98,9 @@ class Gaps:
             first -= 1
         found = await self._entries(peer, first, last, term)
         if not found and last > end[0] + 1:
-            # Neighbouring entries of one term are of one leader, so the one before proves as much.
+            # The last lost entry proves as much. If its term is unknown, that of the next will
+            # do, because neighbouring entries of one term are of one leader.
+            term = await self._store.term_before(gap.behind) or term
             found = await self._entries(peer, first, last - 1, term)
         if found and first == end[0] and found.pop(0).term != end[1]:
             return []

@@ -193,6 +193,9 @@ class FileStore:
     async def salvageable(self) -> Sequence[Entry]:
         return await self._do(self._reader, self._files.salvageable)
 
+    async def term_before(self, place: tuple[int, int]) -> int | None:
+        return await self._do(self._reader, partial(self._files.term_before, place))
+
     async def join(self, cluster_id: str, lineage: str = "") -> None:
         if self.identity.cluster_id == cluster_id:
             return

@@ -16,6 +16,7 @@ import os
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,6 +33,7 @@ from nefia.storage.direct_writer import File, open_file
 from nefia.storage.log_index import Place, Runs
 from nefia.storage.log_reading import STATE_MISSING, LogReader, is_foreign, replay, replay_set_aside
 from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES, Head
+from nefia.storage.set_aside import MAX_LOGS
 from nefia.storage.state_files import FORMAT_VERSION, Segment, State, StateFiles, name_of
 from nefia.storage.store import Identity, Stored
 
@@ -111,6 +113,7 @@ class LogFiles:
         self._reader = LogReader(path, self.identity.instance_id)
         self._runs, self._course, found, is_corrupt = replay(self._reader, self._state)
         self._found = found if state is not None else STATE_MISSING
+        self._terms_before: dict[tuple[int, int], int] | None = None
         self._must_set_aside = state is None or (found is not None and is_corrupt)
 
     @property
@@ -414,12 +417,23 @@ class LogFiles:
         if healing is None or not (gap or healing.forgotten):
             return ()
         # Without a known entry to lead to, an older log could bring back replaced entries.
-        for path in set_aside.damaged_logs(self._path)[: None if gap else 1]:
-            with suppress(files.Lost):  # It was set aside because it may be unreadable.
-                reader, runs = replay_set_aside(path, self.identity)
-                if spans := runs.continuation(log, gap.behind if gap else None):
-                    return tuple(reader.entries(spans))
+        for reader, runs in self._set_aside_logs(MAX_LOGS if gap else 1):
+            if spans := runs.continuation(log, gap.behind if gap else None):
+                return tuple(reader.entries(spans))
         return ()
+
+    def term_before(self, place: tuple[int, int]) -> int | None:
+        """See `LogStore.term_before`."""
+        if self._terms_before is None:
+            found = [runs.terms_before.items() for _, runs in self._set_aside_logs(MAX_LOGS)]
+            self._terms_before = dict(chain(*found))
+        return self._terms_before.get(place)
+
+    def _set_aside_logs(self, count: int) -> Iterator[tuple[LogReader, Runs]]:
+        """The newest `count` corrupt predecessors of this log, as far as they can be read."""
+        for path in set_aside.damaged_logs(self._path)[:count]:
+            with suppress(files.Lost):
+                yield replay_set_aside(path, self.identity)
 
     def recover(self, lineage: str, write: Write) -> None:
         """See `FileStore.recover`: all of it from one moment on."""

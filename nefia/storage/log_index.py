@@ -35,6 +35,9 @@ class Runs:
     def __init__(self, base: SnapshotMeta | None) -> None:
         self.log = LogIndex(base.index, base.term) if base else LogIndex()
         self.behind: list[LogIndex] = []
+        self.terms_before: dict[tuple[int, int], int] = {}
+        """By the index and term of an entry behind a gap: the term of the lost entry before it,
+        where the head of the corrupt piece is readable."""
 
     @property
     def last(self) -> LogIndex:

@@ -124,7 +124,9 @@ def replay(reader: LogReader, state: State) -> Replayed:
         scanned = reader.scan(segment.number, segment.sectors, _known(state, segment))
         ends_clean = scanned.ends_clean and (ends_clean or bool(scanned.pieces))
         for found in scanned.pieces:
-            last, head = found, found.head
+            before, last, head = last, found, found.head
+            if before is not None and before.entries is None and _extends(head, before.head):
+                runs.terms_before[head.first, head.first_term] = before.head.last_term
             is_corrupt |= found.entries is None or head.sequence != course.sequence
             if found.entries is None:
                 course.begun.setdefault(segment.number, head.sequence)
@@ -141,6 +143,10 @@ def replay(reader: LogReader, state: State) -> Replayed:
     if _is_old(reader, state, course, last):
         damage = STATE_OLD
     return Replayed(runs, course, damage, is_corrupt or isinstance(damage, Forgotten))
+
+
+def _extends(head: Head, before: Head) -> bool:
+    return (head.sequence, head.first) == (before.sequence + 1, before.last + 1)
 
 
 def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:

@@ -322,6 +322,10 @@ class MemoryStore:
         await self.step()
         self._disk.fill(entries)
 
+    async def term_before(self, place: tuple[int, int]) -> int | None:
+        disk = await self._read_disk()
+        return next((each.term for each in disk.lost if each.index == place[0] - 1), None)
+
     async def salvageable(self) -> Sequence[Entry]:
         """What this disk loses never comes back."""
         await self._read_disk()

@@ -100,10 +100,15 @@ async def test_a_snapshot_covers_the_start_of_a_gap_and_a_third_node_fills_the_r
     await repaired(cluster, 19, *ALL)
 
 
-async def test_a_member_whose_log_ends_with_the_gap_fills_it(nursery: trio.Nursery) -> None:
+@pytest.mark.parametrize("term_ends_too", [False, True])
+async def test_a_member_whose_log_ends_with_the_gap_fills_it(
+    nursery: trio.Nursery, term_ends_too: bool
+) -> None:
     cluster = await formed(nursery)
     cluster.crash("n3")
     index = cluster.disks["n3"].last_index
+    if term_ends_too:
+        await cluster.restart("n1")
     await fill(cluster, 5, seed=2)
     await stop_all(cluster)
     for name in ("n1", "n2"):

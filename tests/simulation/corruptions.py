@@ -31,8 +31,6 @@ from tests.simulation.report import Report
 
 REPAIR_SECONDS = 90.0
 STUCK_SECONDS = 40.0
-LOST = "left for recover"
-UNPROVEN = "left for recover, although all survived"
 
 
 class Corruptions:
@@ -51,10 +49,9 @@ class Corruptions:
                 world.bring_down(name)
         for name in victims:
             world.journal.record(name, f"is corrupt: {corrupt(world.disks[name], random)}")
-        # An entry that was not committed counts too: no node can know that it was not.
-        spoilt = [entry for name in victims for entry in world.disks[name].lost]
+        # An uncommitted entry that both have lost counts too: no node can know that it was so.
+        spoilt = {*world.disks[victims[0]].lost} & {*world.disks[victims[1]].lost}
         lost = world.copies.lost() or without_copy(world.disks.values(), spoilt)
-        unproven = self._is_unproven(victims)
         await self._start_with_trouble()
         if await world.wait_for(
             lambda: _is_settled(world), STUCK_SECONDS if lost else REPAIR_SECONDS
@@ -64,24 +61,10 @@ class Corruptions:
                 require(self.acknowledged <= held, f"{name} lacks acknowledged tasks")
             return "repaired"
         said = {name: " ".join(explain(p.node.status())) for name, p in sorted(world.up.items())}
-        require(bool(lost) or unproven, f"every entry survives, but there is no repair: {said}")
+        require(bool(lost), f"every entry survives, but there is no repair: {said}")
         for name in victims:
             require(world.is_whole(name) or "cluster recover" in said[name], said[name])
-        return LOST if lost else UNPROVEN
-
-    def _is_unproven(self, victims: list[str]) -> bool:
-        """Whether both gaps end just where a term does, and no other node has the next entry.
-
-        Nothing then shows that another node's entries are the lost ones.
-        """
-        disks = [self.world.disks[name] for name in victims]
-        others = [disk for name, disk in self.world.disks.items() if name not in victims]
-        return all(disk.lost for disk in disks) and any(
-            disk.behind
-            and disk.behind[0].term != disk.lost[-1].term
-            and without_copy(others, disk.behind[:1])
-            for disk in disks
-        )
+        return "left for recover"
 
     async def _make_history(self) -> None:
         world, random = self.world, self.random

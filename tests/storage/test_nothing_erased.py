@@ -185,6 +185,20 @@ async def test_entries_that_were_misread_are_taken_back(tmp_path: Path, index: i
     assert (await start(data_dir))[1:] == (20, LAST)
 
 
+async def test_the_head_of_a_corrupt_piece_says_which_entry_is_lost(tmp_path: Path) -> None:
+    data_dir = await node(tmp_path)
+    store = await open_store(data_dir, "node-1")  # It copies all entries into one piece.
+    await store.write(Write(0, HardState(3), (Entry(LAST + 1, 3),)))
+    await store.close()
+    (segment,) = (data_dir / "raft.db").glob("*.log")
+    flip(segment, segment.read_bytes().index(b"<entry %02d>" % LAST))
+    await start(data_dir)
+    store = await open_store(data_dir, "node-1")
+    assert await store.term_before((await store.load(0)).damage.behind) == 2
+    assert await store.term_before((LAST + 1, 4)) is None
+    await store.close()
+
+
 async def test_replaced_entries_of_an_older_log_are_not_taken_back(tmp_path: Path) -> None:
     data_dir = await node(tmp_path)
     shutil.copytree(data_dir / "raft.db", data_dir / "damaged-log-1")
