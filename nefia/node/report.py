@@ -224,5 +224,5 @@ def pass_on_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> N
     """What services have to say in their `detail` is said by the status too."""
     for kind in ("note", "warning"):
         remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]
-        if said := "; ".join(filter(None, remarks)):
+        if said := "; ".join(dict.fromkeys(filter(None, remarks))):
             status[kind] = said
