@@ -84,6 +84,7 @@ ELSEWHERE = {
     "connections",
     "claims that wait on a connection",
     "clients that watch",
+    "tasks, sessions and request ids together",
     "sessions",
     "all tasks, finished ones too",
     "request ids remembered",

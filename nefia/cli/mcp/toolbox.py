@@ -176,8 +176,7 @@ class Tools:
         The node is dialled and checked first, then follows as a learner, and votes once it has
         caught up. Its daemon must run. Repeating it changes nothing.
         """
-        params = {"id": id, "addr": addr, "wait": wait, "dry_run": dry_run}
-        params["forward"] = forward or None
+        params = {"id": id, "addr": addr, "wait": wait, "dry_run": dry_run} | _forwarded(forward)
         answer = await self.door.ask("add_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
         return Added(**answer)
 
@@ -193,7 +192,7 @@ class Tools:
 
         Refused where it would cost the cluster its majority. Use dry_run first.
         """
-        params = {"id": id, "force": force, "dry_run": dry_run, "forward": forward or None}
+        params = {"id": id, "force": force, "dry_run": dry_run} | _forwarded(forward)
         answer = await self.door.ask("remove_peer", MEMBERSHIP_SECONDS, **params, reason=reason)
         return Changed(**answer)
 
@@ -243,6 +242,11 @@ class Tools:
         answer = await self.door.read("session_list", local, host=host, limit=limit, cursor=cursor)
         shown = [ShownSession.of(each) for each in answer.pop("sessions")]
         return SessionPage(sessions=shown, **answer)
+
+
+def _forwarded(forward: bool) -> dict[str, bool]:
+    """The parameter is left out unless it is true, since an older daemon refuses it."""
+    return {"forward": True} if forward else {}
 
 
 @frozen
