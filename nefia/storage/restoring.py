@@ -14,7 +14,7 @@ from nefia.base.errors import DataDamaged, Undecodable
 from nefia.raft.effects import Write
 from nefia.raft.entries import Damage, Forgotten, Gap, HardState, SnapshotMeta
 from nefia.raft.healing import GENERATION_BITS, noted
-from nefia.raft.log import MEMORY_BYTES, Log
+from nefia.raft.log import Log
 from nefia.state.application import Host, hosted
 from nefia.state.machine import Machine
 from nefia.state.wire import FEATURES, require_known
@@ -25,6 +25,10 @@ NOTHING_REPAIRED = (
     "Start this node together with the other members, and it fetches what they have. If it is the "
     "only survivor, keep its data directory, start a new cluster and restore a saved snapshot."
 )
+
+LOADED_BYTES = 1024 * 1024
+"""The newest entries that a start reads into memory. The state limit, which bounds the entries in
+memory later, is not known yet; older ones are read from the disk when they are needed."""
 
 T = TypeVar("T")
 
@@ -54,10 +58,10 @@ async def restore(
     except SnapshotMissing as error:
         _log.error("snapshot_missing", what=error.message)
         machine = None
-        stored = await store.load(MEMORY_BYTES)
+        stored = await store.load(LOADED_BYTES)
         hard_state, log = stored.hard_state, log_of(stored)
     if hard_state.healing is not None and await salvage(store):
-        stored = await store.load(MEMORY_BYTES)
+        stored = await store.load(LOADED_BYTES)
         hard_state, log = stored.hard_state, log_of(stored)
         require_known(log.configuration.features, features)
     return hard_state, log, machine or Machine(application=hosted(host))
@@ -106,7 +110,7 @@ async def begin_behind_snapshot(
 
     The last is what `build` makes of that snapshot, None if there is none.
     """
-    stored = await store.load(MEMORY_BYTES)
+    stored = await store.load(LOADED_BYTES)
     log = log_of(stored)
     places = (info.place for info in store.snapshots.found)  # one may be ahead of the log
     for configuration in (log.configuration, *(place.configuration for place in places)):
@@ -124,7 +128,7 @@ async def begin_behind_snapshot(
         newer = place.term > stored.hard_state.term
         hard_state = evolve(stored.hard_state, term=place.term, vote=None) if newer else None
         await store.write(Write(0, hard_state=hard_state, snapshot=place))
-        stored = await store.load(MEMORY_BYTES)
+        stored = await store.load(LOADED_BYTES)
         log = log_of(stored)
     return stored.hard_state, log, built
 
