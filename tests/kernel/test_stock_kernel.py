@@ -42,6 +42,8 @@ def test_a_new_hub_calls_idle_clients(tmp_path):
 def test_a_hub_runs_under_apparmor(tmp_path):
     network = VpnNetwork(tmp_path, families=(IPV4,))
     with Vpn(tmp_path, network, of=UnitHub) as vpn:
+        # The clients ran wg-quick, whose shell is refused /etc/passwd and does without.
+        subprocess.run(["dmesg", "--clear"], check=True)
         vpn.fail_over("kill")
         hub = vpn.active()
         added = hub.cli("tunnel", "add", "laptop", "--preshared-key")
@@ -49,7 +51,7 @@ def test_a_hub_runs_under_apparmor(tmp_path):
         hub.call("service_reload", name="wg4")
         keys = hub.host.run("wg", "show", "wg4", "preshared-keys").split()[1::2]
         assert sorted(key == "(none)" for key in keys) == [False, True, True, True]
-        assert not denials()
+        assert not denials(), "\n".join(denials())
 
         # The profiles are in force: a copy of the file below /run is what they refuse.
         hub.host.run("cp", "/etc/wireguard/wg4.conf", "/run")
