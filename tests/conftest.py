@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import pytest
 import trio
 from hypothesis import HealthCheck, settings
+
+from nefia.services.guard import cgroups
+from nefia.services.guard.children import recorded_cgroup
+from nefia.services.guard.ipc import LOCK_NAME
 
 SCHEDULING_SEED = 0
 
@@ -17,6 +22,16 @@ settings.load_profile("patient")
 
 # A shell's background jobs ignore SIGINT, and so would all that the tests start and interrupt.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _remove_cgroups_of_killed_guards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """The next guard would remove them, and after a test none comes."""
+    yield
+    for lock in tmp_path_factory.getbasetemp().rglob(LOCK_NAME):
+        with suppress(OSError):
+            if group := recorded_cgroup(lock.parent):
+                cgroups.remove(group)
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ from typing import Any
 
 from attrs import frozen
 
+from nefia.config import EXTERNAL_KINDS
 from nefia.services.guard.ipc import Means
 from nefia.services.guard.tenure import FENCE_AT
 
@@ -45,6 +46,9 @@ def _mechanisms(
     kind: str, detail: Mapping[str, Any], means: Means, force: float
 ) -> Iterator[Mechanism]:
     """`force`: seconds from the lease's end until the guard uses force, or is killed itself."""
+    if kind not in EXTERNAL_KINDS:
+        yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
+        return
     yield Mechanism("guard", force, needs_guard=True)
     if kind in ("command", "hook", "systemd"):
         yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)

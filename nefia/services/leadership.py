@@ -27,10 +27,12 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
-from nefia.config import ServiceConfig
+from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.services import YIELD
 from nefia.node.leading import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
 from nefia.node.node import Node
+from nefia.services import fencing
+from nefia.services.guard.ipc import Means
 from nefia.services.interface import Bound, Guard, Prelude, Service, ServiceState, Tenure, Vitals
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
@@ -140,6 +142,13 @@ class Leadership(LeaderServices):
 
     def status(self) -> list[dict[str, Any]]:
         shown = self.supervisor.status()
+        budget = self._replica.raft.options.stop_budget
+        for each in shown:
+            # The guard's client does this for the other kinds.
+            if "detail" in each and each["kind"] not in EXTERNAL_KINDS:
+                each["detail"] = each["detail"] | fencing.describe(
+                    each["kind"], {}, Means(), budget
+                )
         if self._waits_for:
             shown = [each | {"error": self._waits_for} for each in shown]
         return shown

@@ -100,8 +100,6 @@ def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
         process.kill()
     fence_after(tmp_path, [])
     until(lambda: not processes.lives(pid), "its end")
-    with guard(tmp_path):
-        pass  # It removes the cgroup.
 
 
 def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: Path) -> None:

@@ -68,8 +68,6 @@ def test_a_frozen_guard_dies_and_its_services_with_it(
             time.sleep(1.5)
             assert lives(pid)
             process.kill()
-    with guard(tmp_path):
-        pass  # It removes the cgroup.
 
 
 def test_a_guard_that_has_used_force_outlives_its_timer(tmp_path: Path) -> None:
