@@ -19,23 +19,28 @@ import tempfile
 import time
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import structlog
 
+from nefia.admin.client import AdminClient
 from nefia.admin.why import explain
 from nefia.base.errors import NefiaError
 from nefia.raft.entries import Forgotten
 from nefia.storage import snapshot_saved
 from nefia.storage.log_files import DIRECTORY, LogFiles
 from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES
-from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
+from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
 MEMORY_BYTES = 512 * 1024 * 1024
-REPAIR_SECONDS = 120.0
-ROUNDS_PER_CLUSTER = 10
+TIMEOUTS = {"heartbeat_timeout": "4s", "election_timeout": "4s", "leader_lease": "3s"}
+"""Long enough for a busy machine: these trials are not about time."""
+ROUNDS_PER_CLUSTER = 20
+
+patiently = partial(until, seconds=180.0, pause=0.25)
 
 
 class Child:
@@ -98,45 +103,51 @@ def flip_bit(path: Path, offset: int) -> None:
         os.pwrite(file.fileno(), bytes([byte ^ 4]), offset)
 
 
+def leader_of(cluster: Cluster) -> Daemon:
+    return patiently(cluster.leader, "a leader")
+
+
 def form(cluster: Cluster) -> None:
     for daemon in cluster.daemons:
         daemon.start()
     for daemon in cluster.daemons:
-        daemon.wait_ready()
+        patiently(partial(daemon.ask, "status"), "it answers")
     first, *others = cluster.daemons
     first.call("init")
+
+    def is_added(daemon: Daemon) -> bool:
+        leader = leader_of(cluster)
+        leader.ask("add_peer", timeout=15, id=daemon.node_id, addr=daemon.address)
+        return daemon.node_id in leader.status()["evidence"]["voters"]
+
     for daemon in others:
-        member = {"id": daemon.node_id, "addr": daemon.address}
-        until(
-            lambda member=member: (
-                cluster.wait_leader().ask("add_peer", timeout=15, **member)
-                or member["id"] in cluster.wait_leader().status()["evidence"]["voters"]
-            ),
-            "it is added",
-        )
-    cluster.wait_healthy()
+        patiently(partial(is_added, daemon), "it is added")
 
 
 def push(cluster: Cluster, count: int, payload: str = "x") -> set[str]:
     """The ids of the acknowledged tasks."""
     ids: set[str] = set()
-    while len(ids) < count:
-        leader = cluster.wait_leader()
-        with suppress(NefiaError):
+
+    def are_pushed() -> bool:
+        with suppress(NefiaError), AdminClient(leader_of(cluster).socket) as client:
             while len(ids) < count:
-                ids.add(leader.call("queue_push", payload=payload)["task"]["id"])
+                ids.add(client.call("queue_push", timeout=15, payload=payload)["task"]["id"])
+        return len(ids) == count
+
+    patiently(are_pushed, "all are pushed", seconds=900)
     return ids
 
 
 def is_repaired(cluster: Cluster) -> bool:
     statuses = [daemon.ask("status") for daemon in cluster.daemons]
-    return all(status and status["healthy"] for status in statuses)
+    if not all(status and status["healthy"] for status in statuses):
+        return False
+    indexes = {status[key] for status in statuses for key in ("last_index", "applied_index")}
+    return len(indexes) == len({status["digest"] for status in statuses}) == 1
 
 
 def require_all(cluster: Cluster, acknowledged: set[str]) -> None:
-    until(lambda: is_repaired(cluster), "all nodes are repaired", REPAIR_SECONDS, 0.1, 0.3)
-    cluster.wait_healthy()
-    cluster.wait_equal()
+    patiently(lambda: is_repaired(cluster), "all nodes are repaired")
     for daemon in cluster.daemons:
         missing = acknowledged - {task["id"] for task in all_tasks(daemon)}
         assert not missing, f"{daemon.node_id} lacks {len(missing)} of {len(acknowledged)} tasks"
@@ -145,7 +156,7 @@ def require_all(cluster: Cluster, acknowledged: set[str]) -> None:
 
 def out_of_memory(directory: Path, tasks: int = 4500) -> None:
     """No node can load its snapshot. Each says why, and all is there once the limit is lifted."""
-    with new_cluster(directory, raft=PATIENT | {"trailing_logs": 1}) as cluster:
+    with new_cluster(directory, raft=TIMEOUTS | {"trailing_logs": 1}) as cluster:
         form(cluster)
         push(cluster, tasks, Random(1).randbytes(50_000).hex())
         for daemon in cluster.daemons:
@@ -176,7 +187,7 @@ def out_of_memory(directory: Path, tasks: int = 4500) -> None:
 
 def two_corrupt_snapshots(directory: Path, of: type[Daemon] = Daemon) -> None:
     """The third node has that snapshot whole, but lacks the last 25 tasks."""
-    raft = PATIENT | {"trailing_logs": 1, "snapshot_retain": 1}
+    raft = TIMEOUTS | {"trailing_logs": 1, "snapshot_retain": 1}
     with new_cluster(directory, raft=raft, of=of) as cluster:
         form(cluster)
         acknowledged = push(cluster, 50)
@@ -281,7 +292,7 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str
         return any(each and "cluster recover" in " ".join(explain(each)) for each in statuses)
 
     time.sleep(5)
-    until(lambda: is_repaired(cluster) or points_to_recover(), "why points to recover", pause=0.3)
+    patiently(lambda: is_repaired(cluster) or points_to_recover(), "why points to recover")
     if is_repaired(cluster):  # The files that were set aside had the rest.
         require_all(cluster, acknowledged)
         return "repaired"
@@ -300,7 +311,7 @@ def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
             "snapshot_retain": random.choice([1, 2]),
         }
         place = directory / str(ends.total())
-        with new_cluster(place, raft=raft, of=ForkedDaemon) as cluster:
+        with new_cluster(place, raft=TIMEOUTS | raft, of=ForkedDaemon) as cluster:
             form(cluster)
             acknowledged: set[str] = set()
             for _ in range(min(ROUNDS_PER_CLUSTER, count - ends.total())):
