@@ -210,7 +210,7 @@ class Simulation:
 def _is_settled(world: World) -> bool:
     """Everybody who is a member by the data directory it has now has the leader's state."""
     leader = world.leader
-    if leader is None or len(world.up) < len(world.names):
+    if leader is None or world.transfers or len(world.up) < len(world.names):
         return False
     raft = world.up[leader].raft
     members = [

@@ -124,6 +124,8 @@ class World(Cluster):
         self.kept_down: set[str] = set()
         self.copies = Copies(self.disks, self.checkers.entries)
         self.slow: set[str] = set()
+        self.transfers = 0
+        """How many leadership transfers are under way."""
         self.starved: set[str] = set()
         """The nodes that are short of memory."""
         self.crash_in_write: set[str] = set()
@@ -236,6 +238,16 @@ class World(Cluster):
     def _watch_leaderships(self, process: Process) -> None:
         super()._watch_leaderships(process)
         self.checkers.watch(process, trio.current_time())
+        transfer = process.node.membership.transfer
+
+        async def counted_transfer(*arguments: Any, **options: Any) -> dict[str, Any]:
+            self.transfers += 1
+            try:
+                return await transfer(*arguments, **options)
+            finally:
+                self.transfers -= 1
+
+        process.node.membership.transfer = counted_transfer
 
     def leaders(self) -> list[str]:
         """Those that take themselves for the leader."""
