@@ -170,7 +170,7 @@ async def test_arguments_reach_the_daemon() -> None:
 
 @pytest.mark.parametrize(("tool", "more"), [("add_peer", {"addr": "h:1"}), ("remove_peer", {})])
 async def test_a_change_of_members_can_be_forwarded(tool, more) -> None:
-    admin = FakeAdmin(**{tool: {"changed": True}})
+    admin = FakeAdmin({tool: {"changed": True}})
     await call(server_of(admin), tool, id="node-2", forward=True, **more)
     assert [(action, params["forward"]) for action, params in admin.asked] == [(tool, True)]
 
