@@ -18,6 +18,8 @@ from tests.kernel.guest import run_in_guest
 
 SESSION = (
     "tests/services/guard/test_kernel_lease.py",
+    "tests/services/guard/test_kill_timer.py",
+    "tests/services/guard/test_cgroups.py",
     "tests/services/guard/test_address.py",
     "tests/services/guard/test_address_fencing.py",
     "tests/services/guard/test_wireguard.py",
