@@ -34,6 +34,7 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
     Files that are there already are used. Whatever is refused leaves none behind.
     """
     from nefia.config import require_config
+    from nefia.config.reader import yaml_text
     from nefia.config.writing import with_cluster
     from nefia.daemon.daemon import initialize
 
@@ -45,7 +46,7 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
 
     def read_with(values: dict[str, Any]) -> Config:
         """The configuration with `values` in `cluster:`, written beside the present one."""
-        write_file(beside, with_cluster(path.read_text(), values).encode(), mode)
+        write_file(beside, with_cluster(yaml_text(path.read_bytes()), values).encode(), mode)
         return setup.load_from(beside)
 
     with ExitStack() as made:

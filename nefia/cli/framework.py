@@ -16,6 +16,7 @@ import click
 
 from nefia.admin import MAX_LINE_BYTES, SOCKET_NAME
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient
+from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -23,6 +24,7 @@ from nefia.base.errors import (
     NefiaError,
     NoDaemon,
     NotInitialized,
+    TooLarge,
     out_of_memory,
 )
 from nefia.base.text import parse_duration
@@ -284,10 +286,17 @@ def json_value(context: click.Context, parameter: click.Parameter, text: str | N
     """A callback: the value of a JSON text, or of stdin for `-`."""
     if text is None:
         return None
-    if text == "-":
-        # The daemon takes no more, and an endless pipe must not fill the memory.
-        text = sys.stdin.read(MAX_LINE_BYTES)
-    return parse_json(str(parameter.name), text)
+    name = str(parameter.name)
+    # The daemon takes no more, and an endless pipe must not fill the memory.
+    content = sys.stdin.buffer.read(MAX_LINE_BYTES + 1) if text == "-" else os.fsencode(text)
+    if len(content) > MAX_LINE_BYTES:
+        hint = "split it into several requests"
+        raise TooLarge(f"the {name} has more than {MAX_LINE_BYTES} bytes", hint=hint)
+    try:
+        return parse_json(name, decode_text(content))
+    except NotText as error:
+        hint = "convert it, as with iconv -f WINDOWS-1252 -t UTF-8"
+        raise InvalidArgument(f"the {name} {error} (line {error.line})", hint=hint) from None
 
 
 def parse_json(name: str, text: str) -> Json:

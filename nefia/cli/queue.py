@@ -12,6 +12,7 @@ import click
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
+from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import parse_duration
 from nefia.cli.completing import queue_names, task_ids
@@ -200,7 +201,7 @@ def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any)
     if result_from is not None:
         if params.pop("result") is not None:
             raise click.UsageError("Give either --result or --result-from.")
-        output = result_from.read(MAX_LINE_BYTES).decode(errors="replace")
+        output = decode_text(result_from.read(MAX_LINE_BYTES), "replace")
         # The daemon knows best what it takes, and a refusal changes nothing.
         with suppress(InvalidArgument, TooLarge):
             result = parse_json("result", output or "null")

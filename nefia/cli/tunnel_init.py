@@ -212,6 +212,7 @@ def _services(
 
 def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str) -> None:
     """Both files, or neither if the configuration would be wrong with them."""
+    from nefia.config.reader import yaml_text
     from nefia.config.writing import with_services
     from nefia.tls.keystore import write_file
 
@@ -221,7 +222,7 @@ def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path,
     with ExitStack() as made:
         write_file(file, text.encode(), 0o600)
         made.callback(file.unlink)
-        configuration = with_services(path.read_text("utf-8-sig") if before else "", services)
+        configuration = with_services(yaml_text(path.read_bytes()) if before else "", services)
         write_file(
             beside, configuration.encode(), stat.S_IMODE(before.st_mode) if before else 0o644
         )

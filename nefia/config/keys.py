@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 MAX_LISTED_KEYS = 5
 
+_CURLY_QUOTES = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
+_VARIABLE = re.compile(r"(?:^|/)\$[A-Z{]")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 
 
@@ -135,6 +137,8 @@ def shown(raw: Scalar) -> str:
 def _text(raw: Scalar, wanted: str) -> str:
     if not isinstance(raw, str):
         raise WrongValue(f"{shown(raw)} is not text; write {wanted} in quotes")
+    if "\N{NO-BREAK SPACE}" in raw:
+        raise WrongValue(f"{shown(raw)} has a non-breaking space; type a plain one, or remove it")
     if not raw.isprintable():
         raise WrongValue(f"{shown(raw)} has a character that cannot be printed; write {wanted}")
     return raw
@@ -150,6 +154,10 @@ def _path(raw: Scalar) -> Path:
     text = _text(raw, "a path")
     if text.startswith("~"):
         raise WrongValue(f'{shown(text)} begins with "~"; write the path in full')
+    if text.startswith(_CURLY_QUOTES):
+        raise WrongValue(f'{shown(text)} is in typographic quotes; write it in plain ones, "so"')
+    if _VARIABLE.search(text):
+        raise WrongValue(f"{shown(text)} has a variable, which is not expanded; write it in full")
     return Path(text)
 
 

@@ -6,11 +6,14 @@ No message quotes what is in them: errors reach the log, and the history in the 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable
 from fnmatch import fnmatchcase
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
+from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
 from nefia.base.system import why_not_secret
 from nefia.config.keys import values_of
@@ -29,6 +32,11 @@ Hosts: TypeAlias = tuple[str, ...]
 """For which a token may speak: names, with wildcards."""
 ALL_HOSTS: Hosts = ("*",)
 
+_HOST = re.compile(r"(?:\[[^\]\s]*\]|[^\s,;])+")
+"""Hosts are separated by spaces, commas or semicolons."""
+_HEX_LENGTHS, _BASE64_LENGTH = (32, 64, 128), 88
+"""Of 16, 32 and 64 random bytes, and of 64, which `openssl rand -base64` prints in two lines."""
+
 
 def is_among(host: str, hosts: Hosts) -> bool:
     return any(fnmatchcase(host, pattern) for pattern in hosts)
@@ -43,9 +51,18 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
         )
     if not lines:
         raise InvalidConfiguration(f"{path} has no token; write one of random characters")
+    for (where, line), (_, following) in pairwise(lines):
+        if _is_wrapped(line, following.split()[0]):
+            raise InvalidConfiguration(
+                f"{where} seems to hold the first part of a token that goes on in the next line; "
+                "join the two, or write the host * behind it if it is whole"
+            )
     tokens: dict[bytes, Hosts] = {}
     for where, line in lines:
-        word, *hosts = line.split()
+        word, *rest = line.split()
+        hosts = _HOST.findall(" ".join(rest))
+        if rest and not hosts:
+            raise InvalidConfiguration(f"{where} has a comma and no host; remove it")
         token = _secret(word, where)
         if token in tokens:
             raise InvalidConfiguration(f"{where} repeats a token; write all its hosts on one line")
@@ -55,6 +72,15 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
             raise InvalidConfiguration(f"{where} ends in a comment; give that a line of its own")
         tokens[token] = tuple(hosts) or ALL_HOSTS
     return tokens
+
+
+def _is_wrapped(line: str, following: str) -> bool:
+    """Whether two lines are one token of a usual length that an editor or openssl has broken."""
+    whole = line + following
+    if re.fullmatch("[0-9a-fA-F]+", whole):
+        return len(whole) in _HEX_LENGTHS and len(line) not in _HEX_LENGTHS
+    is_base64 = re.fullmatch("[A-Za-z0-9+/]+={1,2}", whole) and len(whole) == _BASE64_LENGTH
+    return bool(is_base64)
 
 
 def read_secret(path: Path) -> bytes:
@@ -96,7 +122,7 @@ def _lines(path: Path) -> list[tuple[str, str]]:
         raise InvalidConfiguration(
             f"{path} has more than {MAX_FILE_BYTES} bytes; is it the right file?"
         )
-    lines = enumerate(map(str.strip, content.decode(errors="replace").splitlines()), 1)
+    lines = enumerate(map(str.strip, decode_text(content, "replace").splitlines()), 1)
     return [(f"line {n} of {path}", line) for n, line in lines if line and line[0] != "#"]
 
 
@@ -125,6 +151,10 @@ def server_context(config: ReactorConfig) -> SSLContext | None:
     try:
         if why := why_not_secret(key_file, key_file.stat()):
             raise TLSFailed(f"{key_file} {why}", key="tls_key_file")
+        with key_file.open("rb") as file:
+            if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", file.read(MAX_FILE_BYTES)):
+                why = "is protected by a passphrase; remove that with `openssl pkey`"
+                raise TLSFailed(f"{key_file} {why}", key="tls_key_file")
     except OSError as error:
         raise TLSFailed(
             f"{key_file} cannot be read: {error.strerror}", key="tls_key_file"
@@ -136,6 +166,10 @@ def server_context(config: ReactorConfig) -> SSLContext | None:
         context.load_cert_chain(config.tls_cert_file, key_file, password=b"")
     except (OSError, ValueError) as error:
         reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
+        if reason == "KEY_VALUES_MISMATCH":
+            reason = (
+                "the key is not that of the first certificate; a chain begins with the server's"
+            )
         raise TLSFailed(
             f"{config.tls_cert_file} and {key_file} are not a certificate and its key in PEM "
             f"form: {reason}",

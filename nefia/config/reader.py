@@ -6,12 +6,15 @@ keys of the same name are still two.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, assert_never
 
 from attrs import define, field, frozen
 
+from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.base.text import MAX_SHOWN_CHARACTERS, WrongValue, format_size, printable
 from nefia.config.keys import (
@@ -43,6 +46,10 @@ Values = dict[str, Any]
 MAX_DEPTH = 32
 """Levels of a document; nefia.yaml needs few."""
 _TAG_PREFIX = "tag:yaml.org,2002:"
+_SPACE = "[ \t\u00a0\u2007\u202f]"
+_AROUND_KEY = re.compile(
+    rf"^(?:(?!\t){_SPACE})*+(?:-{_SPACE}++)*+(?:[\w.<-]++:{_SPACE}++)?", re.MULTILINE
+)
 
 
 @frozen
@@ -116,10 +123,22 @@ def _read_text(path: Path, report: Report) -> str:
     if len(content) > MAX_CONFIG_BYTES:
         report.fail(f"is larger than {format_size(MAX_CONFIG_BYTES)}; is this nefia.yaml?")
     try:
-        return content.decode("utf-8")
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        report.fail("is not UTF-8 text; save the file as UTF-8", line)
+        return yaml_text(content)
+    except NotText as error:
+        report.fail(f"{error}; save the file as UTF-8", error.line)
+
+
+def yaml_text(content: bytes) -> str:
+    """The text of a nefia.yaml, with plain spaces around its keys. Raises NotText.
+
+    Text from a web page has non-breaking spaces, and ruamel.yaml refuses a tab after a colon,
+    which YAML allows. A tab in the indentation stays a mistake, since its width is unknown.
+    """
+
+    def plain(found: re.Match[str]) -> str:
+        return re.sub(_SPACE, " ", found[0])
+
+    return _AROUND_KEY.sub(plain, decode_text(content))
 
 
 def _compose(text: str, report: Report) -> Node | None:
@@ -193,7 +212,7 @@ def _pairs(
         what = "is" if key else "the file is"
         report.add(key, f"{what} {_described(node)}; write `key: value` lines")
         return
-    for name_node, value in node.value:
+    for name_node, value in _entries(node):
         line = name_node.start_mark.line + 1
         name = printable(name_node.value) if isinstance(name_node, ScalarNode) else "?"
         inner = _joined(key, name)
@@ -224,13 +243,12 @@ def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
             )
         case Texts():
             return tuple(
-                kind.of.convert(_scalar(item, kind.of))
-                for _, item in _items(node, kind.limit, key, report)
+                _converted(item, kind.of) for _, item in _items(node, kind.limit, key, report)
             )
         case Pairs():
             return tuple(_named(kind, node, key, report))
         case Kind():
-            value = kind.convert(_scalar(node, kind))
+            value = _converted(node, kind)
             # Relative to the file, since a daemon's working directory is anyone's guess.
             return report.path.absolute().parent / value if isinstance(value, Path) else value
         case _:
@@ -245,9 +263,9 @@ def _named(kind: Pairs, node: Node, key: str, report: Report) -> Iterator[tuple[
         return
     if not isinstance(node, MappingNode):
         raise WrongValue(f"is {_described(node)}; write `name: value` lines")
-    if len(node.value) > kind.limit:
+    if len(_entries(node)) > kind.limit:
         raise WrongValue(f"has {len(node.value)} names; write at most {kind.limit}")
-    for name_node, value in node.value:
+    for name_node, value in _entries(node):
         name = name_node.value if isinstance(name_node, ScalarNode) else ""
         inner = _joined(key, printable(name))
         line = name_node.start_mark.line + 1
@@ -259,7 +277,7 @@ def _named(kind: Pairs, node: Node, key: str, report: Report) -> Iterator[tuple[
         else:
             report.lines[inner] = line
             try:
-                yield name, kind.of.convert(_scalar(value, kind.of))
+                yield name, _converted(value, kind.of)
             except ValueError as error:
                 report.add(inner, str(error))
 
@@ -281,7 +299,7 @@ def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
 
     name = _joined(key, kind.by)
     wanted = f"write one of {', '.join(kind.classes)}"
-    pairs = node.value if isinstance(node, MappingNode) else []
+    pairs = _entries(node) if isinstance(node, MappingNode) else []
     for key_node, value in pairs:
         if key_node.value == kind.by:
             of = kind.classes.get(str(value.value))
@@ -292,6 +310,43 @@ def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
             return {}
     report.add(name, f"is missing; {wanted}")
     return {}
+
+
+def _entries(node: Node, depth: int = 0) -> list[tuple[Node, Node]]:
+    """The keys and values of a mapping, with those that a merge key `<<` brings in.
+
+    Its own keys win, and then those that are merged first. The result is kept in the node, so that
+    a mapping that is merged many times is expanded once.
+    """
+    from ruamel.yaml.nodes import MappingNode, SequenceNode
+
+    entries: list[tuple[Node, Node]] = []
+    merged: list[Node] = []
+    for name, value in node.value:
+        sources = value.value if isinstance(value, SequenceNode) else [value]
+        is_merge = str(name.tag) == _TAG_PREFIX + "merge" and depth < MAX_DEPTH
+        if is_merge and all(isinstance(each, MappingNode) for each in sources):
+            merged += sources
+        else:
+            entries.append((name, value))
+    node.value = entries
+    for source in dict.fromkeys(merged):
+        names = {_name_of(name) for name, _ in entries}
+        entries += [each for each in _entries(source, depth + 1) if _name_of(each[0]) not in names]
+    return entries
+
+
+def _name_of(key: Node) -> object:
+    return key.value if isinstance(key.value, str) else key
+
+
+def _converted(node: Node, kind: Kind) -> object:
+    """Raises ValueError. Digits such as 01234 are text wherever text will do."""
+    value = _scalar(node, kind)
+    if type(value) is int and str(value) != node.value:
+        with suppress(ValueError):
+            return kind.convert(node.value)
+    return kind.convert(value)
 
 
 def _elements(node: Node) -> list[Node]:

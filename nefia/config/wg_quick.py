@@ -5,7 +5,6 @@ Messages name a line by its number and never quote it, since it may hold a secre
 
 from __future__ import annotations
 
-import codecs
 import re
 import socket
 from collections import defaultdict
@@ -18,6 +17,7 @@ from typing import TypeAlias
 
 from attrs import define, field, frozen
 
+from nefia.base.encodings import decode_text
 from nefia.config.peer_names import name_in
 
 MAX_FILE_BYTES = 8 * 1024 * 1024
@@ -136,8 +136,8 @@ def read_hub(path: Path) -> Hub:
         content = file.read(MAX_FILE_BYTES + 1)
     if len(content) > MAX_FILE_BYTES:
         raise ValueError(f"is longer than {MAX_FILE_BYTES} bytes")
-    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return parse_hub(content.decode("utf-16" if is_utf_16 else "utf-8-sig", "replace"))
+    # Comments may be in any encoding, since wg ignores them.
+    return parse_hub(decode_text(content, "replace"))
 
 
 @lru_cache(maxsize=MAX_PARSED_FILES)

@@ -40,6 +40,7 @@ from nefia.base.errors import (
 from nefia.base.streams import Doorway, remote_name
 from nefia.base.text import format_address, format_second, parse_address, parse_node_id, printable
 from nefia.config import Config, load
+from nefia.config.reader import yaml_text
 from nefia.config.writing import shared_part
 from nefia.node.node import Node
 from nefia.tls.certificates import NODE_LIFETIME, KeyPair, in_pem, private_key, sign_node, untrusted
@@ -353,7 +354,8 @@ class Inviter:
         assert path is not None, "only the file of a daemon names certificates"
         environ, is_root = os.environ, os.geteuid() == 0
         load(path, state_dir=str(self._config.state_dir), environ=environ, is_root=is_root)
-        shared, paths = untrusted(lambda: shared_part(path.read_text(), path.absolute().parent))
+        text = yaml_text(path.read_bytes())
+        shared, paths = untrusted(lambda: shared_part(text, path.absolute().parent))
         files = [_packed(each) for each in paths]
         if sum(len(each["content"]) for each in files) > MAX_HANDED_BYTES:
             raise Overloaded(f"the services' files are larger than {MAX_HANDED_BYTES} bytes")

@@ -103,7 +103,10 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     """
     ca, cert = _File(files.ca, "tls_ca_file"), _File(files.cert, "tls_cert_file")
     authorities = ca.certificates()
-    own, *chain = cert.certificates()
+    # Some tools write a chain from the CA down. The node's own is the one that has signed no other.
+    given = cert.certificates()
+    issuers = {each.issuer for each in given if each.issuer != each.subject}
+    own, *chain = given if given[0].subject not in issuers else given[::-1]
     if why := why_no_node(describe(own)):
         cert.refuse(why)
     if node_id and (ids := describe(own).node_ids) and node_id not in ids:
