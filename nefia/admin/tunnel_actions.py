@@ -39,7 +39,7 @@ THREAD_SECONDS = 10.0
 MAX_THREADS = 2
 IMPORTED_AT_ONCE = 100
 """Peers in one entry of the log. Every node applies it without a pause."""
-NEEDS_UPGRADE = "its name or its keepalive needs feature level 3: upgrade all members first"
+NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
 _UNHEARD = {"endpoint": None, "latest_handshake": None, "received_bytes": 0, "sent_bytes": 0}
 
@@ -100,6 +100,9 @@ class TunnelActions:
         async with self._adding:
             tunnel, directory = await self._find_as_leader(params.service)
             members = self._node.replica.raft.log.configuration.members
+            if self._node.replica.feature_level < AddTunnelPeerV3.level:
+                for peer in params.peers:  # as the last release imports them
+                    peer.keepalive *= bool(peer.endpoint)
             asked = [(self._addition(directory, p), p.preshared_key) for p in params.peers]
             refused: dict[str, str] = {}
 

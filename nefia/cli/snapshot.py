@@ -125,7 +125,8 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
         return
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file) as (_, records):
-        for number, step in enumerate(steps(restore_id, records, info.place.term)):
+        level = status.get("feature_level") or 2
+        for number, step in enumerate(steps(restore_id, records, info.place.term, level)):
             request_id = f"restore-{restore_id}-{number}"
             _send(setup, encode_step(step), request_id, timeout)
     _await_epoch(setup, status["term"], timeout)

@@ -30,6 +30,7 @@ from nefia.base.errors import (
     NotLeader,
     OutcomeUnknown,
     ShuttingDown,
+    UnknownAction,
 )
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.cli.completing import peer_names, service_names
@@ -91,7 +92,9 @@ def _several(
 
 def _server_or_domain(word: str) -> object:
     """Raises ValueError."""
-    if re.fullmatch(r"[0-9.]+|.*:.*", word):
+    from nefia.config.wg_quick import is_name_server
+
+    if is_name_server(word):
         return ip_address(word.replace("%", " "))  # wg-quick takes no scope
     if not re.fullmatch(r"~?(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?", word):
         raise ValueError(f"{word!r} is neither an IP address nor a domain in ASCII")
@@ -455,7 +458,7 @@ def _import(setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any]) -
         try:
             try:
                 result = _insisting(partial(ask, service=params["service"]), params["timeout"])
-            except InvalidArgument:  # a daemon of version 0.1 does not know the action
+            except UnknownAction:  # the daemon or the leader has version 0.1
                 refused |= _import_singly(setup, part, params)
                 continue
         except NefiaError as error:

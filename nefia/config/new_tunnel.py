@@ -30,16 +30,8 @@ def _gateway(versions: Sequence[int]) -> Iterator[str]:
     yield "\n# Masquerade what peers send to other networks."
     yield f"""PostUp = nft 'table {_NAT_TABLE} {{ {chain} iifname "%i" oifname != "%i" masquerade; }}; }}'"""  # noqa: E501
     yield f"PostDown = nft delete table {_NAT_TABLE}"
-    if 6 in versions:
-        yield "\n# Go on accepting router advertisements, which IPv6 forwarding would end."
-        each = "for f in /proc/sys/net/ipv6/conf/*/accept_ra"
-        yield f"PostUp = {each}; do [[ $(<$f) != 1 ]] || echo 2 > $f; done"
     for version in versions:
-        switch, marker = _FORWARDING[version], f"/run/nefia-ipv{version}-forwarding"
-        yield f"\n# Forward IPv{version}. If it was off, the last gateway to stop turns it off."
-        yield f"PostUp = if [[ $(<{switch}) == 0 ]]; then : > {marker}; echo 1 > {switch}; fi"
-        is_last = f"[[ -e {marker} && $(nft list tables) != *nefia-nat-* ]]"
-        yield f"PostDown = if {is_last}; then echo 0 > {switch}; rm -f {marker}; fi"
+        yield from _forwarding(version)
     for tool in map(_IPTABLES.get, versions):
         yield f"\n# Let peers pass where {tool} drops forwarded packets, as with Docker or ufw."
         drops = f"[[ $({tool} -S FORWARD 2>&1) == *'-P FORWARD DROP'* ]]"
@@ -47,3 +39,18 @@ def _gateway(versions: Sequence[int]) -> Iterator[str]:
         yield f"PostUp = if {drops}; then {insert}; fi"
         delete = "; ".join(f"{tool} -D FORWARD {rule}" for rule in _ADMITTED)
         yield f"PostDown = {{ {delete}; }} 2>/dev/null || true"
+
+
+def _forwarding(version: int) -> Iterator[str]:
+    """A marker says that nefia has turned forwarding on, and lists what else it has changed."""
+    switch, marker = _FORWARDING[version], f"/run/nefia-ipv{version}-forwarding"
+    on, off = f": > {marker}; ", ""
+    yield f"\n# Forward IPv{version}. If it was off, the last gateway to stop turns it off."
+    if version == 6:
+        yield "# accept_ra=2 keeps the node's own default route, which forwarding would end."
+        each = "for f in /proc/sys/net/ipv6/conf/*/accept_ra"
+        on += f"{each}; do if [[ $(<$f) == 1 ]]; then echo 2 > $f; echo $f >> {marker}; fi; done; "
+        off = f"for f in $(<{marker}); do [[ ! -e $f ]] || echo 1 > $f; done; "
+    yield f"PostUp = if [[ $(<{switch}) == 0 ]]; then {on}echo 1 > {switch}; fi"
+    is_last = f"[[ -e {marker} && $(nft list tables) != *nefia-nat-* ]]"
+    yield f"PostDown = if {is_last}; then echo 0 > {switch}; {off}rm -f {marker}; fi"

@@ -187,8 +187,13 @@ class _Section:
     values: defaultdict[str, list[str]] = field(factory=lambda: defaultdict(list))
     networks: list[Interface] = field(factory=list)
     """Those of Address, or of AllowedIPs."""
+    comments_on_top: list[str] = field(factory=list)
+    """Behind the section's title, and below it."""
     comments_within: list[str] = field(factory=list)
     comments_above: list[str] = field(factory=list)
+
+    def add_comments(self, comments: list[str]) -> None:
+        (self.comments_within if self.values else self.comments_on_top).extend(comments)
 
     def last(self, name: str) -> str:
         """As wg reads a value: the last one counts, and spaces do not."""
@@ -226,11 +231,11 @@ class _Reader:
             self._keep_comments()
             self._setting(text, line)
         if sign:
-            self._section.comments_within.append(comment)
+            self._section.add_comments([comment])
         self._is_trailing = True
 
     def _keep_comments(self) -> None:
-        self._section.comments_within += self._comments
+        self._section.add_comments(self._comments)
         self._comments = []
 
     def _comment(self, line: str) -> None:
@@ -303,6 +308,15 @@ def _shown(value: str) -> str:
     return value if re.fullmatch(r"[0-9A-Fa-f:./]{1,43}|[ -~]{0,20}", value) else "..."
 
 
+def is_name_server(word: str) -> bool:
+    """wg-quick takes all other words of `DNS` for search domains."""
+    return ":" in word or not word.strip("0123456789.")
+
+
+def without_keys(text: str) -> str:
+    return _KEY.sub("(key)", text)
+
+
 def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
     """Of a peer that nobody has named: by its first address, or else its key."""
     mark = str(allowed_ips[0].ip)[-32:] if allowed_ips else public_key[:8]
@@ -312,7 +326,8 @@ def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
 def _peer(section: _Section) -> HubPeer:
     public_key, allowed_ips = section.last("publickey"), tuple(section.networks)
     keepalive = section.last("persistentkeepalive")
-    name = name_in([*section.comments_within, *reversed(section.comments_above)])
+    at_title = [*section.comments_on_top, *reversed(section.comments_above)]
+    name = name_in(at_title) or name_in(section.comments_within)
     return HubPeer(
         public_key=public_key,
         name=name or name_for(public_key, allowed_ips),

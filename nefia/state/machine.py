@@ -332,7 +332,7 @@ class Machine:
         old, self._replacement = self._queue, None
         if clash := clash_among(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{clash} The restore has ended.")
-        self.tunnels = self.tunnels.replaced_by([*new.peers.values(), *new.disabled])
+        self.tunnels = self.tunnels.replaced_by([*new.peers.values(), *new.disabled], new.level)
         new.queue.index.inserted()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)

@@ -29,9 +29,8 @@ from nefia.state.queue import Queue
 from nefia.state.records import Counters, DisabledKey, Record, Session, Task, TunnelPeer
 from nefia.state.sessions import Sessions
 from nefia.state.tunnel_terms import (
+    MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
-    MAX_KEYS,
-    MAX_KEYS_IN_FILES,
     MAX_LIVE_NETWORKS,
     MAX_NETWORKS_TO_REMOVE,
 )
@@ -44,7 +43,7 @@ PART_BYTES = 64 * 1024
 MAX_PART_TASKS = 500
 MAX_PART_PEERS = 200
 MAX_RESTORED_NETWORKS = (
-    MAX_LIVE_NETWORKS + MAX_NETWORKS_TO_REMOVE + MAX_KEPT_ADDRESSES * (MAX_KEYS + MAX_KEYS_IN_FILES)
+    MAX_LIVE_NETWORKS + MAX_NETWORKS_TO_REMOVE + MAX_KEPT_ADDRESSES * MAX_ALL_KEYS
 )
 MAX_RESTORED_BYTES = MAX_GROWN_TASKS_BYTES + MAX_SESSIONS_BYTES
 
@@ -68,11 +67,14 @@ def decode_step(text: str) -> Step:
     return step
 
 
-def steps(restore_id: str, records: Iterable[tuple[str, Record]], term: int) -> Iterator[Step]:
+def steps(
+    restore_id: str, records: Iterable[tuple[str, Record]], term: int, level: int = 2
+) -> Iterator[Step]:
     """What brings the state of a snapshot, which was taken in `term`: sessions, tasks, peers.
 
     Its history is that of another time or cluster, and its request ids are of changes that need
-    not have happened here; both stay behind. Raises DataDamaged.
+    not have happened here; both stay behind. `level` is the cluster's feature level.
+    Raises DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -91,8 +93,8 @@ def steps(restore_id: str, records: Iterable[tuple[str, Record]], term: int) -> 
     for sessions, tasks in _parts(source, peers, disabled):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
         number += 1
-    needs_level_3 = bool(disabled) or not _fit_level_2(peers)
-    for first in range(0, max(len(peers), len(disabled)), MAX_PART_PEERS):
+    needs_level_3 = level >= 3 or bool(disabled) or not _fit_level_2(peers)
+    for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
         if needs_level_3:
             yield RestoreTunnelPeersV3(
@@ -160,6 +162,8 @@ class Replacement:
         self.queue = Queue((), counters)
         self.peers: dict[tuple[str, str], TunnelPeer] = {}
         self.disabled: set[DisabledKey] = set()
+        self.level = 2
+        """The feature level by whose limits the tunnels are restored."""
         self._peers_networks = 0
         self._consistency = Consistency(begin.time_ms, begin.last_task, begin.last_token)
 
@@ -181,7 +185,7 @@ class Replacement:
             self._peers_networks += len(peer.allowed_ips)
         most = MAX_NETWORKS_TO_REMOVE
         if isinstance(part, RestoreTunnelPeersV3):
-            most = MAX_RESTORED_NETWORKS
+            most, self.level = MAX_RESTORED_NETWORKS, part.level
             for key in part.disabled:
                 key.check()
             self.disabled.update(part.disabled)

@@ -29,8 +29,8 @@ MAX_LIVE_NETWORKS = 40_000
 """From feature level 3 on: the networks of all peers that are not removed."""
 MAX_KEYS = 50_000
 """From feature level 3 on: the peers of all tunnels, removed ones too."""
-MAX_KEYS_IN_FILES = 20_000
-"""So many more keys can be removed, disabled or seen, since files have peers too."""
+MAX_ALL_KEYS = 70_000
+"""So many keys can be removed, disabled or seen, since files have peers too."""
 MAX_KEPT_ADDRESSES = 2
 """A removed peer keeps so many single addresses from being given again, and no network."""
 

@@ -29,9 +29,9 @@ from nefia.state.records import (
 )
 from nefia.state.tables import Table
 from nefia.state.tunnel_terms import (
+    MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
     MAX_KEYS,
-    MAX_KEYS_IN_FILES,
     MAX_LIVE_NETWORKS,
     MAX_NETWORKS,
     MAX_NETWORKS_TO_REMOVE,
@@ -128,7 +128,7 @@ class Tunnels:
             _require_same(former, command)
         index = self._indexes.get(command.service) or _Index()
         kept = former or command
-        called = command if command.endpoint or command.keepalive_seconds else kept
+        called = command if command.endpoint else kept
         peer = TunnelPeer(
             service=command.service,
             name=command.name,
@@ -136,7 +136,7 @@ class Tunnels:
             allowed_ips=command.allowed_ips or kept.allowed_ips or _free_addresses(command, index),
             sealed_key=command.sealed_key or kept.sealed_key,
             endpoint=called.endpoint,
-            keepalive_seconds=called.keepalive_seconds,
+            keepalive_seconds=command.keepalive_seconds or called.keepalive_seconds,
             expires_ms=now + command.lifetime_ms if command.lifetime_ms else 0,
         )
         rivals = [self.table.records[peer.service, key] for key in index.rivals(peer)]
@@ -168,13 +168,13 @@ class Tunnels:
         if not command.is_disabled and key in disabled.records:
             disabled.remove(key)
         elif command.is_disabled and key not in disabled.records:
-            if len(disabled.records) >= (most := MAX_KEYS + MAX_KEYS_IN_FILES):
-                return Refusal("too_large", f"{most} keys are disabled already.")
+            if len(disabled.records) >= MAX_ALL_KEYS:
+                return Refusal("too_large", f"{MAX_ALL_KEYS} keys are disabled already.")
             disabled.put(key, DisabledKey(key))
         return TimeOutcome()
 
     def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
-        table, most = self.sightings, MAX_KEYS + MAX_KEYS_IN_FILES
+        table, most = self.sightings, MAX_ALL_KEYS
         if refusal := _refusal(command):
             return refusal
         if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
@@ -187,7 +187,7 @@ class Tunnels:
                 table.remove(place)
         return TimeOutcome()
 
-    def replaced_by(self, records: Iterable[TunnelRecord]) -> Tunnels:
+    def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2) -> Tunnels:
         """Those of a restored snapshot. But what was removed or disabled since stays so, and
         addresses that were given since stay taken, as far as there is room."""
         present = self.table.records
@@ -196,7 +196,8 @@ class Tunnels:
         new = Tunnels([*records, *kept])
         for place in sorted(present):
             of = present[place]
-            if place not in new.table.records and new._networks + _counted(of) <= MAX_NETWORKS:
+            has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))
+            if place not in new.table.records and has_room:
                 new._put(
                     TunnelPeer(of.service, of.name, of.public_key, of.allowed_ips, is_undone=True)
                 )
@@ -230,7 +231,7 @@ class Tunnels:
         more = _live(peer) - _live(former)
         if more > 0 and self._live_networks + more > MAX_LIVE_NETWORKS:
             raise TooLarge(f"The tunnels' peers may have {MAX_LIVE_NETWORKS} networks together.")
-        most = MAX_KEYS + (MAX_KEYS_IN_FILES if peer.is_removed else 0)
+        most = MAX_ALL_KEYS if peer.is_removed else MAX_KEYS
         if former is None and len(self.table.records) >= most:
             raise TooLarge(f"The tunnels may have {most} peers together, removed ones too.")
 

@@ -12,9 +12,9 @@ from nefia.base.errors import (
     EXIT_FAILED,
     EXIT_UNKNOWN_OUTCOME,
     EXIT_USAGE,
-    InvalidArgument,
     NoLeader,
     OutcomeUnknown,
+    UnknownAction,
 )
 from nefia.cli import tunnel_init
 from nefia.config import load
@@ -114,7 +114,7 @@ def test_an_import_takes_a_request_for_each_thousand(tmp_path: Path) -> None:
 
 
 def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) -> None:
-    unknown = InvalidArgument('unknown action "tunnel_import"')
+    unknown = UnknownAction('there is no action "tunnel_import"')
     with FakeDaemon(
         tmp_path, tunnel_list=NO_PEERS, tunnel_import=unknown, tunnel_add=ADDED
     ) as fake:

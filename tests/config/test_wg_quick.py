@@ -43,6 +43,7 @@ UNNAMED = "peer-10.6.0.2"
         (f"[Peer] # Мария\n{KEYS}\n# 太郎 の PC\n{PEER}", ["Мария", "太郎-の-PC"]),
         (f"\n# laptop\n\n{PEER}\n# phone\n# 2024-05-01\n{PEER}", ["laptop", "phone"]),
         (f"[Peer]\nPublicKey = {KEY}  # anna\nAllowedIPs = 10.6.0.2/32\n", ["anna"]),
+        (f"# Tom Laptop\n{PEER.rstrip()} # lan\n", ["Tom-Laptop"]),
         (f"{PEER}# anna\n\n{PEER}", ["anna", UNNAMED]),
         (f"\n# old\n#[Peer]\n#PublicKey = {KEY}\n#AllowedIPs = 10.6.0.9/32\n\n{PEER}", [UNNAMED]),
         (f"\n# Remove this one when the office has moved\n{PEER}", [UNNAMED]),

@@ -77,6 +77,7 @@ def test_a_gateway_from_nothing(tmp_path):
             assert "Jürgen of wg0 is enabled" in history
             assert daemon.stop() == 0
         assert hub.run(*FORWARDING).split() == ["0", "0"]
+        assert hub.run("cat", "/proc/sys/net/ipv6/conf/eth0/accept_ra") == "1\n"
         assert hub.run("nft", "list", "ruleset") == ""
 
 
@@ -102,4 +103,44 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
             daemon.start()
             until(lambda: host.run("nft", "list", "ruleset") == "", "PostDown has run")
             assert host.run(*FORWARDING).split()[0] == "0"
+            daemon.stop()
+
+
+@needs_wireguard
+def test_a_removed_key_that_a_hook_adds_opens_no_connection(tmp_path):
+    """The hook calls it, pings it, and waits while the test tries with and without the rule."""
+    with Network(tmp_path, hubs=1, with_nat=False) as network:
+        [hub], client, key = network.hubs, network.remotes[0], network.remote_keys[0].public
+        network.bring_up_remotes("10.231.8.1")
+        port = client.run("wg", "show", "wg0", "listen-port").strip()
+        daemon = Daemon(tmp_path, "node-1", "10.231.8.1:9700", prefix=hub.prefix)
+        service = {"name": "wg0", "kind": "wireguard", "config": str(network.hub_file)}
+        values = json.loads(daemon.config.read_text())
+        daemon.config.write_text(
+            json.dumps(values | {"services": [service | {"start_timeout": "1m"}]})
+        )
+
+        def await_hub():
+            until(lambda: daemon.status()["services"][0]["state"] == "running", "the hub runs")
+
+        with Cluster([daemon]).form():
+            await_hub()
+            daemon.call("tunnel_remove", name=key)
+            daemon.call("service_stop", name="wg0")
+            waits = tmp_path / "waits"
+            hook = (
+                f"wg set %i peer {key} allowed-ips 10.77.0.11 endpoint 10.231.8.21:{port}; "
+                f"ping -c1 -W9 10.77.0.11; touch {waits}; while [ -e {waits} ]; do sleep 0.05; done"
+            )
+            with network.hub_file.open("a") as file:
+                file.write(f"[Interface]\nPostUp = {hook}\n")
+            daemon.ask("service_start", name="wg0")
+            until(waits.exists, "the hook has had its reply")
+            assert not reaches(client)
+            hub.run("nft", "flush", "chain", "inet", "nefia_wg0", "starting")
+            until(lambda: reaches(client), "it would get in without the rule")
+            waits.unlink()
+            await_hub()
+            assert key not in hub.run("wg", "show", "wg0", "peers")
+            assert "starting" not in hub.run("nft", "list", "ruleset")
             daemon.stop()

@@ -7,9 +7,10 @@ import re
 import pytest
 import trio
 
+from nefia.base.errors import ServiceFailed
 from nefia.services.tunnel import forwarding
 from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, Recorder
-from nefia.services.tunnel.hub import LOCK_OUT_SECONDS, POLL_SECONDS
+from nefia.services.tunnel.hub import POLL_SECONDS
 from nefia.state import tunnels
 from nefia.state.commands import SetKeyDisabled
 from tests.end_to_end.tunnels import write_tunnel
@@ -61,8 +62,7 @@ def with_post_up(inner, hook):
 
     async def finish():
         await trio.lowlevel.checkpoint()
-        if waiting := hook():
-            await waiting
+        hook()
 
     inner.finish = finish
 
@@ -119,20 +119,62 @@ async def test_a_session_from_before_the_preshared_key_is_ended(inner, link, has
 @simulated
 @pytest.mark.parametrize("how", ["removed", "disabled"])
 async def test_no_hook_lets_a_barred_key_in(inner, link, how):
-    async def hook():
-        link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32")
-        await trio.sleep(1.5 * LOCK_OUT_SECONDS)
-        assert A not in link.peers, "not even while the hooks still run"
-
-    with_post_up(inner, hook)
+    with_post_up(inner, lambda: link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32"))
     kept = Kept()
     remove(kept.driver, "A") if how == "removed" else kept.driver.do(SetKeyDisabled(A, True))
     tunnel = await started(inner, link, kept)
-    await watch(tunnel, 1)
     assert A not in link.peers
     kept.driver.do(SetKeyDisabled(A, False))
     await tunnel.align()
     assert link.peers.get(A, {}).get("PresharedKey") == (SECRET if how == "disabled" else None)
+
+
+@simulated
+@pytest.mark.parametrize("sets_keys", [True, False])
+async def test_a_hook_for_all_peers_finds_a_disabled_one(inner, link, sets_keys):
+    def hook():
+        assert link.has(A, "AllowedIPs") == "(none)"
+        assert link.has(A, "PresharedKey") != "(none)", "one that its client cannot have"
+        for each in link.peers if sets_keys else ():
+            link.set(each, PresharedKey=SECRET)
+
+    with_post_up(inner, hook)
+    kept = Kept()
+    kept.driver.do(SetKeyDisabled(A, True))
+    tunnel = await started(inner, link, kept)
+    kept.driver.do(SetKeyDisabled(A, False))
+    await tunnel.align()
+    assert link.has(A, "PresharedKey") == (SECRET if sets_keys else "A" * 43 + "=")
+    assert link.has(A, "AllowedIPs") == "10.77.0.11/32"
+
+
+@simulated
+async def test_a_hook_takes_nothing_from_the_peers_of_the_cluster(inner, link):
+    """Neither by giving its network to a removed key, nor by loading the file again."""
+
+    def hook():
+        link.set(key("old"), AllowedIPs="10.8.0.0/16")
+        link.set(key("new"), AllowedIPs="(none)")
+        del link.peers[key("laptop")]
+
+    with_post_up(inner, hook)
+    kept = Kept()
+    remove(kept.driver, "old")
+    add(kept.driver, "new", allowed_ips=("10.8.0.0/16",))
+    add(kept.driver, "laptop")
+    await started(inner, link, kept)
+    assert link.peers.keys() == {A, B, C, key("new"), key("laptop")}
+    assert link.has(key("new"), "AllowedIPs") == "10.8.0.0/16"
+
+
+@simulated
+async def test_a_failing_hook_shows_no_key(inner, link):
+    def hook():
+        raise ServiceFailed(f"syntax error near `echo {SECRET}'")
+
+    with_post_up(inner, hook)
+    with pytest.raises(ServiceFailed, match=r"near `echo \(key\)'"):
+        await started(inner, link)
 
 
 @simulated
@@ -166,7 +208,12 @@ async def test_a_route_that_somebody_deletes_returns(inner, link, lost):
 @simulated
 @pytest.mark.parametrize(
     ("network", "switch", "warns"),
-    [("10.8.0.0/16", "0", True), ("10.8.0.0/16", "1", False), ("10.8.0.1/32", "0", False)],
+    [
+        ("10.8.0.0/16", "0", True),
+        ("10.8.0.0/16", "1", False),
+        ("10.8.0.1/32", "0", True),
+        ("10.77.0.9/32", "0", False),
+    ],
 )
 async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, switch, warns):
     directory = inner.config.config.with_name("net") / "ipv4/conf/wg0"

@@ -245,8 +245,7 @@ def test_a_disabled_peer_keeps_its_name_and_address_and_no_restore_enables_it() 
 
 
 def test_sightings_are_kept_forgotten_and_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tunnels, "MAX_KEYS", 1)
-    monkeypatch.setattr(tunnels, "MAX_KEYS_IN_FILES", 1)
+    monkeypatch.setattr(tunnels, "MAX_ALL_KEYS", 2)
     driver = Driver()
     a, b, c = (PeerSighting("wg0", key(name), "192.0.2.7:1", 5) for name in "abc")
     driver.do(RecordSightings((a, b)))
@@ -254,3 +253,22 @@ def test_sightings_are_kept_forgotten_and_bounded(monkeypatch: pytest.MonkeyPatc
     assert driver.refused(RecordSightings((replace(a, endpoint="x\n:1"),))) == "invalid_argument"
     driver.do(RecordSightings((replace(a, handshake=6), replace(b, endpoint=""))))
     assert list(driver.restored().tunnels.sightings.records.values()) == [replace(a, handshake=6)]
+
+
+def test_a_new_keepalive_leaves_the_endpoint() -> None:
+    driver = Driver()
+    add(driver, "a", endpoint="192.0.2.7:1", keepalive_seconds=5)
+    peer = driver.do(at_level_3(addition("a", keepalive_seconds=9))).peer
+    assert (peer.endpoint, peer.keepalive_seconds) == ("192.0.2.7:1", 9)
+
+
+@pytest.mark.parametrize(("level", "kept"), [(2, 1), (3, 2)])
+def test_a_restore_keeps_addresses_by_the_limit_in_force(monkeypatch, level, kept) -> None:
+    monkeypatch.setattr(tunnels, "MAX_NETWORKS", 2)
+    driver = Driver()
+    saved = list(driver.machine.snapshot_records())
+    for name in "ab":
+        driver.do(at_level_3(addition(name)))
+    for step in steps("r", saved, 1, level):
+        driver.do(step)
+    assert len(states(driver.machine)) == kept

@@ -83,7 +83,7 @@ class AddressLease(Lease):
     def renew(self, end: float) -> None:
         # After `flush ruleset`, a failed renewal of each service would add up to a lost lease.
         with suppress(OSError):
-            if self._is_wanted and not self._inet.exists(self._netlink):
+            if self.is_wanted and not self._inet.exists(self._netlink):
                 self._end = end
                 self.make()
                 return
@@ -91,7 +91,7 @@ class AddressLease(Lease):
 
     def silence(self) -> None:
         with suppress(OSError):
-            if self._is_wanted and self._inet.exists(self._netlink):
+            if self.is_wanted and self._inet.exists(self._netlink):
                 super().silence()
 
 

@@ -33,8 +33,7 @@ import struct
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from nefia.services.guard import nftables as nft
-from nefia.services.guard.nftables import Lease, Table, batch, number
-from nefia.services.guard.nftables import table_name as table_name
+from nefia.services.guard.nftables import Lease, Table, batch, number, table_name
 
 _SET = "lease"
 _SERVICE_TYPE = 13
@@ -57,6 +56,8 @@ class KernelLease(Lease):
         super().__init__(LeaseMessages(interface, port, source))
         self._interface, self._source = interface, source
         self.port = port
+        self.lacks_nat = False
+        """True if the kernel has refused the rule against masquerading."""
 
     def make(self) -> None:
         try:
@@ -64,9 +65,10 @@ class KernelLease(Lease):
         except OSError:
             if self._source is None:
                 raise
-            # A kernel without NAT has no masquerading to guard against.
+            # Without the module nft_nat, the source holds unless iptables-legacy masquerades.
             self.messages = LeaseMessages(self._interface, self.port, self._source, nat=False)
             super().make()
+            self.lacks_nat = True
 
     def move_to(self, port: int) -> None:
         """Hold another port instead. Raises OSError."""

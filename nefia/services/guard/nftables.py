@@ -47,6 +47,7 @@ _SUBSYSTEM = 10
 _BATCH_BEGIN, _BATCH_END = 16, 17
 _NEW_TABLE, _GET_TABLE, _DELETE_TABLE = 0, 1, 2
 _NEW_CHAIN, _NEW_RULE, _NEW_SET = 3, 6, 9
+_DELETE_CHAIN = 5
 _NEW_ELEMENT, _DELETE_ELEMENT = 12, 14
 _ACCEPT, _DROP = 1, 0
 _VERDICT_REGISTER = 0
@@ -108,6 +109,10 @@ class Table:
         hooked = nest(4, number(1, hook), number(2, priority))
         details = hooked + number(5, _ACCEPT) + attribute(7, _text(kind))
         return self._message(_NEW_CHAIN, CREATE, attribute(3, _text(name)), details)
+
+    def delete_chain(self, name: str) -> bytes:
+        """The kernel deletes its rules with it."""
+        return self._message(_DELETE_CHAIN, 0, attribute(3, _text(name)))
 
     def add_rule(self, chain: str, *expressions: bytes) -> bytes:
         rule = attribute(2, _text(chain)) + nest(4, *expressions)
@@ -219,7 +224,8 @@ class Lease:
         self._netlink = _shared_socket()
         self.messages = messages
         self._end = NEVER
-        self._is_wanted = False
+        self.is_wanted = False
+        """True from `make` until `remove`."""
         self.is_held = False
         """True if the last renewal reached the kernel."""
 
@@ -229,18 +235,18 @@ class Lease:
         Raises OSError where the kernel has no nftables, or does not allow it.
         """
         self._netlink.request(self.messages.make)
-        self._is_wanted = True
+        self.is_wanted = True
         self._apply()
 
     def remove(self) -> None:
         """Take the table away, so that the service's packets are not filtered any more."""
-        self._is_wanted = self.is_held = False
+        self.is_wanted = self.is_held = False
         self._netlink.request_gone(self.messages.remove)
 
     def renew(self, end: float) -> None:
         """Let the service speak until `end`. Before `make`, the end is only remembered."""
         self._end = end
-        if self._is_wanted:
+        if self.is_wanted:
             self._apply()
 
     def silence(self) -> None:
@@ -261,7 +267,7 @@ class Lease:
             try:
                 self._netlink.request(content)
             except OSError as error:
-                if error.errno != errno.ENOENT or not self._is_wanted:
+                if error.errno != errno.ENOENT or not self.is_wanted:
                     raise
                 # Reloading a firewall usually begins with `flush ruleset`.
                 self._netlink.request(self.messages.make)

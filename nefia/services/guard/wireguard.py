@@ -186,6 +186,10 @@ def _delete(name: str) -> None:
         netlink.request_gone(delete_link(name))
 
 
+def _fail(error: OSError) -> None:
+    raise error
+
+
 class _Leftovers:
     """The steps that remove what is left of a tunnel. They depend on what is there when they are
     due, which may be long after the plan was made."""
@@ -194,6 +198,12 @@ class _Leftovers:
         self._config = config
 
     def __iter__(self) -> Iterator[Step]:
+        try:
+            return iter([*self._steps()])
+        except OSError as error:  # It fails this service, and not the guard.
+            return iter([Do(f"look for {self._config.interface}", partial(_fail, error))])
+
+    def _steps(self) -> Iterator[Step]:
         interface = self._config.interface
         record = _Record(interface)
         has_record = os.path.exists(record.script)
@@ -258,7 +268,7 @@ class _Tunnel:
     def follow_port(self) -> None:
         """A hook may have run `wg set %i listen-port`, and the lease has to cover that port."""
         port = _number_in(self.record.port)
-        if port and self._lease is not None and self._lease.is_held and port != self._lease.port:
+        if port and self._lease is not None and self._lease.is_wanted and port != self._lease.port:
             self._lease.move_to(port)
 
     def remove_lease(self) -> None:
@@ -267,7 +277,9 @@ class _Tunnel:
             self._lease.remove()
 
     def status(self) -> dict[str, Any]:
-        return {"lease_in_kernel": self._lease is not None and self._lease.is_held}
+        lease = self._lease
+        lacks = {"lacks_nat": True} if lease is not None and lease.lacks_nat else {}
+        return {"lease_in_kernel": lease is not None and lease.is_held, **lacks}
 
 
 def _kernel_lease(config: WireguardConfig, hub: HubFacts) -> KernelLease | None:

@@ -51,19 +51,20 @@ class Register:
 
 @frozen
 class Admission:
-    """`peers` by public key. `barred`: the names of those in the file that are removed or have
-    expired. `troubles`: a clause for each that does not get what it should. `left_out`: the
-    keys of those that get nothing. `unresolved`: the endpoints whose addresses are wanted.
-    `routes`: the networks to route into the tunnel. `known`: the keys of all peers that are or may
-    again be let in."""
-
     peers: Mapping[str, HubPeer] = field(factory=dict)
-    barred: tuple[str, ...] = ()
+    """By public key."""
+    locked_out_names: tuple[str, ...] = ()
+    """The peers of the file that are removed or have expired."""
     troubles: tuple[str, ...] = ()
+    """A clause for each peer that does not get what it should."""
     left_out: frozenset[str] = frozenset()
+    """The keys of those that get nothing."""
     unresolved: frozenset[str] = frozenset()
+    """The endpoints whose addresses are wanted."""
     routes: frozenset[str] = frozenset()
+    """The networks to route into the tunnel."""
     known: frozenset[str] = frozenset()
+    """The keys of all peers that are, or may again be, let in."""
 
 
 def admit(
@@ -105,12 +106,12 @@ def admit(
             given = evolve(given, endpoint="")
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
-    barred = [records[key].name for key in in_file if key in records and key not in valid]
+    locked_out = [records[key].name for key in in_file if key in records and key not in valid]
     removed = {key for key, record in records.items() if record.is_removed}
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     return Admission(
         peers=hooks.apply(peers, register.barred(service) if hooks.added else ()),
-        barred=tuple(barred),
+        locked_out_names=tuple(locked_out),
         troubles=tuple(sorted(troubles)),
         left_out=left_out,
         unresolved=frozenset(unresolved),

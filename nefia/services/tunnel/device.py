@@ -9,11 +9,14 @@ Nothing here needs the lease: where the guard has removed the link, there is not
 from __future__ import annotations
 
 import json
+import os
 import socket
-from collections.abc import Iterable, Mapping
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
+import trio
 from attrs import evolve, field, frozen
 
 from nefia.base.text import format_second, parse_address
@@ -26,7 +29,10 @@ OVERHEAD_BYTES = 80
 ETHERNET_MTU = 1500
 USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
 
+T = TypeVar("T")
+
 _PEER_FIELDS = 8
+_KEY_BYTES = 32
 _NONE = "(none)"
 _NO_KEY = "A" * 43 + "="
 _IP_MTU, _IPV6_MTU = 14, 24  # ip(7), ipv6(7)
@@ -124,7 +130,8 @@ class Device:
 
     async def figures(self) -> dict[str, PeerFigures]:
         """By public key."""
-        return {peer.public_key: peer for peer in parse_dump(await self._dump())}
+        text = await self._dump()
+        return await _aside(lambda: {peer.public_key: peer for peer in parse_dump(text)})
 
     async def identity(self) -> tuple[str, int]:
         """The private key and the port that are in force."""
@@ -142,15 +149,27 @@ class Device:
             await self._run(("wg", "set", self._name, *words), "")
 
     async def stage(
-        self, wanted: Mapping[str, HubPeer], endpoints: Mapping[str, str]
+        self, wanted: Mapping[str, HubPeer], dormant: Iterable[str], endpoints: Mapping[str, str]
     ) -> dict[str, HubPeer]:
-        """Add the peers for PostUp to see, but call none: the hooks may still set a key, or open
-        the firewall. Returns them as they were given."""
-        staged = {
-            key: evolve(peer, endpoint=_usable(endpoints, key) or peer.endpoint, keepalive="")
-            for key, peer in wanted.items()
-        }
-        await self._add_peers(staged.values(), clears_key=False)
+        """Add the peers for PostUp to see, and return them as they were given.
+
+        None is called yet, since the hooks may still set a key or open the firewall. `dormant` are
+        the keys that are disabled or have expired. A hook that gives every peer a preshared key has
+        to find them too, so they are added with a random one and without networks.
+        """
+
+        def compose() -> tuple[dict[str, HubPeer], str]:
+            unknown = b64encode(os.urandom(_KEY_BYTES)).decode()
+            staged = {
+                key: HubPeer(public_key=key, name="", preshared_key=unknown) for key in dormant
+            }
+            for key, peer in wanted.items():
+                endpoint = _usable(endpoints, key) or peer.endpoint
+                staged[key] = evolve(peer, endpoint=endpoint, keepalive="")
+            return staged, _peer_sections(staged.values(), clears_key=False)
+
+        staged, sections = await _aside(compose)
+        await self._add(sections)
         self._given = staged
         self._uncalled = {key for key, peer in staged.items() if peer.endpoint}
         return staged
@@ -165,28 +184,40 @@ class Device:
 
         All are by public key. Peers that are new to the link are called at their `endpoints`.
         """
-        given, due = self._given, {}
+
+        def compose() -> tuple[set[str], set[str], str]:
+            due, held = dict(self._due(wanted, present, endpoints)), set()
+            for key, peer in due.items():
+                # A keepalive without an endpoint is a handshake with nobody, too.
+                has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
+                if peer.keepalive and not has_endpoint:
+                    due[key] = evolve(peer, keepalive="")
+                    held.add(key)
+            return set(due), held, _peer_sections(due.values(), clears_key=True)
+
+        due, held, sections = await _aside(compose)
+        if due:
+            # Should wg end half-way, nobody knows what it has of these.
+            self._given = {key: peer for key, peer in self._given.items() if key not in due}
+            await self._add(sections)
+        self._given, self._uncalled = wanted, set()
+        self._without_keepalive = (self._without_keepalive - due) | held
+
+    def _due(
+        self,
+        wanted: Mapping[str, HubPeer],
+        present: Mapping[str, PeerFigures],
+        endpoints: Mapping[str, str],
+    ) -> Iterator[tuple[str, HubPeer]]:
         for key, peer in wanted.items():
             figures = present.get(key)
             if figures is None:
-                due[key] = self._called(peer, _usable(endpoints, key))
+                yield key, self._called(peer, _usable(endpoints, key))
             elif key in self._uncalled:
                 heard = figures.endpoint if figures.latest_handshake else _usable(endpoints, key)
-                due[key] = self._called(peer, heard)
+                yield key, self._called(peer, heard)
             elif self._differs(peer, figures):
-                due[key] = _left_where_heard(peer, given.get(key), figures)
-        for key, peer in due.items():
-            # A keepalive without an endpoint is a handshake with nobody, too.
-            if peer.keepalive and not (peer.endpoint or (key in present and present[key].endpoint)):
-                due[key] = evolve(peer, keepalive="")
-                self._without_keepalive.add(key)
-            else:
-                self._without_keepalive.discard(key)
-        if due:
-            # Should wg end half-way, nobody knows what it has of these.
-            self._given = {key: peer for key, peer in given.items() if key not in due}
-            await self._add_peers(due.values())
-        self._given, self._uncalled = wanted, set()
+                yield key, _left_where_heard(peer, self._given.get(key), figures)
 
     def _differs(self, peer: HubPeer, figures: PeerFigures) -> bool:
         return (
@@ -194,11 +225,6 @@ class Device:
             or not _is_alike(self._given.get(peer.public_key), peer)
             or (peer.public_key in self._without_keepalive and bool(figures.endpoint))
         )
-
-    async def _add_peers(self, peers: Iterable[HubPeer], *, clears_key: bool = True) -> None:
-        # wireguard-go takes a second for a thousand, so those who wait for their call come first.
-        in_order = sorted(peers, key=lambda peer: not peer.endpoint)
-        await self._add("".join([_peer_section(peer, clears_key) for peer in in_order]))
 
     async def _add(self, sections: str) -> None:
         if sections:
@@ -251,6 +277,17 @@ def _left_where_heard(peer: HubPeer, given: HubPeer | None, figures: PeerFigures
 def _is_alike(given: HubPeer | None, peer: HubPeer) -> bool:
     """To wg, which knows no names."""
     return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
+
+
+async def _aside(work: Callable[[], T]) -> T:
+    """In a thread: with 10,000 peers, the event loop would miss its heartbeats."""
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+
+
+def _peer_sections(peers: Iterable[HubPeer], *, clears_key: bool) -> str:
+    # wireguard-go takes a second for a thousand, so those who wait for their call come first.
+    in_order = sorted(peers, key=lambda peer: not peer.endpoint)
+    return "".join([_peer_section(peer, clears_key) for peer in in_order])
 
 
 def _peer_section(peer: HubPeer, clears_key: bool) -> str:

@@ -168,8 +168,12 @@ class PeerDirectory:
 
     def of_record(self, record: TunnelPeer) -> KnownPeer:
         peer = KnownPeer.of_record(record, self.register.time_ms)
-        by_hook = self.file.hooks.settings.get(peer.public_key, {}).get("preshared_key")
-        return self._shown(evolve(peer, has_preshared_key=True) if by_hook else peer)
+        by_hook = self.file.hooks.settings.get(peer.public_key, {})
+        if "preshared_key" in by_hook:
+            peer = evolve(peer, has_preshared_key=bool(by_hook["preshared_key"]))
+        if "allowed_ips" in by_hook:
+            peer = evolve(peer, allowed_ips=tuple(map(str, by_hook["allowed_ips"])))
+        return self._shown(peer)
 
     def _shown(self, peer: KnownPeer) -> KnownPeer:
         is_disabled = peer.public_key in self.register.disabled

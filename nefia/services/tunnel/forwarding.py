@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -12,18 +11,19 @@ from nefia.state.tunnel_terms import is_host
 
 SYSCTLS = Path("/proc/sys/net")
 
-_IPV4_ROUTER = re.compile(r"\biptables\b[^;]*\b(MASQUERADE|SNAT|FORWARD)\b|\bmasquerade\b")
-
 
 def forwarding_trouble(interface: str, hub: Hub, routes: Iterable[str]) -> str:
     """A clause for the status, or "" if all is well.
 
-    A hub counts as a router if a network lies behind a peer, or if its hooks set up NAT or
-    forwarding for IPv4. Tools write such hooks for IPv6 whether or not it is in use.
+    A hub counts as a router if something beyond its own networks is routed to a peer, or if its
+    hooks set up NAT or forwarding for IPv4. Tools write such hooks for IPv6 even if it is unused.
     """
-    versions = {6 if ":" in network else 4 for network in routes if not is_host(network)}
+    # Where Address has no prefix, even the peers' own addresses need routes.
+    with_network = {each.version for each in hub.addresses if each.network.num_addresses > 1}
+    routed = ((6 if ":" in network else 4, is_host(network)) for network in routes)
+    versions = {version for version, single in routed if not single or version in with_network}
     has_ipv4 = any(address.version == 4 for address in hub.addresses)
-    if has_ipv4 and any(map(_IPV4_ROUTER.search, (*hub.pre_up, *hub.post_up))):
+    if has_ipv4 and any(map(_sets_up_router, (*hub.pre_up, *hub.post_up))):
         versions.add(4)
     switches = {
         4: (f"ipv4/conf/{interface}/forwarding", "net.ipv4.ip_forward"),
@@ -33,6 +33,11 @@ def forwarding_trouble(interface: str, hub: Hub, routes: Iterable[str]) -> str:
     if not off:
         return ""
     return f"peers are routed, but forwarding is off (set {' and '.join(off)} to 1)"
+
+
+def _sets_up_router(hook: str) -> bool:
+    by_iptables = any(target in hook for target in ("MASQUERADE", "SNAT", "FORWARD"))
+    return (by_iptables and "iptables" in hook) or "masquerade" in hook
 
 
 def _is_off(path: str) -> bool:

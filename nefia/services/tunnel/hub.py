@@ -10,7 +10,6 @@ from heapq import nlargest
 from operator import attrgetter
 from typing import Any, TypeVar
 
-import outcome
 import structlog
 import trio
 from attrs import evolve
@@ -20,8 +19,9 @@ from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.keys import listed
 from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import Hub, read_hub
+from nefia.config.wg_quick import Hub, HubPeer, read_hub, without_keys
 from nefia.services.interface import GuardedService, Tenure
+from nefia.services.tunnel import quarantine
 from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
 from nefia.services.tunnel.device import USUAL_MTU, Device, PeerFigures
 from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, Recorder, last_endpoints
@@ -43,8 +43,6 @@ HUNG_SECONDS = 15.0
 """An interface that has not answered wg for so long forwards nothing either: the service fails."""
 CALL_SECONDS = 10.0
 """For two handshakes where a peer was last heard; then the endpoint that it was given counts."""
-LOCK_OUT_SECONDS = 0.05
-"""While PostUp runs, a removed key that it adds is taken out again this often."""
 MAX_READS = 2
 """Threads that may wait for that file."""
 MAX_SHOWN_PEERS = 100
@@ -105,7 +103,7 @@ class Tunnel:
         self.overrides = Overrides()
         try:
             self._file = self._hub = await self._read()
-            await self._inner.start(tenure)
+            await _hiding_keys(self._inner.start(tenure))
             async with self._turn:
                 self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
                 self._routes = Routes(config.interface, self._file, self._run)
@@ -119,61 +117,58 @@ class Tunnel:
     async def _bring_up(self) -> Mapping[str, PeerFigures]:
         """Configure the link and have PostUp run. Returns the peers that it has afterwards."""
         file, device = self._file, self._device
+        barred = self.shared.register().barred(self.config.name)
         if file.pre_up:
-            await self._lock_out()
+            await self._adopt({}, barred)
         mtu = await device.bring_up(file)
         self.client_mtu = mtu if mtu < USUAL_MTU else None
         if not (file.pre_up or file.post_up):
             if file.dns:
-                await self._inner.finish()
+                await _hiding_keys(self._inner.finish())
             return {}
         # PostUp finds the peers and the routes that it would find under wg-quick.
         await self._admit(file)
-        staged = await device.stage(self._admission.peers, last_endpoints(self.shared))
+        admitted = self._admission
+        dormant = admitted.known - admitted.peers.keys() - admitted.left_out
+        staged = await device.stage(admitted.peers, dormant, last_endpoints(self.shared))
         routes = await trio.to_thread.run_sync(routes_of, file, file.peers)
-        await self._routes.route(routes & self._admission.routes)
-        await self._finish()
-        present = await self._lock_out()
-        self.overrides = self.overrides.after(staged, present)
+        await self._routes.route(routes & admitted.routes)
+        is_quarantined = bool(barred) and await self._quarantine()
+        await _hiding_keys(self._inner.finish())
+        present = await self._adopt(staged, barred)
+        if is_quarantined:
+            await trio.to_thread.run_sync(quarantine.end, self.config.interface)
         await self._routes.accept_changes()
         private_key, port = await device.identity()
         self._hub = evolve(file, private_key=private_key, listen_port=port)
+        return present
+
+    async def _quarantine(self) -> bool:
+        """False without nftables, for which there is a warning already."""
+        with suppress(OSError):
+            await trio.to_thread.run_sync(quarantine.begin, self.config.interface)
+            return True
+        return False
+
+    async def _adopt(
+        self, staged: Mapping[str, HubPeer], barred: set[str]
+    ) -> dict[str, PeerFigures]:
+        """Keep what hooks have made of the `staged` peers, and return those that stay."""
+        present = await self._device.figures()
+        self.overrides = await trio.to_thread.run_sync(
+            self.overrides.after, staged, present, barred, self._file.peers
+        )
         # A handshake from before a hook set the preshared key has to be made again.
         rekeyed = {
             key
             for key, figures in present.items()
-            if key in staged
+            if (figures.received_bytes or figures.sent_bytes)
+            and key in staged
             and figures.preshared_key != staged[key].preshared_key
-            and (figures.received_bytes or figures.sent_bytes)
         }
-        await device.remove(rekeyed)
-        return {key: figures for key, figures in present.items() if key not in rekeyed}
-
-    async def _finish(self) -> None:
-        """Have the guard run PostUp, which may take a while. Raises ServiceFailed."""
-
-        async def keep_out() -> None:
-            while True:
-                await sleep(self._clock, LOCK_OUT_SECONDS)
-                with suppress(OSError):  # it is done again when PostUp has ended
-                    await self._lock_out()
-
-        async with trio.open_nursery() as nursery:
-            if self.shared.register().barred(self.config.name):
-                nursery.start_soon(keep_out)
-            finished = await outcome.acapture(self._inner.finish)
-            nursery.cancel_scope.cancel()
-        finished.unwrap()  # outside of the nursery, which would wrap an error in a group
-
-    async def _lock_out(self) -> dict[str, PeerFigures]:
-        """Take out the barred keys that hooks have added, and return the other peers."""
-        present = await self._device.figures()
-        keys = present.keys() & self.shared.register().barred(self.config.name)
-        barred = {key: present.pop(key) for key in keys}
-        # One that is let in again later needs the preshared key that the hook has for it.
-        self.overrides = self.overrides.after({}, barred)
-        await self._device.remove(barred)
-        return present
+        out = rekeyed | (present.keys() & barred)
+        await self._device.remove(out)
+        return {key: figures for key, figures in present.items() if key not in out}
 
     async def failed(self) -> ServiceFailed:
         failures: list[ServiceFailed] = []
@@ -386,6 +381,8 @@ class Tunnel:
         yield from self._admission.troubles
         if not self.is_up:
             return
+        if self._inner.status().get("lacks_nat"):
+            yield "a masquerade rule would defeat source; load the kernel module nft_nat"
         if self._needs_restart:
             yield "what has changed in [Interface] waits for nefia service restart"
         yield from filter(None, (self._forwarding, self._recorder.trouble))
@@ -410,9 +407,17 @@ class Tunnel:
         }
         if troubles := [*self._troubles()]:
             shown["warning"] = f"{name}: {listed(troubles)}; see nefia tunnel list"
-        if admitted.barred:
+        if admitted.locked_out_names:
             shown["note"] = (
-                f"{self.config.config} still names {listed(admitted.barred)}: removed or expired, "
-                "and let in by no hub"
+                f"{self.config.config} still names {listed(admitted.locked_out_names)}: "
+                "removed or expired, and let in by no hub"
             )
         return shown
+
+
+async def _hiding_keys(hooks: Awaitable[None]) -> None:
+    """The output of a hook that fails goes into status and history."""
+    try:
+        await hooks
+    except ServiceFailed as error:
+        raise ServiceFailed(without_keys(error.message)) from None

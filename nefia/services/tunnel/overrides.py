@@ -6,7 +6,7 @@ it compares the link before and after the hooks, and from then on treats the dif
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from ipaddress import ip_interface
 from typing import Any
 
@@ -25,14 +25,29 @@ class Overrides:
     added: frozenset[str] = frozenset()
     deleted: frozenset[str] = frozenset()
 
-    def after(self, given: Mapping[str, HubPeer], found: Mapping[str, PeerFigures]) -> Overrides:
-        """These, and what has happened to a link that was `given` peers and now has `found`."""
+    def after(
+        self,
+        given: Mapping[str, HubPeer],
+        found: Mapping[str, PeerFigures],
+        barred: set[str],
+        of_file: Iterable[HubPeer],
+    ) -> Overrides:
+        """These, and what has happened to a link that was `given` peers and now has `found`.
+
+        The settings of a `barred` key are kept too, since a disabled one may be let in again.
+        """
         settings = dict(self.settings)
+        # wg moves a network to the last peer that claims it. A barred one gives it back.
+        stolen = {network for key in found.keys() & barred for network in found[key].networks}
         for key, figures in found.items():
-            if changes := _changes(given.get(key) or _blank(key), figures):
+            peer = given.get(key) or _blank(key)
+            if not stolen.isdisjoint(peer.networks):
+                figures = evolve(figures, networks=figures.networks | (peer.networks & stolen))
+            if changes := _changes(peer, figures):
                 settings[key] = {**settings.get(key, {}), **changes}
-        added = self.added | (found.keys() - given.keys())
-        return Overrides(settings, added, frozenset(given.keys() - found.keys()))
+        # A hook such as `wg syncconf` does not mean to delete the peers that only the cluster has.
+        deleted = (given.keys() - found.keys()) & {peer.public_key for peer in of_file}
+        return Overrides(settings, self.added | (found.keys() - given.keys()), frozenset(deleted))
 
     @property
     def peers(self) -> list[HubPeer]:

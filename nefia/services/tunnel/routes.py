@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 
 import structlog
 
@@ -129,8 +128,13 @@ class _Table:
         for is_ipv6 in {":" in network for network in networks}:
             family, default, bits = _FAMILIES[is_ipv6]
             show = ("ip", family, "-oneline", "route", "show", *self._where)
-            with suppress(OSError):  # a table without routes does not exist
-                for line in (await self._run(show, "")).splitlines():
-                    network = line.partition(" ")[0].replace("default", default)
-                    found.add(network if "/" in network else f"{network}/{bits}")
+            try:
+                lines = (await self._run(show, "")).splitlines()
+            except OSError as error:
+                if "table" not in str(error):
+                    raise
+                continue  # A table without routes does not exist.
+            for line in lines:
+                network = line.partition(" ")[0].replace("default", default)
+                found.add(network if "/" in network else f"{network}/{bits}")
         return found.intersection(networks)

@@ -7,18 +7,13 @@ variables, `cmd` and `die`, a subshell each, and the order of its newest version
 
 from __future__ import annotations
 
-import re
 from shlex import join, quote
 
 from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import Hub
+from nefia.config.wg_quick import Hub, is_name_server
 from nefia.services.guard.ipc import HubFacts
 from nefia.services.guard.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
 
-MAX_SHOWN_CHARACTERS = 80
-
-_KEY = re.compile(r"[A-Za-z0-9+/]{43}=")
-_NAME_SERVER = re.compile(r"[0-9.]+|.*:.*")
 _FUNCTIONS = r"""
 shopt -s extglob
 set -o pipefail
@@ -48,7 +43,7 @@ dns_name() {
 
 def facts_of(config: WireguardConfig, hub: Hub) -> HubFacts:
     """What the guard needs of a tunnel's file."""
-    servers = [each for each in hub.dns if _NAME_SERVER.fullmatch(each)]
+    servers = [each for each in hub.dns if is_name_server(each)]
     domains = [each for each in hub.dns if each not in servers]
     variables = {
         "INTERFACE": quote(config.interface),
@@ -62,7 +57,9 @@ def facts_of(config: WireguardConfig, hub: Hub) -> HubFacts:
 
     def run(how: str, name: str, hooks: tuple[str, ...]) -> list[str]:
         lines = [hook.replace("%i", config.interface) for hook in hooks]
-        return [join([how, f"{name} = {_shown(line)}", line]) for line in lines]
+        # A hook may hold a secret, so messages name it by its number.
+        numbered = enumerate(lines, 1)
+        return [join([how, f"{name} {n} of {len(lines)}", line]) for n, line in numbered]
 
     set_dns, unset_dns = _dns_commands(servers, domains)
     stages = {
@@ -92,8 +89,3 @@ def _dns_commands(servers: list[str], domains: list[str]) -> tuple[list[str], li
     lines += [f"search {' '.join(domains)}"] if domains else []
     add = f"printf '%s\\n' {join(lines)} | resolvconf -a \"$(dns_name)\" -m 0 -x"
     return [f"{add} || die 'resolvconf failed'"], ['resolvconf -d "$(dns_name)" -f']
-
-
-def _shown(hook: str) -> str:
-    """A hook as messages quote it, which end up in the log and in status."""
-    return _KEY.sub("(key)", hook)[:MAX_SHOWN_CHARACTERS]

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from nefia.services.guard.kernel_lease import LeaseMessages, table_name
+from nefia.services.guard.kernel_lease import LeaseMessages
+from nefia.services.guard.nftables import table_name
 from tests.hosts import Host, needs_hosts
 
 PORT = 51820

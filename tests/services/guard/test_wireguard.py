@@ -240,9 +240,9 @@ def test_hooks_find_what_wg_quick_gives_them(network: Network, tmp_path: Path) -
 
 
 @needs_wireguard
-def test_a_hook_that_fails_is_named_without_its_secret(network: Network, tmp_path: Path) -> None:
-    with_hooks(network, f"PostUp = false {'s' * 43}=; touch {tmp_path}/went-on")
-    with hub(network) as run, pytest.raises(AssertionError, match=r"PostUp = false \(key\); touch"):
+def test_a_hook_that_fails_ends_the_start(network: Network, tmp_path: Path) -> None:
+    with_hooks(network, f"PostUp = false; touch {tmp_path}/went-on")
+    with hub(network) as run, pytest.raises(AssertionError, match=r"PostUp 1 of 1 failed"):
         run("start")
     assert not (tmp_path / "went-on").exists()
 

@@ -1,0 +1,53 @@
+"""Keeps a tunnel's peers from opening connections while its hooks run.
+
+A hook may add a key that was removed, and the daemon takes it out only when the hooks have ended.
+Handshakes go on meanwhile, since a lost one costs 5 s, and so do replies to what a hook sends.
+
+The rule is in the table of the tunnel's lease, so that it goes with that table if the daemon dies.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import cache
+
+from nefia.services.guard import nftables as nft
+from nefia.services.guard.netlink import NETLINK_NETFILTER, Netlink, attribute
+from nefia.services.guard.nftables import REGISTER, Table, batch, nest, number, table_name
+
+_CHAIN = "starting"
+_PREROUTING, _AFTER_TRACKING = 0, -199
+_META_INPUT_NAME, _NAME_BYTES = 6, 16
+_STATE = struct.Struct("=I")
+_ESTABLISHED_OR_RELATED = 0b110
+
+
+def begin(interface: str) -> None:
+    """`iifname wg0 ct state ! established,related drop`. Raises OSError without nftables."""
+    table = Table(table_name(interface))
+    name = interface.encode().ljust(_NAME_BYTES, b"\0")
+    mask, zero = (_STATE.pack(each) for each in (_ESTABLISHED_OR_RELATED, 0))
+    registers = number(1, REGISTER) + number(2, REGISTER) + number(3, _STATE.size)
+    rule = (
+        nft.load_meta(_META_INPUT_NAME),
+        nft.equals(name),
+        nft.expression("ct", number(1, REGISTER), number(2, 0)),
+        nft.expression(
+            "bitwise", registers, nest(4, attribute(1, mask)), nest(5, attribute(1, zero))
+        ),
+        nft.equals(zero),
+        nft.drop(),
+    )
+    chain = table.add_chain(_CHAIN, _PREROUTING, _AFTER_TRACKING)
+    _socket().request(batch(chain, table.add_rule(_CHAIN, *rule)))
+
+
+def end(interface: str) -> None:
+    """Raises OSError if the rule is there and stays. A firewall reload may have removed it."""
+    _socket().request_gone(batch(Table(table_name(interface)).delete_chain(_CHAIN)))
+
+
+@cache
+def _socket() -> Netlink:
+    """It stays open, because closing it would wait for the kernel to free the rule."""
+    return Netlink(NETLINK_NETFILTER)
