@@ -112,6 +112,8 @@ PROOFS = {
     "addresses": "trials.virtual_ips frozen flushed many services",
     "units": "trials.units",
     "i386": "trials.i386",
+    "resident": "trials.memory resident",
+    "small": "trials.memory small",
     "double": "trials.corruption double --count 200",
     "snapshots": "trials.corruption snapshots",
     "allocation": "trials.corruption memory",
