@@ -1,18 +1,11 @@
-"""Stops a migration at one of its steps.
-
-`python -m tests.releases.crashing STEP ARGUMENT...` is `nefia ARGUMENT...` with a SIGKILL there.
-"""
+"""Stops a migration at one of its steps."""
 
 from __future__ import annotations
 
 import os
-import signal
-import sys
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from unittest.mock import patch
-
-from nefia.storage import file_store
 
 CHANGING_CALLS = ("mkdir", "rename", "replace", "unlink", "rmdir", "fsync", "fdatasync", "pwrite")
 
@@ -29,11 +22,3 @@ def crash_at(step, crash):
         for name in CHANGING_CALLS:
             stack.enter_context(patch.object(os, name, counted(getattr(os, name))))
         yield
-
-
-if __name__ == "__main__":
-    from nefia.cli import main
-
-    killing = crash_at(int(sys.argv.pop(1)), lambda: os.kill(os.getpid(), signal.SIGKILL))
-    file_store.migrate_if_needed = killing(file_store.migrate_if_needed)
-    main()

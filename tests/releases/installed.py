@@ -22,7 +22,8 @@ def install(commit: str) -> Path:
             archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
             subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
             subprocess.run([*uv, "venv", "--clear", "-p", sys.executable, environment], check=True)
-            subprocess.run([*uv, "pip", "install", "-p", environment, source], check=True)
+            pip = (*uv, "pip", "install", "--compile-bytecode")
+            subprocess.run([*pip, "-p", environment, source], check=True)
     return environment / "bin"
 
 

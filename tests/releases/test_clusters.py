@@ -32,6 +32,7 @@ def start_and_check(cluster, expected, *, keeps_tail):
     data.check_requests(leader, expected)
     data.check_listings(leader, expected)
     data.check_tokens(leader, expected)
+    assert leader.status()["state_size"]["limit_bytes"] is None
     cluster.wait_equal()
     return tail
 

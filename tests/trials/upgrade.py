@@ -5,13 +5,14 @@
 | rolling  | a rolling upgrade from c22b662 under load, with commands and snapshots both ways  |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
-| killed   | a daemon that is killed at each step of the migration loses nothing               |
+| killed   | a process that is killed at each step of the migration loses nothing              |
 | replay   | random entries make the same state as in each release                             |
 """
 
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import signal
 import subprocess
@@ -19,20 +20,25 @@ import sys
 import tempfile
 from contextlib import contextmanager
 from itertools import count
+from multiprocessing import get_context
 from pathlib import Path
+
+import trio
 
 import nefia
 from nefia.base.build import build_id
 from nefia.base.errors import EXIT_CODES
 from nefia.services.guard import ipc
 from nefia.state.wire import FEATURES
+from nefia.storage.file_store import open_store
 from nefia.storage.format3.migration import migrate_if_needed
 from nefia.storage.snapshot_saved import newest_in
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.releases import FIXTURES, RELEASES, data
+from tests.releases.crashing import crash_at
 from tests.releases.installed import ReleaseDaemon, install
 from tests.releases.load import Load
-from tests.releases.record import cluster_of, stories_of
+from tests.releases.record import stories_of
 from tests.waiting import until
 
 FIRST, PREVIOUS, TODAY = RELEASES[0], RELEASES[-1], None
@@ -277,26 +283,30 @@ def refuse_each_other(*, old, new):
 
 
 def killed(directory):
-    data.unpack(FIRST, directory / "original")
-    saved = data.machine_of(FIXTURES / FIRST / "saved.snapshot")
+    data.unpack(FIRST, directory)
+    saved, node = data.machine_of(FIXTURES / FIRST / "saved.snapshot"), "node-2"
     for step in count():
-        place = shutil.copytree(directory / "original", directory / "copy")
-        with cluster_of(FIRST, place) as cluster:
-            node = cluster.daemons[1]
-            program = node.argv("daemon")
-            program[2:3] = "tests.releases.crashing", str(step)
-            node.program = program.copy
-            node.start()
-            until(lambda n=node: n.process.poll() or n.ask("status"), "it is killed, or starts")
-            if node.process.poll() is None:
-                break
-            assert node.process.returncode == -signal.SIGKILL, node.log_text
-        data_dir = node.state_dir / "cluster"
-        migrate_if_needed(data_dir, node.node_id)
+        data_dir = shutil.copytree(directory / node / "cluster", directory / "copy")
+        process = get_context("fork").Process(target=migrate_until, args=(step, data_dir))
+        process.start()
+        process.join()
+        if process.exitcode == 0:
+            break
+        assert process.exitcode == -signal.SIGKILL
+        trio.run(reopen, data_dir)
         machine = data.replay(data.machine_of(newest_in(data_dir)), data.stored_in(data_dir).tail)
         assert data.records_of(machine) == data.records_of(saved), step
-        shutil.rmtree(place)
+        shutil.rmtree(data_dir)
     return f"killed at each of {step} steps: every record equal"
+
+
+def migrate_until(step, data_dir):
+    with crash_at(step, lambda: os.kill(os.getpid(), signal.SIGKILL)):
+        migrate_if_needed(data_dir, None)
+
+
+async def reopen(data_dir):
+    await (await open_store(data_dir, None)).close()
 
 
 def replay(_):
