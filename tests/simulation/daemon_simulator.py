@@ -62,7 +62,10 @@ class Simulation:
                 async with trio.open_nursery() as nursery:
                     world = World(nursery, self.scenario, self.journal)
                     try:
-                        with failing_allocations(world.allocation_fails):
+                        with (
+                            failing_allocations(world.allocation_fails),
+                            world.counting_transfers(),
+                        ):
                             await self._phases(world)
                     finally:
                         world.switch_off()

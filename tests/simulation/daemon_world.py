@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import trio
 from attrs import evolve
@@ -14,6 +16,7 @@ from attrs import evolve
 from nefia.admin.actions import SessionLifetimes
 from nefia.admin.protocol import encode_error
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, OutcomeUnknown
+from nefia.node.membership import Membership
 from nefia.raft.quorum import majority
 from nefia.storage.memory import Disk
 from tests.net.net_memory import MemoryNetwork
@@ -238,16 +241,19 @@ class World(Cluster):
     def _watch_leaderships(self, process: Process) -> None:
         super()._watch_leaderships(process)
         self.checkers.watch(process, trio.current_time())
-        transfer = process.node.membership.transfer
 
-        async def counted_transfer(*arguments: Any, **options: Any) -> dict[str, Any]:
+    def counting_transfers(self) -> AbstractContextManager[object]:
+        """Within it, `transfers` is kept up to date."""
+        transfer = Membership.transfer
+
+        async def counted(*arguments: Any, **options: Any) -> dict[str, Any]:
             self.transfers += 1
             try:
                 return await transfer(*arguments, **options)
             finally:
                 self.transfers -= 1
 
-        process.node.membership.transfer = counted_transfer
+        return patch.object(Membership, "transfer", counted)
 
     def leaders(self) -> list[str]:
         """Those that take themselves for the leader."""
