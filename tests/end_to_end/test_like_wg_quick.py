@@ -4,7 +4,6 @@ hub_files/ has files in the layouts of the common tools. The intended difference
 docs/wireguard.md lists, are each taken out in one place here.
 """
 
-import json
 import re
 import tempfile
 from collections import defaultdict
@@ -99,8 +98,7 @@ class Twins(Opened):
             self._directory, "node-1", "192.0.2.1:9700", raft=PATIENT
         )
         tunnel = {"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"}
-        values = json.loads(self.hub.config.read_text()) | {"services": [tunnel]}
-        self.hub.config.write_text(json.dumps(values))
+        self.hub.configure([tunnel])
         self.hub.install(host, stack)
         self.reset(FILES[0].read_text())
         stack.enter_context(Cluster([self.hub])).form()
@@ -128,7 +126,9 @@ class Twins(Opened):
         # Intended: nefia never cuts a hook at "#". Older releases of wg-quick do.
         for host, sign in ((self.plain, r"\x23"), (self.hub.host, "#")):
             write(host, "/etc/wireguard/wg0.conf", text.replace("<hash>", sign))
-            shell(host, "nft flush ruleset", "rm -f /run/seen")
+            shell(
+                host, "nft flush ruleset", "ip rule delete priority 456 || true", "rm -f /run/seen"
+            )
 
     def stop(self):
         self.hub.call("service_stop", name="wg0")
@@ -167,7 +167,8 @@ def test_a_file_does_the_same_as_under_wg_quick(twins, file):
         stack.callback(twins.stop)
         hub.call("service_start", name="wg0")
         until(lambda: twins.service()["state"] not in ("stopped", "starting"), "it has started")
-        assert hub.runs_services(), twins.service()
+        assert hub.runs_services(), hub.log_text[-3000:]
+        assert twins.service()["failures"] == 0, hub.log_text[-3000:]
         up, down = expected.result()
         assert any(line.startswith("wg: wg0") for line in up)
         assert_state(hub.host, up)

@@ -43,6 +43,12 @@ table inet partition {{
 class Hub(Daemon):
     """A node on a hub's machine. Its commands run there too, where /etc/wireguard has the files."""
 
+    def configure(self, services: list[dict[str, Any]]) -> None:
+        if IN_GUEST:
+            services = [each | {"start_timeout": "60s", "stop_timeout": "30s"} for each in services]
+        values = json.loads(self.config.read_text()) | {"services": services}
+        self.config.write_text(json.dumps(values))
+
     def install(self, host: Host, _stack: ExitStack) -> None:
         self.host, self.prefix = host, host.prefix
 
@@ -93,11 +99,8 @@ class Vpn(Opened):
             for n in (1, 2, 3)
         ]
         services = [*(s for each in self.network.families for s in tunnel_services(each)), *more]
-        if IN_GUEST:
-            services = [each | {"start_timeout": "60s"} for each in services]
         for hub in self.hubs:
-            values = json.loads(hub.config.read_text()) | {"services": services}
-            hub.config.write_text(json.dumps(values))
+            hub.configure(services)
 
     def open(self, stack: ExitStack) -> None:
         self._stack = stack
