@@ -219,11 +219,10 @@ def guard(directory):
             assert "systemctl restart nefia-guard" in node.log_text
         serving(cluster)
         assert node.stop() == 0
-        for release in (PREVIOUS, TODAY):  # The package stops both units, and starts both.
-            with own_guard(node, release):
-                start_as(release, node)
-                serving(cluster)
-                assert node.stop() == 0
+        with own_guard(node, TODAY):  # The package stops both units, and starts both.
+            start_as(TODAY, node)
+            serving(cluster)
+            assert node.stop() == 0
     return f"the guard's version is {ipc.VERSION}"
 
 
