@@ -152,9 +152,9 @@ def services(count, raft):
         site = Observed(stack, listed, ["192.0.2.101", "192.0.2.228"], raft)
         for _ in range(count):
             old = site.settle()
-            term, nft = old.status()["term"], site.lan.hosts[old]
-            nft.run("nft", "flush", "ruleset")
-            at_leisure(lambda: nft.run("nft", "list tables").count("\n") == 256, "leases are back")  # noqa: B023
+            term, run = old.status()["term"], site.lan.hosts[old].run
+            run("nft", "flush", "ruleset")
+            at_leisure(lambda run=run: ".228" in run("nft", "list ruleset"), "the lease is back")
             assert old.status()["term"] == term
             began = time.time()
             first, last = site.gaps(old, old.kill)

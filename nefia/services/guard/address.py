@@ -71,7 +71,6 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     return Plan(
         leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
         start=(
-            Do(f"record {what} in /run", service.record, may_fail=True),
             Do("let nftables hold the lease", service.make_lease, may_fail=True),
             Do(f"find the interface for {what}", service.place),
             *(Do(f"add {what}", partial(service.add, first)) for first in parts),
@@ -79,7 +78,7 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
             Do(f"announce {what}", service.announce, may_fail=True),
         ),
         stop=tuple(Do(f"remove {what}", partial(service.remove, AT_ONCE)) for _ in parts),
-        fence=service.fence,
+        fence=service.remove,
         after=(Do("remove the lease from nftables", service.release),),
         is_present=service.is_present,
         renew=service.renew,
@@ -105,8 +104,12 @@ def removal_of(config: AddressConfig) -> Plan:
 
 def remove_abandoned() -> None:
     """Remove what dead guards have added, whatever their configuration was. Raises OSError."""
-    for config in abandoned():
-        _Added(config).remove_all()
+    lease_keys = set()
+    for config, lease_key in abandoned():
+        _Added(config).remove()
+        lease_keys.add(lease_key)
+    for lease_key in lease_keys:  # Last, since other services' addresses were silenced by it too.
+        remove_tables(lease_key)
 
 
 def _named(config: AddressConfig) -> str:
@@ -215,14 +218,13 @@ class _Service(_Added):
         table = self._table()
         table.remove(self._netlink, self._copies(table))
 
-    def record(self) -> None:
-        self._record.write(self._config)
-
     def make_lease(self) -> None:
-        lease = AddressLease(self._key, self._ips)
-        lease.renew(self._lease_end)
-        lease.make()
-        self._lease = lease
+        with suppress(OSError):  # A kernel without netfilter; the status says so.
+            self._lease = AddressLease.shared(self._key)
+        with suppress(OSError):  # A full /run is no reason to stay down.
+            self._record.write(self._config, self._lease.key if self._lease else self._key)
+        if self._lease is not None:
+            self._lease.join(self._key, self._ips, self._lease_end)
 
     def place(self) -> None:
         table, link = self._table(), self._named_link()
@@ -362,13 +364,6 @@ class _Service(_Added):
         super().remove(most)
         self._has_routes = False
 
-    def fence(self) -> None:
-        # Silent first: removing addresses waits for whoever else is changing the network.
-        self._is_up = False
-        if self._lease is not None:
-            self._lease.silence()
-        self.remove()
-
     def is_present(self) -> bool:
         return self._has_routes or super().is_present()
 
@@ -376,7 +371,7 @@ class _Service(_Added):
         """Only once the addresses are gone: until then, the lease may be what keeps them silent."""
         if not self.is_present():
             if self._lease is not None:
-                self._lease.remove()
+                self._lease.leave(self._key)
             self._record.delete()
 
     def _present(self, table: AddressTable) -> list[Address]:

@@ -1,6 +1,7 @@
 """The lease of virtual IPs in nftables: they fall silent even with every process frozen.
 
-In nft's own words, for 192.0.2.10:
+All services of a guard share two tables, named after the first address that came. In nft's own
+words, without the lines for IPv6:
 
     table inet nefia_ip_192.0.2.10 {
         set lease { type nf_proto; flags timeout; }
@@ -25,14 +26,16 @@ In nft's own words, for 192.0.2.10:
 
 The lease is one element for each protocol, so a renewal costs the same for any number of addresses.
 IPv6 needs no second table: a neighbour advertisement has the virtual IP as its source.
+
+Tables for each service would stall `nft list`, which starts over if a renewal comes while it reads.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from nefia.services.guard import nftables as nft
 from nefia.services.guard.netlink import NETLINK_NETFILTER, Netlink
@@ -74,41 +77,57 @@ def _tables(key: str) -> tuple[Table, Table]:
 
 
 class AddressLease(Lease):
-    """The lease of one service's addresses, which are packed. `key` names its tables."""
+    """The lease of all of this guard's addresses, which are packed. `key` names its tables."""
 
-    def __init__(self, key: str, ips: Sequence[bytes]) -> None:
-        self._inet, arp = _tables(key)
-        super().__init__(_Batches(self._inet, arp, ips))
+    _current: ClassVar[AddressLease | None] = None
+
+    def __init__(self, key: str) -> None:
+        self.key = key
+        self._ips: dict[str, Sequence[bytes]] = {}
+        self._inet, self._arp = _tables(key)
+        super().__init__(_Batches(self._inet, self._arp, ()))
+
+    @classmethod
+    def shared(cls, key: str) -> AddressLease:
+        """The one that other services have joined, or else a new one. Raises OSError."""
+        if cls._current is None or not cls._current._ips:
+            cls._current = cls(key)
+        return cls._current
+
+    def join(self, service: str, ips: Sequence[bytes], end: float) -> None:
+        """Raises OSError; the service has to `leave` even then."""
+        self._ips[service] = ips
+        self._end = max(self._end, end)
+        self._rebuild()
+
+    def leave(self, service: str) -> None:
+        """Raises OSError."""
+        self._ips.pop(service, None)
+        if self._ips:
+            self._rebuild()
+        elif self.is_wanted:
+            self.remove()
 
     def renew(self, end: float) -> None:
-        # After `flush ruleset`, a failed renewal of each service would add up to a lost lease.
-        with suppress(OSError):
-            if self.is_wanted and not self._inet.exists(self._netlink):
-                self._end = end
-                self.make()
-                return
-        super().renew(end)
+        if end != self._end:  # Each service is told of the same renewal.
+            super().renew(end)
 
-    def silence(self) -> None:
-        with suppress(OSError):
-            if self.is_wanted and self._inet.exists(self._netlink):
-                super().silence()
+    def _rebuild(self) -> None:
+        ips = {ip for each in self._ips.values() for ip in each}
+        self.messages = _Batches(self._inet, self._arp, ips)
+        self.is_held = False
+        self.make()
 
 
 class _Batches:
-    def __init__(self, inet: Table, arp: Table, ips: Sequence[bytes]) -> None:
+    def __init__(self, inet: Table, arp: Table, ips: Collection[bytes]) -> None:
         keys = {each: [ip for ip in ips if len(ip) == each.size] for each in (_IPV4, _IPV6)}
-        keys = {version: found for version, found in keys.items() if found}
-        make, tables = [*_inet_table(inet, keys)], [inet]
-        elements = [inet.add_element(_LEASE, version.family) for version in keys]
-        if _IPV4 in keys:
-            make += _arp_table(arp, keys[_IPV4])
-            tables.append(arp)
-            elements.append(arp.add_element(_LEASE, _ARP_FOR_IPV4))
-        flush = b"".join(table.flush_set(_LEASE) for table in tables)
-        self.make = batch(*make)
-        self.remove = batch(*(table.replace() + table.delete() for table in tables))
+        flush = inet.flush_set(_LEASE) + arp.flush_set(_LEASE)
+        self.make = batch(*_inet_table(inet, keys), *_arp_table(arp, keys[_IPV4]))
+        self.remove = batch(*(table.replace() + table.delete() for table in (inet, arp)))
         self.silence = batch(flush)
+        elements = [inet.add_element(_LEASE, version.family) for version in keys]
+        elements.append(arp.add_element(_LEASE, _ARP_FOR_IPV4))
         first, *others = (each[: -nft.TIMEOUT.size] for each in elements)
         self._around_timeouts = (nft.BATCH_BEGIN + flush + first, *others, nft.BATCH_END)
 

@@ -26,6 +26,7 @@ class _Added(msgspec.Struct):
     addresses: tuple[str, ...]
     interface: str | None
     routes: tuple[RouteConfig, ...]
+    lease_key: str
 
 
 class Record:
@@ -35,15 +36,15 @@ class Record:
         self._key = key
         self._fd: int | None = None
 
-    def write(self, config: AddressConfig) -> None:
-        """Raises OSError."""
+    def write(self, config: AddressConfig, lease_key: str) -> None:
+        """`lease_key` names the tables of nftables. Raises OSError."""
         self.delete()
         DIRECTORY.mkdir(mode=0o700, exist_ok=True)
         # It gets its name only when it is locked and whole.
         draft = DIRECTORY / f"new-{self._path.name}"
         self._fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        added = _Added(config.all_addresses, config.interface, config.routes)
+        added = _Added(config.all_addresses, config.interface, config.routes, lease_key)
         os.write(self._fd, msgspec.json.encode(added))
         draft.replace(self._path)
 
@@ -61,15 +62,16 @@ class Record:
         return DIRECTORY / (_prefix() + self._key)
 
 
-def abandoned() -> Iterator[AddressConfig]:
-    """The services of guards that have died. A record is deleted when the next one is asked for."""
+def abandoned() -> Iterator[tuple[AddressConfig, str]]:
+    """What dead guards have written. A record is deleted when the next one is asked for."""
     with suppress(OSError):  # Without the directory, or the right to read it, there are none.
         for path in list(DIRECTORY.glob(f"{_prefix()}*")):
             with suppress(BlockingIOError, FileNotFoundError), path.open("rb") as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 with suppress(msgspec.DecodeError):
-                    added = msgspec.json.decode(file.read(), type=_Added)
-                    yield AddressConfig(name=path.name, **msgspec.structs.asdict(added))
+                    added = msgspec.structs.asdict(msgspec.json.decode(file.read(), type=_Added))
+                    lease_key = added.pop("lease_key")
+                    yield AddressConfig(name=path.name, **added), lease_key
                 # A new guard may have put its own record there meanwhile.
                 if os.path.samestat(path.stat(), os.fstat(file.fileno())):
                     path.unlink()

@@ -56,6 +56,8 @@ _INVERTED = 1
 _EQUAL = 0
 _GENERIC = struct.Struct(">BBH")
 _NESTED = 0x8000
+_ELEMENTS = 1000
+"""In one message, since an attribute has at most 64 KiB."""
 
 
 class Table:
@@ -90,12 +92,15 @@ class Table:
     def add_fixed_set(
         self, name: str, key_type: int, key_bytes: int, keys: Iterable[bytes], set_id: int
     ) -> bytes:
-        """A set with these elements, which stay. They must fit into 64 KiB, at 12 bytes extra."""
+        """A set with these elements, which stay."""
         named = attribute(2, _text(name))
         key = number(4, key_type) + number(5, key_bytes)
         elements = [nest(1, nest(1, attribute(1, each))) for each in keys]
         create = self._message(_NEW_SET, CREATE, named, key, number(10, set_id))
-        return create + self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements))
+        return create + b"".join(
+            self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements[at : at + _ELEMENTS]))
+            for at in range(0, len(elements), _ELEMENTS)
+        )
 
     def flush_set(self, name: str) -> bytes:
         return self._message(_DELETE_ELEMENT, 0, attribute(2, _text(name)))

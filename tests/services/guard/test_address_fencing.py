@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from contextlib import ExitStack
 
@@ -117,6 +118,32 @@ def test_a_flushed_ruleset_is_made_again_and_can_be_saved_and_loaded(lan) -> Non
     lan.node.run("nft", "--check", f"flush ruleset\n{rules}")
     lan.node.run("nft", "flush", "ruleset")
     until(lambda: lan.node.run("nft", "list", "tables").count("nefia_ip_") == 2, "both are back")
+
+
+TWO_SERVICES = """
+import subprocess
+from nefia.config.services import AddressConfig
+from nefia.services.guard import address, kernel
+plans = [address.plan_of(AddressConfig(name="ip", address=f"192.0.2.{n}/24")) for n in (10, 20)]
+def perform(plan, *phases):
+    plan.renew(kernel.boottime() + 60)
+    for phase in phases:
+        for step in getattr(plan, phase):
+            step.action()
+    rules = subprocess.run(["nft", "list ruleset"], capture_output=True, text=True).stdout
+    print(rules.count("table "), *(n for n in (10, 20) if f" 192.0.2.{n}" in rules), end="; ")
+for plan in plans:
+    perform(plan, "leftovers", "start")
+perform(plans[0], "stop", "after")
+"""
+
+
+def test_services_share_their_tables_and_none_is_lost_with_the_first(lan) -> None:
+    before = lan.state()
+    assert lan.node.run(sys.executable, "-c", TWO_SERVICES) == "2 10; 2 10 20; 2 20; "
+    with Runner(lan.node, kind="address", address="10.9.0.1/32", interface="lo") as successor:
+        successor("leftovers")
+    assert lan.state() == before
 
 
 ROUTES = [
