@@ -181,7 +181,7 @@ class Units:
         """
         names = ("Id", "LoadState", "ExecCondition", "TriggeredBy")
         [shown] = await show([unit], *names)
-        if str(GATES) not in shown["ExecCondition"]:
+        if shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]:
             self._changed.add(unit)
             await self.update()
             [shown] = await show([unit], *names)

@@ -20,6 +20,7 @@ import tempfile
 import threading
 import time
 import tomllib
+from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -90,6 +91,8 @@ class Site(Opened):
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self.lasted: dict[str, list[float]] = defaultdict(list)
+        """By service, the seconds that it has run on after each fault."""
 
     def open(self, stack: ExitStack) -> None:
         image = system("bookworm", f"--include={PACKAGES}")
@@ -188,9 +191,12 @@ class Site(Opened):
         old, _ = self.settled()
         others = [machine for machine in self.machines if machine is not old]
         with self.watched() as seen, fault(old):
+            began = time.monotonic()
             until(lambda: any(("hidden", each) in seen for each in others), "a successor")
             time.sleep(0.2)
             seen = {key: list(times) for key, times in list(seen.items())}
+        for name in CGROUPS:
+            self.lasted[name].append(seen.get((name, old), [began])[-1] - began)
         return {
             name: min(seen[name, each][0] for each in others if (name, each) in seen)
             - seen.get((name, old), [0])[-1]
@@ -295,12 +301,15 @@ def killed(units: str):
 
 
 def report(site: Site, fault, count: int) -> None:
+    site.lasted.clear()
     rounds = [site.fail_over(fault) for _ in range(count)]
     for name in CGROUPS:
         gaps = [each[name] * 1000 for each in rounds]
+        lasted = [seconds * 1000 for seconds in site.lasted[name]]
         print(
-            f"  {name}: silent before its successor {sum(gap > 0 for gap in gaps)} of {count} "
-            f"times, by {statistics.median(gaps):.0f} ms in the median and {min(gaps):.0f} at least"
+            f"  {name}: gone before its successor {sum(gap > 0 for gap in gaps)} of {count} times, "
+            f"by at least {min(gaps):.0f} ms; gone {statistics.median(lasted):.0f} ms after the "
+            f"fault in the median, {max(lasted):.0f} ms at most"
         )
     assert all(gap > 0 for each in rounds for gap in each.values()), rounds
 
@@ -443,7 +452,7 @@ def without_binds_to(site: Site, _count: int) -> None:
 
 
 def without_cgroup_kill(site: Site, _count: int) -> None:
-    """It alone works while systemd is busy, here because it cannot start the fence's commands."""
+    """Even without the fence unit, a guard that runs ends a unit in time."""
     no_fence = Patch(SYSTEMD, "            _fence_unit(unit),\n", "")
     with site.without(no_fence):
         assert not overlaps(site, daemon_frozen)

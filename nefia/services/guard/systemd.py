@@ -23,6 +23,12 @@ from nefia.config.systemd import SystemdConfig
 from nefia.services.guard import GATES, cgroups
 from nefia.services.guard.plan import Do, Plan, Run
 
+_KILL_CGROUP = (
+    'cd /sys/fs/cgroup && for group in *.slice/"$$0" *.slice/*.slice/"$$0"; '
+    'do echo 1 > "$$group/cgroup.kill"; done 2> /dev/null'
+)
+"""For `sh -c` in a unit's command line, with the name of the unit to kill."""
+
 
 def own_unit() -> str:
     """The unit whose main process this is; empty if there is none."""
@@ -83,6 +89,8 @@ def _fence_unit(unit: _Unit) -> Run:
         "DefaultDependencies=no",  # At a shutdown the leader hands over first.
         "KillSignal=SIGKILL",
         "StandardOutput=null",
+        # The short way first: on a busy machine each systemctl takes a large part of the budget.
+        f"ExecStopPost=-sh -c '{_KILL_CGROUP}' {name}",
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
