@@ -323,6 +323,9 @@ def overlaps(site: Site, fault) -> set[str]:
 
 def all_stopped(site: Site, count: int) -> None:
     report(site, frozen, count)
+    for machine in site.machines:
+        journal = machine.run("journalctl", f"--unit={STUBBORN}").stdout
+        assert "to main process" not in journal, "it was killed by the slow way, systemctl kill"
 
 
 def daemon_stopped(site: Site, count: int) -> None:
@@ -348,7 +351,7 @@ def planned(site: Site, _count: int) -> None:
         machine.run("nefia", "cluster", "transfer-leader", "--to", new.name)
         yield
 
-    report(site, transfer, 1)
+    assert not overlaps(site, transfer)
     get = f"import urllib.request as r; print(r.urlopen('http://{new.address}').read())"
     assert "Welcome to nginx" in old.run("python3", "-c", get).stdout
     old.run("test", "-e", "/run/stopped-gracefully")

@@ -23,12 +23,6 @@ from nefia.config.systemd import SystemdConfig
 from nefia.services.guard import GATES, cgroups
 from nefia.services.guard.plan import Do, Plan, Run
 
-_KILL_CGROUP = (
-    'cd /sys/fs/cgroup && for group in *.slice/"$$0" *.slice/*.slice/"$$0"; '
-    'do echo 1 > "$$group/cgroup.kill"; done 2> /dev/null'
-)
-"""For `sh -c` in a unit's command line, with the name of the unit to kill."""
-
 
 def own_unit() -> str:
     """The unit whose main process this is; empty if there is none."""
@@ -84,13 +78,16 @@ def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
 def _fence_unit(unit: _Unit) -> Run:
     """ExecStopPost= runs in new processes, so it works even if the waiting process was stopped."""
     name = unit.name.replace("\\", "\\\\")
+    # Globs find its slice. A script could not: systemd 252 garbles "$" and ";" at a daemon-reload.
+    pattern = unit.name.replace("\\", "?")
+    switches = " ".join(f"/sys/fs/cgroup/{'*.slice/' * n}{pattern}/cgroup.kill" for n in (1, 2))
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
         "DefaultDependencies=no",  # At a shutdown the leader hands over first.
         "KillSignal=SIGKILL",
         "StandardOutput=null",
         # The short way first: on a busy machine each systemctl takes a large part of the budget.
-        f"ExecStopPost=-sh -c '{_KILL_CGROUP}' {name}",
+        f"ExecStopPost=-sh -c 'echo 1 | tee {switches} 2> /dev/null'",
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
