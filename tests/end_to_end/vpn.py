@@ -103,8 +103,8 @@ class Vpn(Opened):
             hub.configure(services)
 
     def open(self, stack: ExitStack) -> None:
-        self._stack = stack
         stack.enter_context(self.network)
+        self._stack = stack.enter_context(ExitStack())  # `stack` takes nothing once this returns.
         for hub, host in zip(self.hubs, self.network.hubs, strict=True):
             hub.install(host, stack)
         self.cluster = stack.enter_context(Cluster(self.hubs)).form()

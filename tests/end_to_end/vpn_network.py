@@ -133,7 +133,7 @@ class VpnNetwork(Opened):
         self._packets: list[Packet] = []
 
     def open(self, stack: ExitStack) -> None:
-        self._stack = stack
+        self._stack = stack.enter_context(ExitStack())  # `stack` takes nothing once this returns.
         self._lan, internet, home = (stack.enter_context(Switch()) for _ in range(3))
         router, nat = (stack.enter_context(Host()) for _ in range(2))
         self.clients = {name: stack.enter_context(Host()) for name in CLIENTS}
