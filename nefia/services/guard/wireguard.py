@@ -120,7 +120,7 @@ class _Record:
         return Run(("bash", str(self.script), stage), may_fail=may_fail, what=what)
 
     def remove(self) -> None:
-        for path in (self.port, self.index, self.script):
+        for path in (self.script.with_suffix(".pre-down"), self.port, self.index, self.script):
             path.unlink(missing_ok=True)
         self._unlock()
 

@@ -62,17 +62,22 @@ def facts_of(config: WireguardConfig, hub: Hub) -> HubFacts:
         return [join([how, f"{name} {n} of {len(lines)}", line]) for n, line in numbered]
 
     set_dns, unset_dns = _dns_commands(servers, domains)
+    # PreDown may undo a rule of PostUp, so it runs late if force has prevented it.
+    pre_down = ["pre_down"] if hub.pre_down else []
     stages = {
         CREATE: ["create_link", *run("must_run", "PreUp", hub.pre_up)],
         POST_UP: [*set_dns, *run("must_run", "PostUp", hub.post_up)],
-        PRE_DOWN: run("may_run", "PreDown", hub.pre_down),
-        POST_DOWN: [*unset_dns, *run("may_run", "PostDown", hub.post_down)],
+        PRE_DOWN: pre_down,
+        POST_DOWN: [*pre_down, *unset_dns, *run("may_run", "PostDown", hub.post_down)],
     }
     if hub.post_up:
         stages[POST_UP].append('echo "$(wg show "$INTERFACE" listen-port)" > "$0.port"')
     script = [
         *(f"{name}={value}" for name, value in variables.items()),
         _FUNCTIONS,
+        'pre_down() { [[ -e "${0%.*}.pre-down" ]] && return',
+        *run("may_run", "PreDown", hub.pre_down),
+        ': > "${0%.*}.pre-down"; }',
         "case $1 in",
         *("\n".join([f"{stage})", *lines, ";;"]) for stage, lines in stages.items()),
         "esac\n",

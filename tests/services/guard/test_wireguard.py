@@ -111,9 +111,9 @@ def test_a_tunnel_comes_and_goes(network: Network, tmp_path: Path, end: str) -> 
         run(end)
         assert run("present") is False
         assert not reaches(network.remotes[0], 0.3)
+        assert log.exists() == (end == "stop"), "force does not wait for PreDown"
         run("after")
-        expected = ["PreDown wg0", "PostDown wg0"] if end == "stop" else ["PostDown wg0"]
-        assert log.read_text().splitlines() == expected
+        assert log.read_text().splitlines() == ["PreDown wg0", "PostDown wg0"]
         assert network.hubs[0].run("nft", "list", "tables") == ""
         until_no_process(network.hubs[0])
         run("start")
