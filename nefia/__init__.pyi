@@ -24,11 +24,13 @@ from nefia.base.errors import NotInitialized as NotInitialized
 from nefia.base.errors import NotLeader as NotLeader
 from nefia.base.errors import OtherMachine as OtherMachine
 from nefia.base.errors import OutcomeUnknown as OutcomeUnknown
+from nefia.base.errors import OutOfResources as OutOfResources
 from nefia.base.errors import Overloaded as Overloaded
 from nefia.base.errors import Permission as Permission
 from nefia.base.errors import Refused as Refused
 from nefia.base.errors import ShuttingDown as ShuttingDown
 from nefia.base.errors import TooLarge as TooLarge
+from nefia.base.errors import Undecodable as Undecodable
 from nefia.config import Config as Config
 from nefia.daemon.embedding import EmbeddedNode as EmbeddedNode
 from nefia.daemon.embedding import load_config as load_config

@@ -29,6 +29,7 @@ from nefia.admin.tunnel_actions import TunnelActions
 from nefia.admin.views import PushedView, Views, event_view
 from nefia.base.asking import client_who_asks, who_asks
 from nefia.base.errors import (
+    DataDamaged,
     InvalidArgument,
     NefiaError,
     NoLeader,
@@ -479,6 +480,11 @@ class Actions:
         replica = self._node.replica
         if request.consistency == "linearizable":
             await replica.read()
+        if replica.raft.healing.lacks_snapshot:
+            raise DataDamaged(
+                "this node has no state to read until its snapshot is repaired",
+                hint="ask the leader, or see nefia cluster why",
+            )
         await turn(self._reads)
         return await replica.applier.whole()
 

@@ -139,9 +139,12 @@ class Client:
         return None if task is None else Task.from_json(task)
 
     def extend(self, task: Task, lease: float = 30, *, request_id: str | None = None) -> Task:
-        """Keep a claimed task for `lease` seconds from now. Raises LeaseLost and Conflict."""
-        duration = _duration("lease", lease)
-        return self._change("queue_extend", request_id, **_held(task), lease=duration)
+        """Keep a claimed task for `lease` seconds from now. Raises LeaseLost and Conflict.
+
+        It is safe to repeat, so it gets no request id by itself: one would take room in the state.
+        """
+        params = {**_held(task), "lease": _duration("lease", lease), "request_id": request_id or ""}
+        return Task.from_json(self._retried("queue_extend", params, self.timeout)["task"])
 
     def ack(self, task: Task, result: Any = None, *, request_id: str | None = None) -> Task:
         """Finish a claimed task. Raises LeaseLost and Conflict if the lease is over."""

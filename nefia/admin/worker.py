@@ -153,7 +153,7 @@ class Worker:
         """Until the lease is held. An extension that was slow to be answered is repeated."""
         while True:
             asked_at = _now()
-            self._persist(partial(self._client.extend, task, self._lease_seconds), go_on)
+            self._persist(lambda request_id: self._client.extend(task, self._lease_seconds), go_on)
             lease._until = asked_at + CERTAIN_SHARE * self._lease_seconds
             if lease.held:
                 return

@@ -50,8 +50,9 @@ class Node:
 
     applier = chronicle = membership = steward = joining = snapshotter = waiters = watching = (
         raft
-    ) = replica
+    ) = healing = replica
     node_id = "n1"
+    lacks_snapshot = False
 
     @property
     def services(self) -> _Services:

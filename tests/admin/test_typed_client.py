@@ -102,6 +102,8 @@ def test_a_worker_keeps_its_lease_during_long_work(client, tmp_path):
 
     requests = work_once(client, tmp_path, do)
     assert [each.params.result for each in requests if each.action == "queue_ack"] == [b'"done"']
+    with_id = [each.action for each in requests if each.request_id]
+    assert with_id == ["queue_claim", "queue_ack"], "a full state has room for no more"
 
 
 @pytest.mark.parametrize("error", [nefia.LeaseLost("over"), nefia.NoQuorum("alone")])

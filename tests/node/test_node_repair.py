@@ -9,7 +9,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations, explain
-from nefia.base.errors import ChangeInProgress, DiskFailed, OutOfResources
+from nefia.base.errors import ChangeInProgress, DataDamaged, DiskFailed, OutOfResources
 from nefia.node.settings import SnapshotSettings
 from nefia.node.snapshot_repair import SnapshotRepair
 from nefia.raft.effects import Write
@@ -159,6 +159,8 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     assert "n1 heals" in await why(cluster, "n2")
     with pytest.raises(ChangeInProgress):
         await cluster.ask("n1", "snapshot")
+    with pytest.raises(DataDamaged, match="no state to read"):
+        await cluster.ask("n1", "queue_list", consistency="local")
     cluster.crash("n2")
     await cluster.start("n3")
     await trio.sleep(10)
