@@ -9,7 +9,7 @@ from attrs import frozen
 
 from nefia.config import EXTERNAL_KINDS
 from nefia.services.guard.ipc import Means
-from nefia.services.guard.tenure import FENCE_AT
+from nefia.services.guard.tenure import FENCE_AT, FORCE_TAKES
 
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
@@ -31,7 +31,7 @@ class Mechanism:
 
 def describe(kind: str, detail: Mapping[str, Any], means: Means, budget: float) -> dict[str, Any]:
     """The keys to add to the `detail` of a service. `budget` is the stop budget, in seconds."""
-    mechanisms = list(_mechanisms(kind, detail, means, FENCE_AT * budget))
+    mechanisms = list(_mechanisms(kind, detail, means, budget))
     shown: dict[str, Any] = {"fencing": [_shown(each, budget) for each in mechanisms]}
     unaided = [_shown(each, budget) for each in mechanisms if not each.needs_guard]
     if unaided and all(each["state"] != OK for each in unaided):
@@ -43,9 +43,11 @@ def describe(kind: str, detail: Mapping[str, Any], means: Means, budget: float) 
 
 
 def _mechanisms(
-    kind: str, detail: Mapping[str, Any], means: Means, force: float
+    kind: str, detail: Mapping[str, Any], means: Means, budget: float
 ) -> Iterator[Mechanism]:
-    """`force`: seconds from the lease's end until the guard uses force, or is killed itself."""
+    force = FENCE_AT * budget
+    # A guard that freezes just after it has noticed the lease's end is killed the latest.
+    killed = force + FORCE_TAKES * budget
     if kind not in EXTERNAL_KINDS:
         yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
         return
@@ -53,11 +55,11 @@ def _mechanisms(
     if kind in ("command", "hook", "systemd"):
         yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
     if kind in ("command", "hook"):
-        yield Mechanism("kill_timer", force)
+        yield Mechanism("kill_timer", killed)
         no_unit = "the guard is no unit of systemd, so detached processes would outlive it"
-        yield Mechanism("guard_unit", force + SYSTEMD_SECONDS, "" if means.unit else no_unit)
+        yield Mechanism("guard_unit", killed + SYSTEMD_SECONDS, "" if means.unit else no_unit)
     if kind == "systemd":
-        yield Mechanism("fence_unit", force + SYSTEMD_SECONDS)
+        yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)
     if "lease_in_kernel" in detail:
         missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
         yield Mechanism("nftables", 0.0, missing)

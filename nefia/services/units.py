@@ -7,10 +7,12 @@ other side of the gate.
 
 from __future__ import annotations
 
+import json
 import math
 import subprocess
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -18,7 +20,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
-from nefia.services.guard import GATES
+from nefia.services.guard import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
 DROP_IN_NAME = "zz-nefia.conf"
@@ -26,8 +28,10 @@ DROP_IN_NAME = "zz-nefia.conf"
 POLL_SECONDS = 1.0
 """From one check of the drop-ins, and of the units that run, to the next."""
 
+_OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
 _LOCKED = 75
 _SCRIPT = (
+    f"PATH={SYSTEM_PATH}; "  # The unit may have a PATH of its own.
     f'[ -e "$$0" ] && flock -ns -E {_LOCKED} 0 < "$$0"; [ $$? = {_LOCKED} ] || '
     '{ echo "Not started: only the leader runs this unit. See nefia service list."; exit 1; }'
 )
@@ -47,7 +51,7 @@ EnvironmentFile=-{GATES}/{pattern}.env
 
 
 def _heading(state_dir: Path) -> str:
-    return f"# Written by the nefia of {str(state_dir)!r}, which removes it with the service."
+    return f"{_OWNER}{json.dumps(str(state_dir))}"
 
 
 def _path_of(unit: str) -> Path:
@@ -64,17 +68,29 @@ def gated_units(state_dir: Path) -> dict[str, str]:
     return found
 
 
+def other_owner(state_dir: Path, unit: str) -> Path | None:
+    """The state directory of another daemon that gates this unit, unless that directory is gone."""
+    with suppress(OSError, ValueError, TypeError):
+        heading = _path_of(unit).read_text().partition("\n")[0]
+        owner = Path(json.loads(heading.removeprefix(_OWNER)))
+        if not owner.samefile(state_dir):
+            return owner
+    return None
+
+
 def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
     """Give these units, and no others, the drop-in. Returns the units whose file has changed.
 
-    Blocks. Raises OSError.
+    Another daemon's drop-in stays as it is. Blocks. Raises OSError.
     """
     found = gated_units(state_dir)
     outdated = [unit for unit in units if found.get(unit) != drop_in(state_dir, unit)]
+    outdated = [unit for unit in outdated if not other_owner(state_dir, unit)]
     for unit in outdated:
         path = _path_of(unit)
-        path.parent.mkdir(exist_ok=True)
-        path.parent.chmod(0o755)  # The daemon's umask would hide the operator's other drop-ins.
+        with suppress(FileExistsError):
+            path.parent.mkdir()
+            path.parent.chmod(0o755)  # The daemon's umask would hide the operator's later drop-ins.
         beside = path.with_suffix(".new")
         beside.write_text(drop_in(state_dir, unit))
         beside.chmod(0o644)
@@ -179,6 +195,12 @@ class Units:
 
         Raises ServiceFailed.
         """
+        find_owner = partial(other_owner, self._state_dir, unit)
+        if owner := await trio.to_thread.run_sync(find_owner, abandon_on_cancel=True):
+            raise ServiceFailed(
+                f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
+                f"{_path_of(unit)}"
+            )
         names = ("Id", "LoadState", "ExecCondition", "TriggeredBy")
         [shown] = await show([unit], *names)
         if shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]:

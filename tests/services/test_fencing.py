@@ -30,8 +30,8 @@ SHIPPED = Means(unit="nefia-guard.service")
             False,
         ),
         ("reactor", {}, SHIPPED, 0.5, "daemon", False),
-        ("systemd", {}, SHIPPED, 0.2, "guard cgroup fence_unit", False),
-        ("systemd", {}, SHIPPED, 0.1, "guard cgroup fence_unit:too_slow", True),
+        ("systemd", {}, SHIPPED, 0.5, "guard cgroup fence_unit", False),
+        ("systemd", {}, SHIPPED, 0.2, "guard cgroup fence_unit:too_slow", True),
         ("wireguard", {"lease_in_kernel": False}, SHIPPED, 0.5, "guard nftables:missing", True),
         (
             "address",

@@ -67,7 +67,10 @@ def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
     condition = shlex.split(line.replace("$$", "$").replace("%n", "a.service"))
 
     def is_open() -> bool:
-        return subprocess.run(condition, capture_output=True).returncode == 0
+        return (
+            subprocess.run(condition, capture_output=True, env={"PATH": "/venv/bin"}).returncode
+            == 0
+        )
 
     def perform(steps: tuple) -> None:
         for step in steps:
@@ -84,6 +87,25 @@ def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
         plan.fence()
         perform(plan.after)
         assert not list((tmp_path / "gates").iterdir())
+
+
+def test_the_operators_directory_keeps_its_mode(tmp_path: Path) -> None:
+    directory = tmp_path / "etc/a.service.d"
+    directory.mkdir(mode=0o700)
+    units.write_gates(tmp_path, ["a.service"])
+    assert directory.stat().st_mode & 0o777 == 0o700
+
+
+async def test_a_unit_belongs_to_one_daemon(tmp_path: Path) -> None:
+    first, second = tmp_path / "first", tmp_path / "second"
+    for state_dir in (first, second):
+        state_dir.mkdir()
+    assert units.write_gates(first, ["a.service"])
+    assert not units.write_gates(second, ["a.service"])
+    with pytest.raises(ServiceFailed, match=f"belongs to the nefia of {first}"):
+        await units.Units(second, set, set).prepare("a.service")
+    first.rmdir()
+    assert units.write_gates(second, ["a.service"])
 
 
 def test_a_daemon_removes_only_its_own_drop_ins(tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ OTHERS = r"""
   - name: stubborn
     kind: systemd
     unit: stubborn@a\x2db
-    env: {OWN: 'a "b" $c \d'}
+    env: {PATH: "/opt/none", OWN: 'a "b" $c \d'}
   - {name: echo, kind: systemd, unit: echo}
   - name: hidden
     kind: command
@@ -70,8 +70,9 @@ main()
     "usr/lib/python3/dist-packages/nefia.pth": f"/{CODE}\n",
     # It ignores SIGTERM, asks to be restarted, and has systemd leave its other processes alone.
     "etc/systemd/system/stubborn@.service": """[Service]
-ExecStart=sh -c 'env > /run/stubborn.env; trap "" TERM; setsid -f sleep infinity; sleep infinity'
-ExecStop=sh -c 'sleep 0.6; touch /run/stopped-gracefully; kill -9 $MAINPID'
+ExecStart=sh -c 'PATH=/usr/bin; env > /run/stubborn.env; \\
+  trap "" TERM; setsid -f sleep infinity; sleep infinity'
+ExecStop=sh -c 'PATH=/usr/bin; sleep 0.6; touch /run/stopped-gracefully; kill -9 $MAINPID'
 Restart=always
 KillMode=process
 """,

@@ -28,3 +28,5 @@ node is in the guard's own environment, from whoever starts it."""
 GATES = Path("/run/nefia-units")
 """The start gates of systemd's units (`systemd`). Only root may enter it: anybody who could lock a
 file there could start the unit."""
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+"""For the commands that nefia has systemd run."""

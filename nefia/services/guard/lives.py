@@ -19,6 +19,7 @@ from itertools import count
 
 from attrs import define, field, frozen
 
+from nefia.config.schema import MAX_SERVICES
 from nefia.services.guard import FOLLOWER, OF_LEFTOVERS, REASON, ROLE
 from nefia.services.guard.ipc import Failed
 from nefia.services.guard.plan import (
@@ -35,7 +36,6 @@ from nefia.services.guard.plan import (
     Terminate,
 )
 
-MAX_SERVICES = 128
 MAX_STOPS_WAITING = 4
 """Requests that may wait for the end of one service."""
 

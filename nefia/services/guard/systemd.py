@@ -20,7 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.config.systemd import SystemdConfig
-from nefia.services.guard import GATES, cgroups
+from nefia.services.guard import GATES, SYSTEM_PATH, cgroups
 from nefia.services.guard.plan import Do, Plan, Run
 
 
@@ -86,6 +86,7 @@ def _fence_unit(unit: _Unit) -> Run:
         "DefaultDependencies=no",  # At a shutdown the leader hands over first.
         "KillSignal=SIGKILL",
         "StandardOutput=null",
+        f"Environment=PATH={SYSTEM_PATH}",
         # The short way first: on a busy machine each systemctl takes a large part of the budget.
         f"ExecStopPost=-sh -c 'echo 1 | tee {switches} 2> /dev/null'",
         f"ExecStopPost=-systemctl stop --no-block {name}",

@@ -11,11 +11,10 @@ import pytest
 
 from nefia.config.schema import MAX_SERVICES
 from nefia.services.dead_guard import fence_after
-from nefia.services.guard import cgroups, lives
+from nefia.services.guard import cgroups
 from nefia.services.guard.children import recorded_cgroup
 from nefia.services.guard.ipc import Ask, Statuses
-from tests import processes
-from tests.processes import pid_in
+from tests.processes import lives, pid_in
 from tests.services.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.services.guard.test_guard_loop import NO_CGROUPS, detaching, without
 from tests.waiting import until
@@ -59,7 +58,7 @@ def start_hidden(process: GuardProcess) -> int:
 
 
 def survives(pid: int) -> bool:
-    if found := processes.lives(pid):
+    if found := lives(pid):
         os.kill(pid, signal.SIGKILL)
     return found
 
@@ -99,7 +98,7 @@ def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
         pid = start_hidden(process)
         process.kill()
     fence_after(tmp_path, [])
-    until(lambda: not processes.lives(pid), "its end")
+    until(lambda: not lives(pid), "its end")
 
 
 def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: Path) -> None:
@@ -114,16 +113,15 @@ def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: P
 
 
 def test_all_services_fit_and_leave_no_cgroup(tmp_path: Path) -> None:
-    assert lives.MAX_SERVICES >= MAX_SERVICES
     with guard(tmp_path) as process:
         group = recorded_cgroup(tmp_path)
         assert process.begin(budget=30) == ""
         assert process.start(hook("true")) == ""
-        for number in range(1, lives.MAX_SERVICES):
+        for number in range(1, MAX_SERVICES):
             process.begin_start(shell("exec sleep 100", name=f"cgroup.procs{number}"))
-        until(lambda: len(cgroups.members(group)) == lives.MAX_SERVICES - 1, "all run")
+        until(lambda: len(cgroups.members(group)) == MAX_SERVICES - 1, "all run")
         pids = cgroups.members(group)
         assert len(set(map(cgroups.path_of, pids))) == len(pids)
         process.end()
-        assert not any(map(processes.lives, pids))
+        assert not any(map(lives, pids))
         assert not group.exists()
