@@ -181,8 +181,10 @@ class Actions:
         if ACTIONS[request.action].access is Access.READ:
             return await self._read_there(request)
         # Once and under one id: should the leader's answer be lost, a repetition is safe.
-        request_id = request.request_id or secrets.token_hex(REQUEST_ID_BYTES)
-        passed = _to_pass_on(request, request_id=request_id)
+        # An extension is safe without one, and needs no room in a full state then.
+        needs_id = not request.request_id and request.action != "queue_extend"
+        made = {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
+        passed = _to_pass_on(request, **made)
         return await self._node.forward(passed, _patience_seconds(request))
 
     async def _read_there(self, request: AdminRequest) -> dict[str, Any]:

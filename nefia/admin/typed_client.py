@@ -143,7 +143,11 @@ class Client:
 
         It is safe to repeat, so it gets no request id by itself: one would take room in the state.
         """
-        params = {**_held(task), "lease": _duration("lease", lease), "request_id": request_id or ""}
+        params = {
+            **_held(task),
+            "lease": _duration("lease", lease),
+            **_given(request_id=request_id),
+        }
         return Task.from_json(self._retried("queue_extend", params, self.timeout)["task"])
 
     def ack(self, task: Task, result: Any = None, *, request_id: str | None = None) -> Task:
@@ -203,7 +207,7 @@ class Client:
                 if seconds < RETRY_SECONDS or isinstance(error, Overloaded):
                     # The last attempt may have changed nothing though an earlier one has.
                     if may_have_happened:
-                        raise _unknown(action, params["request_id"], error) from error
+                        raise _unknown(action, params.get("request_id"), error) from error
                     raise
             time.sleep(RETRY_SECONDS)
 
@@ -235,9 +239,9 @@ def _duration(name: str, seconds: object) -> str:
     return f"{math.ceil(seconds * 1000)}ms"
 
 
-def _unknown(action: str, request_id: str, last: NefiaError) -> OutcomeUnknown:
+def _unknown(action: str, request_id: str | None, last: NefiaError) -> OutcomeUnknown:
     return OutcomeUnknown(
         f"{action} may or may not have happened; the last attempt ended with: {last.message}",
-        hint=f"repeat the call with request_id={request_id!r}",
+        hint="repeat the call" + (f" with request_id={request_id!r}" if request_id else ""),
         request_id=request_id,
     )
