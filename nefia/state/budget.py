@@ -36,6 +36,8 @@ ESSENTIAL_RESERVE_DIVISOR = 16
 
 _ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
 """A request id whose outcome has one small task. The last one that is admitted may be larger."""
+_FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
+"""An ack with no larger result frees more than it adds, even with a request id."""
 
 _BEGUN_WORK = frozenset(
     {
@@ -177,6 +179,8 @@ class Budget:
             most_bytes = 0
             for new in command.tasks:
                 most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
+        elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
+            most_bytes = 0
         elif type(command) in _BEGUN_WORK:
             most_bytes = max(0, self._growth_bytes(command, has_id, now))
         else:
@@ -195,14 +199,16 @@ class Budget:
         return None if request_id in self._requests else self.refusal(push, bool(request_id), now)
 
     def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
-        """Remember the outcome of an admitted change, unless the last reserve is used up."""
+        """Remember the outcome of an admitted change, unless no reserve is left for it."""
         requests, limit = self._requests, self.limit
         before_bytes = requests.footprint_bytes
         if limit is None:
             requests.remember(request_id, command, outcome, now)
         elif type(command) is PushTasks:
             requests.remember(request_id, command, without_payloads(outcome), now)
-        elif _must_be_remembered(command, outcome) or self.used_bytes < _last_ceiling(limit):
+        elif _must_be_remembered(command, outcome) or (
+            self.used_bytes < _last_ceiling(limit) and requests.refusal() is None
+        ):
             requests.remember(request_id, command, outcome, now)
         if requests.footprint_bytes > before_bytes:
             self.spare_bytes -= requests.footprint_bytes - before_bytes

@@ -194,6 +194,7 @@ def test_the_fixed_bound_on_request_ids_holds_back_no_deletion(monkeypatch):
     driver.push(request_id=new_id())
     assert driver.refused(push(), new_id()) == "overloaded"
     assert driver.do(c.RemoveTasks(("1",)), new_id()) == TimeOutcome()
+    assert [kind for kind, _ in driver.machine.snapshot_records()].count("request") == 1
 
 
 def test_removing_tasks_makes_room_at_once():
@@ -311,5 +312,6 @@ def test_a_node_that_loads_a_snapshot_counts_and_decides_alike(seed):
         assert other.apply(index, changes) == outcomes
         assert other.digest() == driver.machine.digest()
         assert used(driver) < 1.4 * MIB
+        assert driver.machine.budget.spare_bytes <= max(0, MIB - used(driver))
         refused += any(getattr(each, "code", "") == "overloaded" for each in outcomes)
     assert refused

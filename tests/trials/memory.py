@@ -13,6 +13,7 @@ import argparse
 import json
 import os
 import re
+import sys
 import tempfile
 import threading
 import time
@@ -175,6 +176,7 @@ def resident(directory, workload, limit):
         def measure(phase, daemons):
             cluster.wait_equal()
             peaks[phase] = max(memory_of(daemon, "VmHWM") for daemon in daemons) - empty
+            print(f"{workload}, {phase}: {peaks[phase] / MIB:.0f} MiB", file=sys.stderr)
 
         WORKLOADS[workload](leader)
         cluster.wait_equal()
@@ -188,7 +190,7 @@ def resident(directory, workload, limit):
             leader.call("queue_remove", ids=["99999999"])
         leader.call("snapshot", timeout=120)
         late.start()
-        until(lambda: "snapshot_installed" in late.log_text, "the snapshot is installed")
+        until(lambda: "snapshot_installed" in late.log_text, "the snapshot is installed", 300)
         measure("install", [late])
 
         for daemon in cluster.daemons:
