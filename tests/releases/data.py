@@ -18,8 +18,12 @@ from nefia.storage.log_files import DIRECTORY, LogFiles
 from tests.end_to_end.cluster import all_tasks
 from tests.releases import FIXTURES
 from tests.releases.record import TAIL_QUEUES
+from tests.waiting import until
 
 ALL_BYTES = 1 << 30
+TRANSIENT = frozenset(
+    {"no_daemon", "no_leader", "no_quorum", "not_leader", "overloaded", "shutting_down", "timeout"}
+)
 _INSTANT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 
 
@@ -97,14 +101,23 @@ def check_listings(daemon, expected):
     assert without_instants(sessions) == without_instants(expected["sessions"])
 
 
+def answer_to(daemon, action, params):
+    """Return the leader's answer or refusal, which may take another election on a busy machine."""
+
+    def ask():
+        try:
+            return daemon.call(action, forward=True, **params)
+        except NefiaError as error:
+            return None if error.code in TRANSIENT else {"error": error.code}
+
+    return until(ask, f"an answer to {action}")
+
+
 def check_requests(leader, expected):
     """Every request that is repeated under its id gets the answer that the release gave."""
     for request in expected["requests"]:
-        try:
-            answer = leader.call(request["action"], **request["params"])
-        except NefiaError as error:
-            answer = {"error": error.code}
-        assert without_instants(answer) == without_instants(request["answer"]), request
+        answer = answer_to(leader, request["action"], request["params"])
+        assert without_instants(answer) == without_instants(request["answer"]), (request, answer)
 
 
 def check_tokens(leader, expected):
@@ -112,6 +125,5 @@ def check_tokens(leader, expected):
     leased = [task for task in expected["tasks"] if task["state"] == "leased"]
     assert leased
     for task in leased:
-        assert (
-            leader.call("queue_ack", id=task["id"], token=task["token"])["task"]["state"] == "done"
-        )
+        params = {"id": task["id"], "token": task["token"], "request_id": f"ack-{task['id']}"}
+        assert answer_to(leader, "queue_ack", params)["task"]["state"] == "done"

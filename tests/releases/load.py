@@ -9,13 +9,11 @@ from itertools import count, cycle
 
 from nefia.base.errors import NefiaError
 from tests.end_to_end.cluster import all_tasks
+from tests.releases.data import TRANSIENT
 from tests.waiting import until
 
 QUEUES = ("mail", "backup", "default")
 PAUSE_SECONDS = 0.02
-TRANSIENT = frozenset(
-    {"no_daemon", "no_leader", "no_quorum", "not_leader", "overloaded", "shutting_down", "timeout"}
-)
 
 
 class _Stopped(Exception):

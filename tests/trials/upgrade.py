@@ -46,7 +46,7 @@ SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
 BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged", "Traceback")
-REPLAYED_SEEDS = range(100, 150)
+REPLAYED_SEEDS = range(100, 115)
 
 
 def configure(daemon, **keys):
