@@ -22,7 +22,7 @@ import trio
 from attrs import asdict, frozen
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.base.errors import DataDamaged, NefiaError
 from nefia.net.mesh import Mesh
 from nefia.node.installer import Installer
 from nefia.node.replica import Replica
@@ -181,7 +181,7 @@ class SnapshotRepair:
             )
             if reinstated or await self._store.salvageable():
                 self._replica.fail(DataDamaged("suspect files are readable again; reloading them"))
-        except DiskFailed as error:
+        except NefiaError as error:
             _log.warning("recheck_failed", error=error.message)
 
     # Answering.

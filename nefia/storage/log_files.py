@@ -150,7 +150,6 @@ class LogFiles:
                 files.sync_directory(self._path.parent)
             if self._must_set_aside:
                 set_aside.keep_log(self._path, files.ASIDE_PREFIX)
-                self._must_set_aside = False
             log, behind = self._runs.log, self._runs.behind
             in_use = [each for each in self._state.segments if each.number in self._course.begun]
             kept = in_use[:-1] if self.damage is None else []
@@ -158,6 +157,9 @@ class LogFiles:
             there = tuple(self._reader.entries(spans))
             rest = self._reader.entries([span for run in behind for span in run.spans()])
             self._renew(kept, (*there, *added, *rest), **changes)
+            if self._must_set_aside:
+                self._must_set_aside = False
+                set_aside.prune_logs(self._path, files.ASIDE_PREFIX)
         if self._runs.behind and not isinstance(self._found, Gap):
             # The state records what is forgotten. What remains to be repaired here is a gap.
             self._found = self._runs.gap(self._runs.last.last_place)
@@ -188,7 +190,10 @@ class LogFiles:
 
     def _new_segment(self, needed_bytes: int, *, gently: bool = False) -> _Open:
         """An empty one with room for so much, and some more, all of which is there."""
-        number = 1 + max([each.number for each in self._state.segments], default=0)
+        taken = [each.number for each in self._state.segments]
+        if self._must_set_aside:  # Sound segments that the state does not name stay for now.
+            taken += self._reader.numbers()
+        number = 1 + max(taken, default=0)
         needed_bytes += needed_bytes // COPIED_SHARE
         size_bytes = SEGMENT_BYTES + needed_bytes + -needed_bytes % BLOCK_BYTES
         segment = Segment(number, size_bytes)
@@ -299,6 +304,7 @@ class LogFiles:
                 behind = tuple(self._reader.entries(self._runs.spans_after(write.snapshot)))
                 self._runs = Runs(write.snapshot)
                 self._renew((), behind + write.entries, base=write.snapshot, **changes)
+                set_aside.prune_logs(self._path, files.DISCARDED_PREFIX)
             else:
                 if changes:
                     self._change(**changes)
@@ -431,8 +437,8 @@ class LogFiles:
 
     def _set_aside_logs(self, count: int) -> Iterator[tuple[LogReader, Runs]]:
         """The newest `count` corrupt predecessors of this log, as far as they can be read."""
-        for path in set_aside.damaged_logs(self._path)[:count]:
-            with suppress(files.Lost):
+        for path in set_aside.kept_logs(self._path, files.ASIDE_PREFIX)[:count]:
+            with suppress(files.Lost, errors.NewerFormat, errors.Undecodable):
                 yield replay_set_aside(path, self.identity)
 
     def recover(self, lineage: str, write: Write) -> None:

@@ -15,6 +15,7 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Damage, Forgotten, Gap, HardState, SnapshotMeta
 from nefia.raft.healing import GENERATION_BITS, noted
 from nefia.raft.log import Log
+from nefia.raft.timing import epoch_of
 from nefia.state.application import Host, hosted
 from nefia.state.machine import Machine
 from nefia.state.wire import FEATURES, require_known
@@ -116,10 +117,12 @@ async def begin_behind_snapshot(
     for configuration in (log.configuration, *(place.configuration for place in places)):
         require_known(configuration.features, features)
     try:
+        await _discard_superseded(store, log)
         place, built = await newest_sound_snapshot(store, log.base_index, build)
     except SnapshotMissing:
         if not await store.snapshots.reinstate():
             raise
+        await _discard_superseded(store, log)
         place, built = await newest_sound_snapshot(store, log.base_index, build)
     if place is not None and log.term_at(place.index) != place.term:
         # The snapshot holds what was committed and is not in this log: because it came from a
@@ -133,19 +136,26 @@ async def begin_behind_snapshot(
     return stored.hard_state, log, built
 
 
+async def _discard_superseded(store: LogStore, log: Log) -> None:
+    """A snapshot of an older epoch that the log does not contain was left out by `recover`."""
+    for info in store.snapshots.found:
+        place = info.place
+        is_foreign = place.index >= log.base_index and log.term_at(place.index) != place.term
+        if is_foreign and epoch_of(place.term) < epoch_of(log.last_term):
+            await store.snapshots.discard(info)
+
+
 async def newest_sound_snapshot(
     store: LogStore,
     base_index: int,
     build: Build[T],
     *,
-    set_aside: bool = True,
     before: float = math.inf,
 ) -> tuple[SnapshotMeta | None, T | None]:
     """Of those that a log can go on from that begins behind `base_index`; and what `build` makes.
 
-    Damaged ones are set aside, or with `set_aside` False only passed over. With `before` it is one
-    from before that entry. Raises SnapshotMissing if there is none and the log needs one. Raises
-    Undecodable for one that this build cannot load, unless `set_aside` and an older one will do.
+    Damaged ones are set aside. With `before` it is one from before that entry. If there is none and
+    the log needs one, it raises SnapshotMissing, or Undecodable if one is sound but does not load.
     """
     undecodable: Undecodable | None = None
     for info in store.snapshots.found:
@@ -156,12 +166,9 @@ async def newest_sound_snapshot(
         try:
             built = await store.snapshots.restore(info, build)
         except DataDamaged as error:
-            if set_aside:
-                _log.error("snapshot_damaged", snapshot=info.id, error=error.message)
-                await store.snapshots.set_aside(info)
+            _log.error("snapshot_damaged", snapshot=info.id, error=error.message)
+            await store.snapshots.set_aside(info)
         except Undecodable as error:
-            if not set_aside:
-                raise
             _log.error("snapshot_undecodable", snapshot=info.id, error=error.message)
             undecodable = undecodable or error
         else:

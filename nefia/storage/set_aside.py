@@ -2,7 +2,7 @@
 
 A repair continues in new files with what it could read. The old files may hold more: a read error
 can pass, and segments stay sound when the state files that name them are lost. Their entries are
-put back by `LogFiles.salvage`.
+put back by `restoring.salvage`.
 
 A log that is given up on purpose, because it contradicts the cluster's, is kept as
 `discarded-log-<number>/`. Nothing reads it again.
@@ -11,8 +11,8 @@ A log that is given up on purpose, because it contradicts the cluster's, is kept
 from __future__ import annotations
 
 import errno
+import filecmp
 import os
-import re
 from pathlib import Path
 
 import structlog
@@ -20,9 +20,8 @@ import structlog
 from nefia.storage import files
 
 MAX_LOGS = 3
-"""The number of logs that are kept. The oldest is deleted when one more is durable."""
+"""How many corrupt logs are kept, and how many discarded ones."""
 
-_NAME = re.compile(rf"({files.ASIDE_PREFIX}|{files.DISCARDED_PREFIX})log-([0-9]+)")
 _UNFINISHED = ".set-aside"
 _NO_HARD_LINKS = (errno.EPERM, errno.EXDEV, errno.EOPNOTSUPP, errno.EMLINK)
 
@@ -30,37 +29,62 @@ _log = structlog.get_logger("nefia.storage")
 
 
 def keep_log(log: Path, prefix: str) -> None:
-    """Keep the present files of `log` durably. Raises OSError.
+    """Keep the present files of `log` durably, unless they are kept already. Raises OSError.
 
     They are hard links, which need no free space, so the caller must not write to them again.
     """
-    sources = [each for each in log.iterdir() if each.is_file()]
-    if not sources:
+    earlier = kept_logs(log, prefix)
+    if not _segments(log) or (earlier and _is_unreplaced(earlier[0], log)):
         return
-    earlier = _kept(log)
     unfinished = log.with_name(_UNFINISHED)
     files.remove(unfinished)
-    files.make_directory(unfinished)
-    for source in sources:
-        _link_or_copy(source, unfinished / source.name)
+    link_files(log, unfinished)
     files.sync_directory(unfinished)
-    kept = log.with_name(f"{prefix}log-{max(earlier, default=0) + 1}")
+    kept = log.with_name(f"{prefix}log-{_number(earlier[0]) + 1 if earlier else 1}")
     files.rename(unfinished, kept)
     files.sync_directory(log.parent)
     _log.warning("log_set_aside", kept_as=str(kept))
-    for number in sorted(earlier, reverse=True)[MAX_LOGS - 1 :]:
-        files.remove(earlier[number])
 
 
-def damaged_logs(log: Path) -> list[Path]:
-    """The corrupt predecessors of `log`, the newest first."""
-    newest_first = [path for _, path in sorted(_kept(log).items(), reverse=True)]
-    return [path for path in newest_first if path.name.startswith(files.ASIDE_PREFIX)]
+def prune_logs(log: Path, prefix: str) -> None:
+    """Delete the oldest. The replacement of the newest has to be durable."""
+    for path in kept_logs(log, prefix)[MAX_LOGS:]:
+        files.remove(path)
 
 
-def _kept(log: Path) -> dict[int, Path]:
-    matches = [_NAME.fullmatch(each.name) for each in log.parent.iterdir()]
-    return {int(match[2]): log.with_name(match[0]) for match in matches if match}
+def kept_logs(log: Path, prefix: str) -> list[Path]:
+    """The predecessors of `log` that were set aside under `prefix`, the newest first."""
+    named = [each for each in log.parent.iterdir() if each.name.startswith(f"{prefix}log-")]
+    return sorted(filter(_number, named), key=_number, reverse=True)
+
+
+def _number(path: Path) -> int:
+    digits = path.name.rpartition("-")[2]
+    return int(digits) if digits.isdecimal() else 0
+
+
+def _segments(log: Path) -> list[Path]:
+    return [each for each in log.iterdir() if each.suffix == ".log" and each.is_file()]
+
+
+def _is_unreplaced(kept: Path, log: Path) -> bool:
+    """Whether `log` still has all segments of `kept`, because its repair was interrupted."""
+    pairs = [(each, log / each.name) for each in _segments(kept)]
+    try:
+        same = [one.samefile(other) or filecmp.cmp(one, other, False) for one, other in pairs]
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.EIO):
+            raise
+        return False
+    return bool(same) and all(same)
+
+
+def link_files(source: Path, target: Path) -> None:
+    """Make the directory `target`, with the regular files of `source`."""
+    files.make_directory(target)
+    for path in source.iterdir():
+        if path.is_file():
+            _link_or_copy(path, target / path.name)
 
 
 def _link_or_copy(source: Path, target: Path) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -55,6 +55,7 @@ hold up those of the log, which share the disk."""
 READ_BUFFER_BYTES = 1024 * 1024
 
 _ID = re.compile(r"[0-9]+-[0-9]+")
+_UNUSABLE = (FileNotFoundError, errors.DataDamaged, errors.NewerFormat, errors.Undecodable)
 _log = structlog.get_logger("nefia.storage")
 
 T = TypeVar("T")
@@ -184,7 +185,7 @@ class SnapshotDirectory:
         """The directories that are named by `prefix` and an id, the newest first."""
         named = [each for each in self._path.iterdir() if each.name.startswith(prefix)]
         named = [each for each in named if _ID.fullmatch(each.name.removeprefix(prefix))]
-        return sorted(named, key=lambda each: -int(each.name.rpartition("-")[2]))
+        return sorted(named, key=_index_of, reverse=True)
 
     def _prune_aside(self, prefix: str) -> None:
         for path in self._named_with(prefix)[MAX_SET_ASIDE:]:
@@ -212,24 +213,39 @@ class SnapshotDirectory:
             snapshot_id = path.name.removeprefix(prefix)
             if any(each.id == snapshot_id for each in self.found):
                 continue
-            with suppress(FileNotFoundError, files.Lost, errors.DataDamaged):
+            with suppress(files.Lost, *_UNUSABLE):
                 info = self._described_in(path)
                 if info.id == snapshot_id and _is_whole(path / DATA_FILE, info):
                     sound.append(info)
         return sound
 
-    def reinstate(self, prefixes: Sequence[str]) -> bool:
+    def reinstate(self) -> bool:
         before = self.found
-        for prefix in prefixes:
+        for prefix in ("", DAMAGED_PREFIX):
             for info in self.sound_among(prefix):
-                self._unreadable.discard(self.place_of(info))
-                if prefix:
-                    files.remove(self.place_of(info))  # Any copy there is unreadable.
-                    files.rename(self._path / f"{prefix}{info.id}", self.place_of(info))
-                    files.sync_directory(self._path)
-                self._add(info)
-                _log.info("snapshot_reinstated", snapshot=info.id)
+                self.take_back(prefix, info)
         return self.found != before
+
+    def take_back(self, prefix: str, info: SnapshotInfo) -> None:
+        """One of `sound_among(prefix)` counts again."""
+        place = self.place_of(info)
+        self._unreadable.discard(place)
+        if prefix:
+            files.remove(place)  # Any copy there is unreadable.
+            files.rename(place.with_name(f"{prefix}{info.id}"), place)
+            files.sync_directory(self._path)
+        self._add(info)
+        _log.info("snapshot_reinstated", snapshot=info.id)
+
+    def discard_beyond(self, index: int) -> None:
+        self.found = tuple([each for each in self.found if each.place.index <= index])
+        for prefix in (DAMAGED_PREFIX, ""):
+            for path in self._named_with(prefix):
+                if _index_of(path) > index:
+                    kept = path.with_name(files.DISCARDED_PREFIX + path.name.removeprefix(prefix))
+                    files.remove(kept)  # It was an earlier copy of the same snapshot.
+                    files.rename(path, kept)
+        files.sync_directory(self._path)
 
     # Reading one.
 
@@ -297,9 +313,7 @@ class SnapshotDirectory:
 
     def _is_staged(self, path: Path, info: SnapshotInfo) -> bool:
         data = path / DATA_FILE
-        with suppress(
-            FileNotFoundError, errors.DataDamaged, errors.NewerFormat, errors.Undecodable
-        ):
+        with suppress(*_UNUSABLE):
             return self._described_in(path) == info and (
                 data.is_file() or not os.path.lexists(data)
             )
@@ -341,6 +355,10 @@ class SnapshotDirectory:
         if self._incoming is not None:
             self._incoming[1].close()
             self._incoming = None
+
+
+def _index_of(path: Path) -> int:
+    return int(path.name.rpartition("-")[2])
 
 
 def _size_of(data: Path) -> int:
@@ -416,15 +434,19 @@ class FileSnapshots:
         await self.do(partial(self._directory.discard, info))
 
     async def reinstate(self) -> bool:
-        return await self.do(partial(self._directory.reinstate, ("", DAMAGED_PREFIX)))
+        return await self.do(self._directory.reinstate)
 
     async def discarded(self) -> list[SnapshotInfo]:
-        """Those that `reinstate_discarded` would take back."""
+        """Those that were discarded and match their checksums."""
         return await self.do(partial(self._directory.sound_among, files.DISCARDED_PREFIX))
 
-    async def reinstate_discarded(self) -> None:
+    async def reinstate_discarded(self, info: SnapshotInfo) -> None:
         """For `recover`, when no other snapshot is left."""
-        await self.do(partial(self._directory.reinstate, (files.DISCARDED_PREFIX,)))
+        await self.do(partial(self._directory.take_back, files.DISCARDED_PREFIX, info))
+
+    async def discard_beyond(self, index: int) -> None:
+        """For `recover`: no snapshot after `index` is ever used, even if it becomes readable."""
+        await self.do(partial(self._directory.discard_beyond, index))
 
     async def prune(self, retain: int) -> None:
         await self.do(partial(self._directory.prune, retain))

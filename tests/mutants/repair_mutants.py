@@ -102,9 +102,23 @@ REPAIR_MUTANTS = (
     tested(
         "a corrupt log is replaced without being set aside",
         LOG_FILES,
-        "            if self._must_set_aside:\n",
-        "            if False:\n",
+        "                set_aside.keep_log(self._path, files.ASIDE_PREFIX)\n",
+        "                pass\n",
         f"{FILES}::test_entries_outlive_the_state_files",
+    ),
+    tested(
+        "each attempt at a repair sets the log aside again",
+        "nefia/storage/set_aside.py",
+        "    return bool(same) and all(same)\n",
+        "    return False\n",
+        f"{FILES}::test_a_repair_that_fails_at_any_step_loses_nothing",
+    ),
+    tested(
+        "a snapshot that recover left out replaces the new log",
+        "nefia/storage/restoring.py",
+        "            await store.snapshots.discard(info)\n",
+        "            pass\n",
+        f"{FILES}::test_a_snapshot_that_recover_left_out_never_replaces_the_new_log",
     ),
     tested(
         "replaced entries come back from a log that was set aside",

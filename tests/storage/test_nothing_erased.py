@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -227,6 +229,79 @@ async def test_entries_outlive_the_state_files(
     assert (await start(data_dir))[2] == LAST + 1
 
 
+@pytest.mark.parametrize("what", ["state files", "entry"])
+@pytest.mark.parametrize("call", ["write", "fsync", "rename", "link"])
+async def test_a_repair_that_fails_at_any_step_loses_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str, call: str
+) -> None:
+    """Each start fails one step later than the one before, on the files that that one left."""
+    data_dir = await node(tmp_path, 20)
+    (segment,) = (data_dir / "raft.db").glob("*.log")
+    offset = segment.read_bytes().index(b"<entry 25>")
+    if what == "entry":
+        flip(segment, offset)
+    else:
+        for name in state_files.NAMES:
+            flip(data_dir / "raft.db" / name)
+    real, left = getattr(os, call), 0
+
+    def failing(*arguments, **options):
+        nonlocal left
+        left -= 1
+        if left == 0:
+            raise OSError(errno.ENOSPC, "no")
+        return real(*arguments, **options)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(os, call, failing)
+        for step in itertools.count(1):
+            left = step
+            with suppress(DiskFailed):
+                await start(data_dir)
+                break
+    assert step > 1
+    assert [path.name for path in data_dir.glob("*-log-*")] == ["damaged-log-1"]
+    if what == "entry":
+        flip(data_dir / "damaged-log-1" / segment.name, offset)
+    assert (await start(data_dir))[1:] == (20, LAST)
+
+
+@pytest.mark.parametrize("is_back_in_place", [False, True])
+async def test_a_snapshot_that_recover_left_out_never_replaces_the_new_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_back_in_place: bool
+) -> None:
+    data_dir = await node(tmp_path, 10, 20)
+    snapshots, read = data_dir / "snapshots", snapshot_files.read_metadata
+
+    def fail_newest(file, where):
+        if where.endswith("2-20"):
+            raise OSError(errno.EIO, "no")
+        return read(file, where)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(snapshot_files, "read_metadata", fail_newest)
+        await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
+    assert set(os.listdir(snapshots)) == {"2-10", "discarded-2-20"}
+    if is_back_in_place:
+        (snapshots / "discarded-2-20").rename(snapshots / "2-20")
+    assert (await start(data_dir))[1:] == (10, 11)
+
+
+async def test_a_plan_and_an_export_change_no_file_of_a_corrupt_node(tmp_path: Path) -> None:
+    data_dir, config = await node(tmp_path, 20), config_of(tmp_path, "node-1")
+    for name in state_files.NAMES:
+        flip(data_dir / "raft.db" / name)
+    (data_dir / "snapshots" / "2-20").rename(data_dir / "snapshots" / "damaged-2-20")
+
+    def contents() -> dict[Path, bytes | bool]:
+        return {path: path.is_file() and path.read_bytes() for path in data_dir.rglob("*")}
+
+    before = contents()
+    assert (await act.export(config)).last_index == LAST
+    assert (await act.recover(config, ALONE, plan_only=True)).plan.winner.last_index == LAST
+    assert contents() == before
+
+
 @pytest.mark.parametrize("has_links", [True, False])
 async def test_the_logs_that_are_set_aside_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
@@ -292,4 +367,4 @@ async def test_a_log_that_no_survivor_can_repair_follows_the_winner(tmp_path: Pa
     await act.follow(config_of(tmp_path, "node-1"), done.ticket)
     hard_state, *indexes = await start(data_dir)
     assert (hard_state.healing.forgotten, indexes) == (True, [0, 0])
-    assert {"discarded-log-1", "damaged-2-20"} <= names(data_dir)
+    assert {"discarded-log-1", "discarded-2-20"} <= names(data_dir)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -19,9 +19,9 @@ from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import NOTHING, Healing
 from nefia.raft.healing import GENERATION_BITS
+from nefia.storage import files, set_aside
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.log_files import DIRECTORY
-from nefia.storage.log_reading import STATE_MISSING, STATE_OLD
 from nefia.storage.recovery.decide import RecoveryPlan, Summary, Ticket, from_json, make_plan
 from nefia.storage.restoring import (
     NOTHING_REPAIRED,
@@ -33,10 +33,12 @@ from nefia.storage.restoring import (
     note_damage,
     salvage,
 )
+from nefia.storage.snapshot_files import SNAPSHOTS_DIRECTORY
+from nefia.storage.snapshot_format import SnapshotInfo
 from nefia.storage.snapshots import read_through
-from nefia.storage.state_files import IDENTITY_FILE
-from nefia.storage.store import Stored
+from nefia.storage.state_files import IDENTITY_FILE, read_identity, write_identity
 
+SCRATCH = ".recover"
 LINEAGE_BYTES = 8
 DIAL_SECONDS = 2.0
 MAX_SUMMARY_BYTES = 1024 * 1024
@@ -69,7 +71,7 @@ async def export(config: Config) -> Summary:
     """
     store = await _open(config)
     try:
-        return await _summary(store)
+        return await _summary(store, config.cluster.data_dir)
     finally:
         await store.close()
 
@@ -91,7 +93,7 @@ async def recover(
     others += [_read_file(path) for path in request.summaries]
     store = await _open(config)
     try:
-        me = await _summary(store)
+        me = await _summary(store, config.cluster.data_dir)
         show((me, *others))
         plan = make_plan(
             me,
@@ -112,12 +114,18 @@ async def recover(
                 f"{first.id} and keep it off",
             )
         # As at every start: should what follows fail, the node heals in the cluster that there was.
-        await note_damage(store, Random())
-        if me.uses_discarded:
-            await store.snapshots.reinstate_discarded()
-        elif me.needs_index:
-            await _discard_log(store)
-        await begin_behind_snapshot(store, read_through)
+        if await _repair(store) != me:
+            raise RecoveryRefused(
+                f"the disk of {me.node_id} gave other data at the second reading",
+                hint="check the disk, and run this again",
+            )
+        await store.snapshots.discard_beyond(me.last_index)
+        if me.needs_index:
+            if me.uses_discarded and (last_resort := await _last_resort(store)):
+                await store.snapshots.reinstate_discarded(last_resort)
+            elif not me.uses_discarded:
+                await _discard_log(store)
+            await begin_behind_snapshot(store, read_through)
         lineage = secrets.token_hex(LINEAGE_BYTES)
         await store.recover(lineage, plan.write)
         return RecoveryOutcome(plan, (), Ticket(lineage, *plan.winner.position))
@@ -133,13 +141,14 @@ async def follow(config: Config, ticket: Ticket) -> Summary:
     """
     store = await _open(config)
     try:
-        summary = await _summary(store)
+        summary = await _summary(store, config.cluster.data_dir)
         if summary.lineage != ticket.lineage:
             ticket.check(summary)
             if 0 < summary.needs_index <= ticket.last_index:  # The winner can supply its snapshot.
                 summary = Summary.of(store.identity, await store.load(0))
                 ticket.check(summary)
-            await note_damage(store, Random())
+            await _repair(store)
+            await store.snapshots.discard_beyond(ticket.last_index)
             if summary.needs_index:
                 await _discard_log(store)
             stored = await store.load(0)
@@ -164,50 +173,73 @@ async def _open(config: Config) -> FileStore:
     return await open_store(cluster.data_dir, cluster.node_id)
 
 
-async def _summary(store: FileStore) -> Summary:
-    """Of what the node has, with the files that were set aside. Raises DataDamaged if nothing.
+async def _summary(store: FileStore, data_dir: Path) -> Summary:
+    """What `_repair` would return. It works on a scratch copy, so the node's files do not change.
 
-    It changes only what a start would repair too.
+    The copy consists of hard links, and no store writes to a file that it has not made.
     """
-    await _use_set_aside(store)
-    stored = await store.load(0)
-    base_index = stored.first_index - 1
+    scratch = data_dir / SCRATCH
     try:
-        place, _ = await newest_sound_snapshot(store, base_index, read_through, set_aside=False)
+        await store.snapshots.do(partial(_link_data, data_dir, scratch))
+        copy = await open_store(scratch, node_id=None)
+        try:
+            return await _repair(copy)
+        finally:
+            await copy.close()
+    finally:
+        files.remove(scratch)
+
+
+def _link_data(data_dir: Path, scratch: Path) -> None:
+    files.remove(scratch)
+    files.make_directory(scratch)
+    log, snapshots = data_dir / DIRECTORY, data_dir / SNAPSHOTS_DIRECTORY
+    logs = set_aside.kept_logs(log, files.ASIDE_PREFIX)
+    for path in (log, *logs, snapshots, *snapshots.iterdir()):
+        if path.is_dir():
+            set_aside.link_files(path, scratch / path.relative_to(data_dir))
+    if identity := read_identity(log):
+        write_identity(scratch / DIRECTORY, identity)
+
+
+async def _repair(store: FileStore) -> Summary:
+    """Repair what a start would, with the files that were set aside, and summarize the result.
+
+    Raises DataDamaged if nothing is left.
+    """
+    missing = missing_from(await store.load(0))
+    await note_damage(store, Random())
+    await store.snapshots.reinstate()
+    has_snapshot = True
+    try:
+        await begin_behind_snapshot(store, read_through)
     except SnapshotMissing:
-        return await _summary_without_snapshot(store, stored)
-    if place is None and not stored.last_index and (missing := missing_from(stored)):
+        has_snapshot = False
+    await salvage(store)
+    stored = await store.load(0)
+    if not stored.last_index and missing:
         raise DataDamaged(f"nothing is left here: {missing}", hint=NOTHING_REPAIRED)
-    if not store.identity.cluster_id or (place is None and not stored.last_index):
+    if not store.identity.cluster_id or not stored.last_index:
         raise NotInitialized(
             f"{store.identity.node_id} belongs to no cluster, so there is nothing to recover"
         )
-    summary, log = Summary.of(store.identity, stored), log_of(stored)
-    if place is None or log.term_at(place.index) == place.term:
-        return summary
-    return summary.beginning_behind(place)
-
-
-async def _summary_without_snapshot(store: FileStore, stored: Stored) -> Summary:
-    summary, log = Summary.of(store.identity, stored), log_of(stored)
-    discarded = [info.place for info in await store.snapshots.discarded()]
-    newest = max(discarded, key=lambda place: place.index, default=None)
-    if newest is not None and log.term_at(newest.index) == newest.term:
+    for info in store.snapshots.found:
+        if info.place.index > stored.last_index:  # It was passed over as undecodable: say so.
+            await store.snapshots.restore(info, read_through)
+    summary = Summary.of(store.identity, stored)
+    if has_snapshot:
+        return evolve(summary, missing=missing or summary.missing)
+    if await _last_resort(store):
         missing = "only a snapshot that was discarded as wrong reaches it"
-        return evolve(summary, needs_index=log.base_index, missing=missing)
-    older, _ = await newest_sound_snapshot(store, 0, read_through, set_aside=False)
+        return evolve(summary, needs_index=stored.first_index - 1, missing=missing)
+    older, _ = await newest_sound_snapshot(store, 0, read_through)
     return summary.without_log(older)
 
 
-async def _use_set_aside(store: FileStore) -> None:
-    """Take back the snapshots and entries in suspect files that are sound after all."""
-    await store.snapshots.reinstate()
-    stored = await store.load(0)
-    if stored.damage in (STATE_MISSING, STATE_OLD) or stored.hard_state.healing is not None:
-        await note_damage(store, Random())
-        with suppress(SnapshotMissing):
-            await begin_behind_snapshot(store, read_through)
-        await salvage(store)
+async def _last_resort(store: FileStore) -> SnapshotInfo | None:
+    """The newest discarded snapshot that the log continues."""
+    log, discarded = log_of(await store.load(0)), await store.snapshots.discarded()
+    return next((it for it in discarded if log.term_at(it.place.index) == it.place.term), None)
 
 
 async def _discard_log(store: FileStore) -> None:
@@ -221,7 +253,7 @@ async def _read_directory(data_dir: Path) -> Summary:
     _require_log(data_dir)
     store = await open_store(data_dir, node_id=None)
     try:
-        return await _summary(store)
+        return await _summary(store, data_dir)
     finally:
         await store.close()
 
