@@ -323,9 +323,10 @@ def overlaps(site: Site, fault) -> set[str]:
 
 
 def all_stopped(site: Site, count: int) -> None:
+    since = f"--since=@{time.time():.6f}"
     report(site, frozen, count)
     for machine in site.machines:
-        journal = machine.run("journalctl", f"--unit={STUBBORN}").stdout
+        journal = machine.run("journalctl", since, f"--unit={STUBBORN}").stdout
         assert "to main process" not in journal, "it was killed by the slow way, systemctl kill"
 
 
