@@ -103,13 +103,20 @@ def _destination(raw: Scalar) -> str:
     )
 
 
+def _route_ip(raw: Scalar) -> str:
+    if "%" in (ip := _ip(raw)):
+        raise WrongValue(f"{shown(raw)} has a zone; leave it out, since `interface` names the link")
+    return ip
+
+
 def _url(raw: Scalar) -> str:
     from urllib.parse import urlsplit
 
     try:
         if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
             parts = urlsplit(raw)
-            if parts.hostname and parts.port != 0 and parts.username is None:
+            # Encoding refuses what no resolver takes, such as an empty label.
+            if (parts.hostname or "").encode("idna") and parts.port != 0 and parts.username is None:
                 return raw
     except ValueError:
         pass
@@ -121,6 +128,7 @@ def _url(raw: Scalar) -> str:
 
 _INTERFACE_NAME = Kind("interface", _interface)
 _IP = optional(Kind("IP address", _ip), absent=None)
+_ROUTE_IP = optional(Kind("IP address", _route_ip), absent=None)
 _IP_WITH_PREFIX = Kind("IP address", _ip_with_prefix)
 _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
@@ -257,7 +265,7 @@ class RouteConfig:
         )
     )
     via: str | None = setting(
-        _IP, "", "The gateway. Empty: the destination is on the service's interface."
+        _ROUTE_IP, "", "The gateway. Empty: the destination is on the service's interface."
     )
     metric: int = setting(
         whole_number(0, MAX_ROUTE_NUMBER),
@@ -268,7 +276,9 @@ class RouteConfig:
         whole_number(1, MAX_ROUTE_NUMBER), MAIN_TABLE, "The routing table; 254 is the main one."
     )
     src: str | None = setting(
-        _IP, "", "The source address of this node's own packets on the route. Empty: the kernel's."
+        _ROUTE_IP,
+        "",
+        "The source address of this node's own packets on the route. Empty: the kernel's.",
     )
 
     @property

@@ -20,7 +20,7 @@ from nefia.config.services import AddressConfig
 from nefia.services import address_claims
 from nefia.services.address_claims import Claim
 from nefia.services.guard.address_frames import ETH_ARP, ETH_IPV6, announce, probe
-from nefia.services.guard.address_records import DIRECTORY
+from nefia.services.guard.address_records import DIRECTORY, in_use
 from nefia.services.guard.address_table import AddressTable, configured, is_leased, is_link_local
 from nefia.services.guard.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.services.links import Links
@@ -33,6 +33,7 @@ DEFEND_SECONDS = 10.0
 """An address is defended at most so often, lest two owners flood the network (RFC 5227, 2.4)."""
 WARNING_SECONDS = 300.0
 PROBES_AT_ONCE = 50
+MAX_CLAIMS_WAITING = 1000
 
 _log = structlog.get_logger("nefia.services")
 
@@ -42,6 +43,7 @@ class _Held:
     """A virtual IP whose service runs here, on the interface with the index `link`."""
 
     link: int
+    claims: trio.MemorySendChannel[tuple[Claim, int]]
     defended_at: float = -math.inf
 
 
@@ -73,7 +75,8 @@ class AddressMonitor:
         self._taken = trio.Event()
         self._findings = _Findings(clock)
         self._held: dict[bytes, list[_Held]] = {}
-        self._running: set[str] = set()
+        self._running: dict[str, dict[bytes, int]] = {}
+        """For each service that runs here, when each of its addresses was created."""
         self._wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
         self._suspects: set[tuple[bytes, int]] = set()
         """Copies with a short lifetime at the last look. The guard may have been removing them."""
@@ -116,7 +119,7 @@ class AddressMonitor:
     async def _look(self, *, is_serving: bool) -> None:
         # In a thread: the kernel answers only when nobody else is changing an interface.
         try:
-            strays, chosen = await trio.to_thread.run_sync(
+            strays, put_back, chosen = await trio.to_thread.run_sync(
                 self._examine, self._configs, is_serving, abandon_on_cancel=True
             )
         except OSError as error:
@@ -130,7 +133,13 @@ class AddressMonitor:
                 "did not run its service, so nefia removed it; find out what adds it, such as "
                 "keepalived or the network configuration",
             )
-        for name in self._running & self._chosen.keys() & chosen.keys():
+        if put_back:
+            self._findings.report(
+                "address_restored",
+                f"something else removed the virtual IP {put_back[0]}, and nefia put it back with "
+                "its `routes`; a route that a hook has added may be gone, so restart that hook",
+            )
+        for name in self._running.keys() & self._chosen.keys() & chosen.keys():
             chosen[name] = self._chosen[name]  # A running service stays where it is.
         if chosen != self._chosen:
             self._chosen = chosen
@@ -138,14 +147,17 @@ class AddressMonitor:
 
     def _examine(
         self, configs: Sequence[AddressConfig], is_serving: bool
-    ) -> tuple[list[Address], dict[str, list[int] | str]]:
-        """Remove the stray copies. Returns them, and the new `_chosen`. Raises OSError."""
+    ) -> tuple[list[Address], list[Address], dict[str, list[int] | str]]:
+        """Remove the stray copies. Raises OSError.
+
+        Returns them, the addresses that the guard has had to put back, and the new `_chosen`.
+        """
         if not is_serving and DIRECTORY.exists():
             from nefia.services.guard.address import remove_abandoned  # It slows a start down.
 
             remove_abandoned()
         if not configs:
-            return [], {}
+            return [], [], {}
         with closing(Netlink(NETLINK_ROUTE)) as netlink:
             table = AddressTable(netlink.dump_addresses())
             copies = [
@@ -154,6 +166,16 @@ class AddressMonitor:
                 if config.name not in self._running
                 for each in _copies(netlink, table, config)
                 if not (is_serving and is_leased(each))
+            ]
+            if copies:
+                live = in_use()
+                copies = [e for e in copies if not (is_leased(e) and unpacked(e.ip) in live)]
+            put_back = [
+                each
+                for config in configs
+                if (created := self._running.get(config.name)) is not None
+                for each in filter(is_leased, _copies(netlink, table, config))
+                if _is_new_again(each, created)
             ]
             strays = [e for e in copies if not is_leased(e) or (e.ip, e.link) in self._suspects]
             self._suspects = {(each.ip, each.link) for each in copies if each not in strays}
@@ -164,16 +186,43 @@ class AddressMonitor:
                     f"this node has the virtual IP {strays[0]} without running its service, and "
                     f"nefia cannot remove it ({error.strerror}); remove it with ip address delete"
                 ) from None
-        return strays, {
-            each.name: _links_for(table, each) for each in configs if not each.interface
-        }
+        return (
+            strays,
+            put_back,
+            {each.name: _links_for(table, each) for each in configs if not each.interface},
+        )
 
     # On the node that runs a service.
 
     async def defend(self, config: AddressConfig) -> None:
-        """Probe for other owners and answer their claims, until cancelled at the lease's end."""
-        self._running.add(config.name)
-        held: list[tuple[bytes, _Held]] = []
+        """Probe for other owners and answer their claims.
+
+        The caller's deadline is the end of the lease. A process that was frozen may run for a
+        moment before it is cancelled, so that deadline is compared with the clock for each frame.
+        """
+
+        def has_lease() -> bool:
+            return trio.current_time() < trio.current_effective_deadline()
+
+        claims, waiting = trio.open_memory_channel[tuple[Claim, int]](MAX_CLAIMS_WAITING)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch, config, claims)
+            async for claim, link in waiting:
+                if has_lease():
+                    with suppress(OSError):  # The guard's next announcement may get through.
+                        announce(link, [claim.ip], has_lease)
+                    self._findings.report(
+                        "address_conflict",
+                        f"the machine with the MAC address {claim.mac.hex(':')} on "
+                        f"{claim.interface} has claimed the virtual IP {unpacked(claim.ip)}; "
+                        "remove the address there",
+                    )
+
+    async def _watch(
+        self, config: AddressConfig, claims: trio.MemorySendChannel[tuple[Claim, int]]
+    ) -> None:
+        self._running[config.name] = {}
+        held: dict[bytes, _Held] = {}
         try:
             await sleep(self._clock, SETTLE_SECONDS)
             while True:
@@ -181,22 +230,22 @@ class AddressMonitor:
                     present, own = await trio.to_thread.run_sync(
                         _whereabouts, config, abandon_on_cancel=True
                     )
-                    known = {ip for ip, _ in held}
-                    held += [(e.ip, self._hold(e)) for e in present if e.ip not in known]
+                    for each in present:
+                        if each.ip not in held:
+                            held[each.ip] = _Held(each.link, claims)
+                            self._hold(each.ip, held[each.ip])
                     await self._probe(present, own)
                 await sleep(self._clock, config.announce_interval)
         finally:
-            self._running.discard(config.name)
-            for ip, each in held:
-                self._held[ip].remove(each)
+            self._running.pop(config.name, None)
+            for ip, entry in held.items():
+                self._held[ip].remove(entry)
                 if not self._held[ip]:
                     del self._held[ip]
 
-    def _hold(self, address: Address) -> _Held:
-        held = _Held(address.link)
-        self._held.setdefault(address.ip, []).append(held)
-        self._wanted[ETH_ARP if len(address.ip) == IPV4_BYTES else ETH_IPV6].set()
-        return held
+    def _hold(self, ip: bytes, held: _Held) -> None:
+        self._held.setdefault(ip, []).append(held)
+        self._wanted[ETH_ARP if len(ip) == IPV4_BYTES else ETH_IPV6].set()
 
     async def _probe(self, addresses: Sequence[Address], own: Iterable[Address]) -> None:
         sources = {each.link: each.ip for each in own if is_link_local(each.ip)}
@@ -223,13 +272,14 @@ class AddressMonitor:
             is_foreign = claim.interface == self._name(held.link) and not self._links.has(claim.mac)
             if is_foreign and now >= held.defended_at + DEFEND_SECONDS:
                 held.defended_at = now
-                with suppress(OSError):  # The guard's next announcement may get through.
-                    announce(held.link, [claim.ip], lambda: True)
-                self._findings.report(
-                    "address_conflict",
-                    f"the machine with the MAC address {claim.mac.hex(':')} on {claim.interface} "
-                    f"has claimed the virtual IP {unpacked(claim.ip)}; remove the address there",
-                )
+                with suppress(trio.WouldBlock):
+                    held.claims.send_nowait((claim, held.link))
+
+
+def _is_new_again(address: Address, created: dict[bytes, int]) -> bool:
+    """Whether the address was created anew since the last look, which `created` then remembers."""
+    before, created[address.ip] = created.get(address.ip), address.created
+    return before not in (None, address.created)
 
 
 def _copies(netlink: Netlink, table: AddressTable, config: AddressConfig) -> list[Address]:

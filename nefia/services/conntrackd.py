@@ -25,15 +25,13 @@ from attrs import evolve, frozen
 from nefia.base.errors import ServiceFailed
 from nefia.config.services import FLOWS_NEED
 from nefia.services.guard.netlink import (
-    ACK,
     NETLINK_NETFILTER,
     NETLINK_ROUTE,
     Interface,
     Netlink,
     add_altname,
-    attribute,
-    message,
 )
+from nefia.services.guard.nftables import Table
 
 DIRECTORY = Path("/run/nefia-flows")
 CONFIGURATION = DIRECTORY / "conntrackd.conf"
@@ -53,7 +51,6 @@ MAX_ANSWER_BYTES = 64 * 1024
 NEVER_FORWARDED = ("127.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::1", "fe80::/10", "ff00::/8")
 
 _HEADING = "# Written by nefia for `flows: true`, which undoes any change."
-_GET_TABLE, _INET, _TABLE_NAME = 0xA01, 1, 1  # linux/netfilter/nf_tables.h
 _READABLE_NAME = re.compile(r"(?!ipv[46]_)[a-z][a-z._-]*[0-9][a-z0-9._-]*", re.IGNORECASE)
 """Its parser has no quotes. It takes no name that begins with a digit, has other characters or is
 one of its keywords, and only those that begin with IPv4_ or IPv6_ have a digit."""
@@ -193,11 +190,7 @@ def _netfilter() -> Netlink:
 
 def _has_firewall() -> bool:
     """Without an exec, since it is asked often. Raises OSError."""
-    name = attribute(_TABLE_NAME, TABLE.encode() + b"\0")
-    with suppress(FileNotFoundError):
-        _netfilter().request(message(_GET_TABLE, ACK, struct.pack("Bxxx", _INET), name))
-        return True
-    return False
+    return Table(TABLE).exists(_netfilter())
 
 
 async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:

@@ -52,6 +52,8 @@ def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
         ({"routes": [{"to": "10.0.0.1/8"}]}, "is not a network"),
         ({"routes": [{"to": "10.0.0.0/8", "via": "fe80::1"}]}, "mixes IPv4 and IPv6"),
         ({"routes": [ROUTE, ROUTE | {"to": "0.0.0.0/0"}]}, "is the same route as"),
+        ({"routes": [{"to": "default", "via": "fe80::1%eth0"}]}, "has a zone"),
+        ({"check_http": "http://a..b/"}, "is not an HTTP URL"),
         ({"check_tcp": "192.0.2.10"}, "check_tcp: "),
         ({"check_http": "192.0.2.10/health"}, "is not an HTTP URL"),
         ({"check_http": "http://a/\r\nHost: b"}, "is not an HTTP URL"),

@@ -59,6 +59,12 @@ def test_nothing_stays_of_a_service_that_was_removed_during_a_crash(tmp_path) ->
     with Lan(tmp_path, [SERVICE | {"routes": routes}], count=1) as lan:
         node = lan.form()
         assert "via 192.0.2.100" in lan.ip(node, "route")
+
+        def is_reported():
+            lan.hosts[node].run("ip", "address", "delete", f"{V4}/24", "dev", "eth0", check=False)
+            return "nefia put it back" in (node.status().get("warning") or "")
+
+        until(is_reported, "an address that was put back is reported", pause=1.0)
         lan.kill_all(node)
         lan.configure(node, [])
         node.start()

@@ -2,7 +2,7 @@
 
 Three mechanisms end them, each for when the one before fails:
 
-1. The guard removes them. It looks for the addresses on all interfaces, since names can change.
+1. The guard removes them, whatever their interface is called by then.
 2. nftables drops their packets at the end of the lease (`address_lease`).
 3. They expire a few seconds later, even if a firewall reload has flushed that table.
 
@@ -23,7 +23,7 @@ from typing import Any, ClassVar
 from nefia.config.services import MAIN_TABLE, AddressConfig, RouteConfig
 from nefia.services.guard.address_frames import announce
 from nefia.services.guard.address_lease import AddressLease, remove_tables
-from nefia.services.guard.address_records import Record, abandoned
+from nefia.services.guard.address_records import Record, abandoned, in_use
 from nefia.services.guard.address_table import (
     AddressTable,
     configured,
@@ -39,6 +39,7 @@ from nefia.services.guard.netlink import (
     Route,
     add_address,
     add_route,
+    delete_address,
     delete_route,
     packed,
     promote_secondaries,
@@ -103,10 +104,11 @@ def removal_of(config: AddressConfig) -> Plan:
 
 
 def remove_abandoned() -> None:
-    """Remove what dead guards have added, whatever their configuration was. Raises OSError."""
+    """Remove what dead guards have added, whatever their configuration was."""
     lease_keys = set()
     for config, lease_key in abandoned():
-        _Added(config).remove()
+        with suppress(OSError):  # One record must not block all services; its addresses expire.
+            _Added(config).remove()
         lease_keys.add(lease_key)
     for lease_key in lease_keys:  # Last, since other services' addresses were silenced by it too.
         remove_tables(lease_key)
@@ -129,21 +131,28 @@ class _Added:
         self._key = config.ip + zone
         """Names the service on this machine, where the service's own name may not be unique."""
 
-    def remove(self, most: int | None = None) -> None:
-        """Remove the addresses, or the last `most` of them, and the routes."""
+    def remove(self) -> None:
         table = self._table()
         try:
-            table.remove(self._netlink, self._present(table)[::-1][:most])
+            table.remove(self._netlink, self._present(table))
         finally:
-            for route in reversed([*self._routes()]):
-                self._netlink.request_gone(delete_route(route))
+            self._remove_routes()
+
+    def _remove_routes(self) -> None:
+        for route in reversed([*self._routes()]):
+            self._netlink.request_gone(delete_route(route))
 
     def remove_all(self) -> None:
-        self.remove()
-        remove_tables(self._key)
+        if not self._is_anothers():
+            self.remove()
+            remove_tables(self._key)
 
     def is_present(self) -> bool:
-        return bool(self._present(self._table()))
+        return bool(self._present(self._table())) and not self._is_anothers()
+
+    def _is_anothers(self) -> bool:
+        """Whether a living guard has it: that of a leader on the same machine as this standby."""
+        return not in_use().isdisjoint((self._key, *self._config.ips))
 
     def _table(self) -> AddressTable:
         return AddressTable(self._netlink.dump_addresses())
@@ -198,6 +207,7 @@ class _Service(_Added):
         self._lease_end = -math.inf
         self._is_up = False
         self._has_routes = False
+        self._in_kernel: list[Address] = []
         self._without_route: set[bytes] = set()
         ipv6_count = sum(len(ip) != IPV4_BYTES for ip in self._ips)
         self._period = max(math.ceil(ipv6_count / IPV6_PER_REFRESH), 1) * REFRESH_SECONDS
@@ -240,7 +250,9 @@ class _Service(_Added):
         self._refreshed_until = self._now()
 
     def add(self, first: int) -> None:
-        self._add(self._addresses[first : first + AT_ONCE])
+        part = self._addresses[first : first + AT_ONCE]
+        self._in_kernel += part
+        self._add(part)
 
     def add_routes(self) -> None:
         self._is_up = self._has_routes = True
@@ -330,7 +342,7 @@ class _Service(_Added):
 
     def _add(self, addresses: Iterable[Address]) -> None:
         lifetime = self._lifetime
-        for ip, prefix, link, _, _ in addresses:
+        for ip, prefix, link, *_ in addresses:
             address = Address(ip, prefix, link, lifetime)
             request = add_address(address, prefix_route=ip not in self._without_route)
             try:
@@ -360,12 +372,23 @@ class _Service(_Added):
     # Ending.
 
     def remove(self, most: int | None = None) -> None:
+        """Remove the addresses, or the last `most` of them, and the routes.
+
+        They are known by the index of their interface. To list the machine's addresses for each
+        service would take longer than the stop budget.
+        """
         self._is_up = False
-        super().remove(most)
-        self._has_routes = False
+        try:
+            for address in self._in_kernel[::-1][:most]:
+                self._netlink.request_gone(delete_address(address, exact=True))
+                self._in_kernel.pop()
+        finally:
+            if self._has_routes:
+                self._remove_routes()
+                self._has_routes = False
 
     def is_present(self) -> bool:
-        return self._has_routes or super().is_present()
+        return self._has_routes or bool(self._in_kernel)
 
     def release(self) -> None:
         """Only once the addresses are gone: until then, the lease may be what keeps them silent."""

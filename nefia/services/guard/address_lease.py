@@ -34,11 +34,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import ClassVar, NamedTuple
 
 from nefia.services.guard import nftables as nft
-from nefia.services.guard.netlink import NETLINK_NETFILTER, Netlink
 from nefia.services.guard.nftables import Lease, Table, batch
 
 _LEASE = "lease"
@@ -65,10 +64,9 @@ _IPV6 = _Version("ipv6", 3, bytes([socket.AF_INET6]), 8, 16, 8)
 
 def remove_tables(key: str) -> None:
     """Remove the lease that an earlier guard has left. A kernel without nftables has none."""
-    with suppress(OSError), closing(Netlink(NETLINK_NETFILTER)) as netlink:
-        for table in _tables(key):
-            if table.exists(netlink):
-                netlink.request(batch(table.delete()))
+    for table in _tables(key):
+        with suppress(OSError):
+            nft.delete_table(table)
 
 
 def _tables(key: str) -> tuple[Table, Table]:

@@ -20,7 +20,7 @@ from nefia.config.services import AddressConfig, RouteConfig
 DIRECTORY = Path("/run/nefia-addresses")
 
 
-class _Added(msgspec.Struct):
+class _Content(msgspec.Struct):
     """The format of a record. Another format needs another `_prefix`."""
 
     addresses: tuple[str, ...]
@@ -44,7 +44,7 @@ class Record:
         draft = DIRECTORY / f"new-{self._path.name}"
         self._fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        added = _Added(config.all_addresses, config.interface, config.routes, lease_key)
+        added = _Content(config.all_addresses, config.interface, config.routes, lease_key)
         os.write(self._fd, msgspec.json.encode(added))
         draft.replace(self._path)
 
@@ -69,12 +69,27 @@ def abandoned() -> Iterator[tuple[AddressConfig, str]]:
             with suppress(BlockingIOError, FileNotFoundError), path.open("rb") as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 with suppress(msgspec.DecodeError):
-                    added = msgspec.structs.asdict(msgspec.json.decode(file.read(), type=_Added))
+                    added = msgspec.structs.asdict(msgspec.json.decode(file.read(), type=_Content))
                     lease_key = added.pop("lease_key")
                     yield AddressConfig(name=path.name, **added), lease_key
                 # A new guard may have put its own record there meanwhile.
                 if os.path.samestat(path.stat(), os.fstat(file.fileno())):
                     path.unlink()
+
+
+def in_use() -> set[str]:
+    """The IPs and lease keys of living guards, which may be other nodes' on this machine."""
+    found: set[str] = set()
+    with suppress(OSError):
+        for path in DIRECTORY.glob(f"{_prefix()}*"):
+            with suppress(FileNotFoundError, msgspec.DecodeError), path.open("rb") as file:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    content = msgspec.json.decode(file.read(), type=_Content)
+                    found.update(AddressConfig(name="", addresses=content.addresses).ips)
+                    found.add(content.lease_key)
+    return found
 
 
 def _prefix() -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 
 from nefia.config.services import AddressConfig
 from nefia.services.guard.ipc import MAX_LEASE_SECONDS
@@ -44,25 +45,31 @@ class AddressTable:
     def copies(self, ips: Iterable[bytes], link: int | None) -> Iterator[Address]:
         """Every copy of these addresses, with any prefix, on an interface of any name.
 
-        A link-local address counts only on `link`, since each link may have its own.
+        A link-local address counts only on `link`, since each link may have its own. If that link
+        has lost its name, the copies count that nefia has added.
         """
         for ip in ips:
             for each in self._by_ip.get(ip, ()):
-                if each.link == link or not is_link_local(ip):
+                if each.link == link or not is_link_local(ip) or (not link and is_leased(each)):
                     yield each
 
     def link_for(self, address: Address) -> int:
         """The index of the interface in the address's network. Raises OSError unless one is."""
         ranks: dict[int, int] = {}
-        for own in self.own:
-            if own.ip != address.ip and (own.covers(address.ip) or address.covers(own.ip)):
-                rank = own.prefix if own.covers(address.ip) else -1
-                ranks[own.link] = max(rank, ranks.get(own.link, rank))
+        # An address from DHCP or SLAAC may be about to expire, and so look like one of nefia's.
+        for own in _neighbours(address, self.own) or _neighbours(address, self._expiring):
+            rank = own.prefix if own.covers(address.ip) else -1
+            ranks[own.link] = max(rank, ranks.get(own.link, rank))
         best = [link for link, rank in ranks.items() if rank == max(ranks.values())]
         if len(best) != 1:
             count = "several interfaces are" if best else "no interface is"
             raise OSError(f"{count} in the network of {address}; name one with `interface`")
         return best[0]
+
+    @cached_property
+    def _expiring(self) -> list[Address]:
+        """One of the addresses that are not `own` for each network of each interface."""
+        return [*{(e.link, e.network, e.prefix): e for e in self._all if is_leased(e)}.values()]
 
     def remove(self, netlink: Netlink, addresses: Iterable[Address]) -> None:
         """Remove these and no others. Raises OSError."""
@@ -73,3 +80,11 @@ class AddressTable:
             netlink.request_gone(promote_secondaries(link))
         for each in doomed:
             netlink.request_gone(delete_address(each))
+
+
+def _neighbours(address: Address, others: Iterable[Address]) -> list[Address]:
+    return [
+        each
+        for each in others
+        if each.ip != address.ip and (each.covers(address.ip) or address.covers(each.ip))
+    ]

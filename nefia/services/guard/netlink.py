@@ -54,7 +54,7 @@ _HEADER = struct.Struct("=IHHII")
 _LINK = struct.Struct("=BxHiII")
 _ADDRESS_HEADER = struct.Struct("=BBBBI")
 _ROUTE_HEADER = struct.Struct("=BBxxxBBB4x")
-_LIFETIME = struct.Struct("=II8x")
+_LIFETIME = struct.Struct("=III4x")
 _NUMBER = struct.Struct("=I")
 _ATTRIBUTE = struct.Struct("=HH")
 _ALIGNMENT = 4
@@ -65,7 +65,7 @@ class Address(NamedTuple):
 
     `ip` is packed, since a thousand objects of `ipaddress` would slow a failover down. `lifetime`
     is in seconds, and 2**32 - 1 for a permanent address. An IPv4 address `is_secondary` if the
-    interface had another one in the same network before.
+    interface had another one in the same network before. A renewal does not change `created`.
     """
 
     ip: bytes
@@ -73,6 +73,7 @@ class Address(NamedTuple):
     link: int
     lifetime: int = 0
     is_secondary: bool = False
+    created: int = 0
 
     def __str__(self) -> str:
         return f"{unpacked(self.ip)}/{self.prefix}"
@@ -170,14 +171,15 @@ def add_address(address: Address, *, prefix_route: bool) -> bytes:
     """
     is_v4 = len(address.ip) == IPV4_BYTES
     flags = (0 if is_v4 else _NO_DAD) | (0 if prefix_route else _NO_PREFIX_ROUTE)
-    lifetimes = _LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime)
+    lifetimes = _LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime, 0)
     details = attribute(_ADDRESS_FLAGS, _NUMBER.pack(flags)) + attribute(_LIFETIMES, lifetimes)
     return message(_NEW_ADDRESS, ACK | CREATE | REPLACE, _address_body(address), details)
 
 
-def delete_address(address: Address) -> bytes:
-    """Without IFA_ADDRESS, this also matches an address that was added with a peer."""
-    return message(_DELETE_ADDRESS, ACK, _address_body(address))
+def delete_address(address: Address, *, exact: bool = False) -> bytes:
+    """Unless `exact`, an IPv4 address matches with any prefix, and with a peer."""
+    prefix = attribute(_ADDRESS, address.ip) if exact else b""
+    return message(_DELETE_ADDRESS, ACK, _address_body(address), prefix)
 
 
 def _address_body(address: Address) -> bytes:
@@ -291,9 +293,9 @@ class Netlink:
                 values = attributes_in(bytes(self._answer[start + _ADDRESS_HEADER.size : end]))
                 # Where there are both, the second may be the other end's.
                 ip = values.get(_LOCAL) or values[_ADDRESS]
-                _, lifetime = _LIFETIME.unpack(values[_LIFETIMES])
+                _, lifetime, created = _LIFETIME.unpack(values[_LIFETIMES])
                 is_secondary = len(ip) == IPV4_BYTES and bool(flags & _SECONDARY)
-                found.append(Address(ip, prefix, link, lifetime, is_secondary))
+                found.append(Address(ip, prefix, link, lifetime, is_secondary, created))
         return found
 
     def _answers(self) -> Iterator[tuple[int, int, int]]:

@@ -150,7 +150,8 @@ def delete_table(table: Table) -> None:
     except OSError:
         return  # a kernel without netfilter has no tables
     with closing(netlink):
-        netlink.request_gone(batch(table.delete()))
+        if table.exists(netlink):
+            netlink.request_gone(batch(table.delete()))
 
 
 # Expressions, of which rules consist. They pass a value from one to the next in `REGISTER`.

@@ -90,12 +90,25 @@ class Recorded:
     def request(self, _content):
         self.refreshed.append(self.now)
 
+    def request_gone(self, _content):
+        pass
+
 
 def test_it_is_announced_often_at_first_and_then_periodically(monkeypatch) -> None:
     service = Recorded(monkeypatch, announce_interval=15.0)
     service.add()
     service.run(45)
     assert service.announced == pytest.approx([*ANNOUNCED_AFTER_SECONDS, 25, 40], abs=0.35)
+
+
+def test_fencing_lists_no_addresses(monkeypatch) -> None:
+    """For 128 services, that would take longer than the stop budget."""
+    service = Recorded(monkeypatch)
+    service.add()
+    monkeypatch.setattr(service, "dump_addresses", None)
+    assert service.plan.is_present()
+    service.plan.fence()
+    assert not service.plan.is_present()
 
 
 def test_nothing_is_renewed_or_announced_without_a_lease_or_after_the_fence(monkeypatch) -> None:
@@ -182,9 +195,8 @@ def test_what_an_earlier_guard_left_is_removed() -> None:
         switch.plug_in(host, "10.231.8.1/24")
         host.run("ip", "address", "add", FLOATING, "dev", "eth0")
         with Runner(host, kind="address", address=FLOATING, interface="eth0") as run:
-            assert run("present") is True
             run("leftovers")
-            assert run("present") is False
+            assert FLOATING not in host.run("ip", "address")
 
 
 @needs_hosts

@@ -146,6 +146,30 @@ def test_services_share_their_tables_and_none_is_lost_with_the_first(lan) -> Non
     assert lan.state() == before
 
 
+STANDBY = """
+import sys, trio
+from nefia.base.clock import TrioNodeClock
+from nefia.config.services import AddressConfig
+from nefia.services.address_monitor import AddressMonitor
+from nefia.services.guard import address
+from nefia.services.links import Links
+config = AddressConfig(name="ip", addresses=tuple(sys.argv[1:]))
+plan = address.removal_of(config)
+for step in plan.leftovers:
+    step.action()
+monitor = AddressMonitor(TrioNodeClock(), Links(TrioNodeClock()))
+print(plan.is_present(), [monitor._examine([config], False)[0] for _ in range(2)])
+"""
+
+
+def test_a_standby_on_the_same_machine_leaves_the_leaders_addresses_alone(lan) -> None:
+    run = lan.start(lease="60")
+    run("lease", "0")  # Else it would put them back.
+    assert lan.node.run(sys.executable, "-c", STANDBY, *BOTH) == "False [[], []]\n"
+    assert [lan.has(V4), lan.has(V6)] == [True, True]
+    assert lan.node.run("nft", "list", "tables").count("nefia_ip_") == 2
+
+
 ROUTES = [
     {"to": "default", "via": "192.0.2.2"},
     {"to": "default", "via": "2001:db8::2", "src": V6},

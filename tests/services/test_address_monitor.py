@@ -1,0 +1,61 @@
+"""The address monitor and the choice of an interface, without a kernel."""
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from nefia.base.clock import TrioNodeClock
+from nefia.config.services import AddressConfig
+from nefia.services import address_monitor
+from nefia.services.address_claims import Claim
+from nefia.services.address_monitor import AddressMonitor
+from nefia.services.guard.address_table import AddressTable
+from nefia.services.guard.netlink import Address, packed
+from nefia.services.links import Links
+
+VIP = Address(packed("192.0.2.10"), 24, 7, 3)
+CONFIG = AddressConfig(name="ip", address=str(VIP))
+CLAIM = Claim(VIP.ip, bytes(6), "eth0")
+
+
+async def at_once(function, *arguments, **_):
+    return function(*arguments)
+
+
+@pytest.mark.parametrize(("frozen_seconds", "answers"), [(0, 1), (9, 0)])
+async def test_a_claim_is_answered_once_and_only_under_the_lease(
+    mock_clock, monkeypatch, frozen_seconds, answers
+) -> None:
+    sent = []
+    monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
+    monkeypatch.setattr(address_monitor, "_whereabouts", lambda _: ([VIP], []))
+    monkeypatch.setattr(address_monitor, "probe", lambda *_: None)
+    monkeypatch.setattr(address_monitor, "announce", lambda _, ips, __: sent.append(ips))
+    monitor = AddressMonitor(TrioNodeClock(), Links(TrioNodeClock()))
+    monkeypatch.setattr(monitor, "_name", lambda _: "eth0")
+
+    async def tenure():
+        with trio.move_on_after(5):
+            await monitor.defend(CONFIG)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(tenure)
+        await wait_all_tasks_blocked()
+        mock_clock.jump(1)
+        await wait_all_tasks_blocked()
+        mock_clock.jump(frozen_seconds)
+        monitor._heed(CLAIM)
+        monitor._heed(CLAIM)
+        await wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert (len(sent), "has claimed" in monitor.warning) == (answers, bool(answers))
+
+
+def test_an_own_address_that_is_about_to_expire_still_names_the_interface() -> None:
+    table = AddressTable([Address(packed("192.0.2.1"), 24, 4, 30)])
+    assert table.link_for(VIP) == 4
+
+
+def test_nefias_link_local_address_is_found_after_a_rename() -> None:
+    ours, static = (Address(packed("fe80::1"), 64, *each) for each in ((4, 3), (5, 2**32 - 1)))
+    assert [*AddressTable([ours, static]).copies([ours.ip], None)] == [ours]
