@@ -9,13 +9,29 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from nefia.base.errors import EXIT_USAGE
 from nefia.base.text import parse_duration
-from nefia.services.guard.ipc import PATIENCE_SECONDS, SOCKET_NAME
+from nefia.config.services import AddressConfig
+from nefia.services.guard.ipc import (
+    MAX_LEASE_SECONDS,
+    MAX_MESSAGE_BYTES,
+    PATIENCE_SECONDS,
+    SOCKET_NAME,
+    Begin,
+    Configure,
+    Over,
+    Start,
+    decode_from_guard,
+    encode,
+)
+from nefia.services.guard.kernel import boottime
+from nefia.services.guard.kinds import to_section
 from nefia.services.guard_client import UNIT_ONLY
 from tests import ROOT
 from tests.hosts import Host, needs_hosts
@@ -71,19 +87,32 @@ def test_a_restart_cleans_up_though_the_file_has_got_a_mistake(tmp_path: Path) -
     left = "10.99.0.10/24"
     argv = command(tmp_path, [{"name": "a", "kind": "address", "address": left, "interface": "lo"}])
 
-    def clean_up_and_die(host: Host) -> None:
-        host.run("ip", "address", "add", left, "dev", "lo")
+    start = Start(2, to_section(AddressConfig(name="a", address=left, interface="lo")), {})
+
+    @contextmanager
+    def killed_afterwards(host: Host) -> Iterator[subprocess.Popen[str]]:
         with host.start("env", f"RUNTIME_DIRECTORY={tmp_path}", *argv) as guard:
             try:
-                until(lambda: guard.poll() or left not in host.run("ip", "address"), "it is gone")
-                assert guard.poll() is None
+                yield guard
             finally:
                 guard.kill()
 
-    with Host() as host:
-        clean_up_and_die(host)
+    with Host() as host, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as daemon:
+        with killed_afterwards(host):
+            path = str(tmp_path / "state" / SOCKET_NAME)
+            until(lambda: daemon.connect_ex(path) == 0, "it listens")
+            daemon.send(encode(Configure(0, [])))
+            while not isinstance(decode_from_guard(daemon.recv(MAX_MESSAGE_BYTES)), Over):
+                pass
+            # The lease is long, so that the address does not expire while the test waits.
+            daemon.send(encode(Begin(1, 1, boottime() + MAX_LEASE_SECONDS - 1, 0.5)))
+            daemon.send(encode(start))
+            until(lambda: left in host.run("ip", "address"), "it is there")
         (tmp_path / "nefia.yaml").write_text("half: [")
-        clean_up_and_die(host)
+        assert left in host.run("ip", "address")
+        with killed_afterwards(host) as guard:
+            until(lambda: guard.poll() or left not in host.run("ip", "address"), "it is gone")
+            assert guard.poll() is None
     assert unit("nefia-guard.service")["RuntimeDirectoryPreserve"] == "restart"
 
 
