@@ -163,7 +163,7 @@ def out_of_memory(directory: Path, tasks: int = 4500) -> None:
             until(lambda daemon=daemon: daemon.ask("snapshot", timeout=120), "a snapshot", 300)
         push(cluster, 1)
         cluster.wait_equal()
-        before = cluster.wait_leader().call("queue_stats")["queues"][0]["pending"]
+        before = cluster.wait_leader().call("queue_stats")["queues"]["default"]["pending"]
         for daemon in cluster.daemons:
             daemon.kill()
         for daemon in cluster.daemons:
@@ -179,7 +179,7 @@ def out_of_memory(directory: Path, tasks: int = 4500) -> None:
         for daemon in cluster.daemons:
             daemon.start()
         until(lambda: is_repaired(cluster), "a leader", 300, 0.5)
-        after = cluster.wait_healthy().call("queue_stats")["queues"][0]["pending"]
+        after = cluster.wait_healthy().call("queue_stats")["queues"]["default"]["pending"]
         cluster.wait_equal()
         assert after == before > tasks
         print(f"with the limit lifted, all {after} tasks are on all three nodes")
