@@ -112,7 +112,9 @@ class StateLimiter:
                 await changed.wait()
 
     async def _set_limit(self) -> None:
-        if self._replica.feature_level < SetStateLimit.level or self._wanted() is None:
+        # The newest configuration counts: a new cluster's first is committed only with the read.
+        level = self._replica.raft.log.configuration.features
+        if level < SetStateLimit.level or self._wanted() is None:
             return
         await self._replica.read()  # a new leader may not have applied the newest limit yet
         former, wanted = self._in_force, self._wanted()
@@ -186,7 +188,7 @@ class StateLimiter:
             return ""
         if usage.limit_bytes and usage.used_bytes >= WARNING_RATIO * usage.limit_bytes:
             bound = f"its state_limit of {format_size(usage.limit_bytes)}"
-            remedy = "remove tasks, shorten task_retention or raise state_limit"
+            remedy = "run nefia queue remove, shorten task_retention or raise state_limit"
         else:
             bound, remedy = "a fixed bound", "remove tasks or sessions, or use fewer request ids"
         return (

@@ -199,3 +199,11 @@ async def test_a_snapshot_brings_the_limit_and_frees_the_state_that_it_replaces(
     await eventually(lambda: nodes.up["n3"].machine is not former)
     assert await limits(nodes) == {200}
     assert tasks() is None
+
+
+async def test_a_new_cluster_has_its_limit_with_its_first_change(nodes):
+    having(nodes, limit_mib=1)
+    await nodes.form("n1")
+    await nodes.push("n1", 1)
+    await trio.sleep(0.1)
+    assert nodes.up["n1"].machine.budget.limit_bytes == MIB
