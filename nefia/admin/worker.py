@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import reprlib
 import threading
 import time
@@ -35,6 +36,7 @@ WAIT_SECONDS = 20.0
 PAUSE_SECONDS = 1.0
 MAX_TEXT_CHARACTERS = 4000
 """The length of an error, or of a result that is sent as text."""
+DROPPED = "the result was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
 """The part of a lease that a worker relies on. The rest allows for clocks that drift."""
 
@@ -127,20 +129,27 @@ class Worker:
                 self._answer(partial(self._client.fail, task, _as_text(error)), lease)
             else:
                 self._acknowledge(task, result, lease)
-        except (*_TASK_IS_GONE, Internal) as error:
+        except (*_TASK_IS_GONE, Internal, Overloaded) as error:
             _log.warning("task %s was given up: %s", task.id, error)
         finally:
             finished.set()
 
     def _acknowledge(self, task: Task, result: Any, lease: Lease) -> None:
-        """Finished work is always answered: a result that nefia refuses is sent as text."""
+        """Finished work is always answered: a result that nefia refuses is sent as text, and one
+        for which the state has no room is dropped."""
         try:
-            self._answer(partial(self._client.ack, task, result), lease)
-        except (InvalidArgument, TooLarge):
-            self._answer(partial(self._client.ack, task, _as_text(result)), lease)
+            try:
+                self._answer(partial(self._client.ack, task, result), lease)
+            except (InvalidArgument, TooLarge):
+                self._answer(partial(self._client.ack, task, _as_text(result)), lease)
+        except Overloaded:
+            _log.warning("the result of task %s is dropped, since the state is full", task.id)
+            self._answer(partial(self._client.ack, task, DROPPED), lease)
 
     def _answer(self, answer: Callable[..., Task], lease: Lease) -> None:
-        self._persist(answer, lambda: lease.held or not self._stopping)
+        """Waits for room no longer than a lease: only finished tasks make room."""
+        full_until = _now() + self._lease_seconds
+        self._persist(answer, lambda: lease.held or not self._stopping, full_until)
 
     def _keep(self, task: Task, lease: Lease, finished: threading.Event) -> None:
         try:
@@ -158,14 +167,16 @@ class Worker:
             if lease.held:
                 return
 
-    def _persist(self, change: Callable[..., T], go_on: Callable[[], bool]) -> T:
+    def _persist(
+        self, change: Callable[..., T], go_on: Callable[[], bool], full_until: float = math.inf
+    ) -> T:
         """Repeat a change under one request id until it is decided, or `go_on` says no."""
         request_id = uuid.uuid4().hex
         while True:
             try:
                 return change(request_id=request_id)
             except _MAY_PASS as error:
-                if not go_on():
+                if not go_on() or (isinstance(error, Overloaded) and _now() >= full_until):
                     raise
                 _log.warning("retrying after %s: %s", error.code, error)
             time.sleep(PAUSE_SECONDS)

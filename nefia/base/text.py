@@ -93,7 +93,7 @@ def parse_size(text: str) -> int:
 
     Raises ValueError with a sentence that says what is wrong and what would be right.
     """
-    total = 0 if text == "0" else _sum_of(text, _BYTES, 'a size such as "64MiB" or "512B"')
+    total = 0 if text == "0" else _sum_of(text, _BYTES, 'a size such as "64MiB" or "2GB"')
     if total > MAX_SIZE_BYTES:
         raise ValueError(f'"{text}" is more than {MAX_SIZE_BYTES} bytes; write a smaller size')
     return total

@@ -352,3 +352,13 @@ def stats(setup: Setup, /, form: str, **params: Any) -> None:
         for per_minute in [counts["per_minute"]]
     ]
     show_objects(rows, STATS_COLUMNS if form == "table" else WIDE_STATS_COLUMNS)
+
+
+@queue.command()
+@click.argument("ids", metavar="ID...", nargs=-1, required=True, shell_complete=task_ids())
+@changing_state
+@pass_setup
+def remove(setup: Setup, /, form: str, ids: tuple[str, ...], **params: Any) -> None:
+    """Delete tasks for good: all of them, or none if a worker has one."""
+    result = setup.change("queue_remove", ids=list(ids), **params)
+    show_changed(result, form, "The tasks are removed.")

@@ -128,6 +128,16 @@ def test_a_worker_repeats_its_answer_under_one_request_id(client, tmp_path):
     assert acks == [(acks[0][0], b'"{1}"')] * 3
 
 
+def test_a_worker_drops_a_result_for_which_there_is_no_room(client, tmp_path):
+    def ack(request):
+        return nefia.Overloaded("full") if len(request.params.result) > 200 else ANSWER
+
+    requests = work_once(client, tmp_path, lambda *_: "r" * 20_000, queue_ack=ack)
+    results = [each.params.result for each in requests if each.action == "queue_ack"]
+    assert len(results) > 2, "it has waited for room first"
+    assert results[-1] == f'"{worker.DROPPED}"'.encode()
+
+
 def test_a_worker_raises_what_waiting_cannot_cure(client, tmp_path):
     with FakeDaemon(tmp_path), pytest.raises(nefia.InvalidArgument, match="must not begin"):
         nefia.Worker(client, "_own", print).run()

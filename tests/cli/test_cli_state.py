@@ -278,3 +278,8 @@ class TestWhoIsAsked:
         result, request = ask(tmp_path, action, answer, *args)
         assert result.exit_code == 0, result.stderr
         assert (request.forward, request.consistency) == (False, "local")
+
+
+def test_tasks_are_removed(tmp_path: Path) -> None:
+    result, request = ask(tmp_path, "queue_remove", {}, "queue", "remove", "1", "7")
+    assert (result.exit_code, request.params.ids) == (0, ("1", "7"))
