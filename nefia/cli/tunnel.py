@@ -155,7 +155,7 @@ def add(
         raise click.UsageError("An app takes no code without a private key: leave out one option.")
     asked["preshared_key"] = tunnel_keys.new_preshared_key() if asked["preshared_key"] else None
     hub = _hub(setup, asked["service"], asked["timeout"])
-    routes = [*EVERYTHING] if full_tunnel else [*hub["networks"], *route]
+    routes = [*EVERYTHING] if full_tunnel else [*hub["networks"], *_around(hub["endpoint"], route)]
     if mtu and mtu < MIN_IPV6_MTU and any(":" in network for network in routes):
         raise click.UsageError(f"IPv6 needs an --mtu of at least {MIN_IPV6_MTU}.")
     own = {"DNS": ", ".join(dns), "MTU": mtu or hub.get("mtu")}
@@ -177,8 +177,26 @@ def add(
         note(f"Its private key is in {output or 'what was printed'}, and nowhere else.")
     if full_tunnel and not dns:
         note("Without --dns it asks the name server of its local network, outside the tunnel.")
+    if not any(ip_network(ip).num_addresses == 1 for ip in peer["allowed_ips"]):
+        note("Its configuration has no Address, since --allowed-ips names no single address.")
     if not result["in_effect"]:
         note(NOT_IN_EFFECT)
+
+
+def _around(endpoint: str, routes: list[str]) -> Iterator[str]:
+    """The routes without the hub's own address: the tunnel cannot be carried inside itself.
+
+    wg-quick and the apps see to that only for a default route.
+    """
+    try:
+        hub: Any = ip_network(endpoint.rpartition(":")[0].strip("[]"))
+    except ValueError:  # a host name
+        hub = None
+    for network in map(ip_network, routes):
+        if hub and network.prefixlen and hub.network_address in network:
+            yield from map(str, sorted(network.address_exclude(hub)))
+        else:
+            yield str(network)
 
 
 def _hub(setup: Setup, service: str | None, timeout: float | None) -> dict[str, Any]:
@@ -239,7 +257,7 @@ def _new_file(path: Path) -> Iterator[TextIO]:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
-        hint = "name a file that is not there yet"
+        hint = "name a new file in a directory that exists and that you may write to"
         raise InvalidArgument(f"{path} cannot be made: {error.strerror}", hint=hint) from None
     try:
         with os.fdopen(descriptor, "w") as file:
@@ -404,6 +422,8 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
         line("\n".join(f"{each['name']}: {', '.join(each['allowed_ips'])}" for each in done))
     for key, why in refused.items():
         note(f"{peers[key]['name']} is not imported: {why}")
+    if dry_run:
+        note("The leader will also refuse peers whose names or networks are taken.")
     if hub.reserved:
         note("Peers that are commented out keep their addresses only while they are in the file.")
     verb, old = "to import" if dry_run else "imported", len(hub.peers) - len(new)

@@ -107,7 +107,9 @@ def _load(text: str) -> tuple[YAML, Any]:
     yaml.preserve_quotes = True
     yaml.width = LONG_LINE
     _, indent, offset = load_yaml_guess_indent(text)
-    yaml.indent(mapping=2, sequence=indent or 4, offset=2 if offset is None else offset)
+    if offset is None:  # There is no list to go by.
+        indent, offset = 4, 2
+    yaml.indent(mapping=2, sequence=indent, offset=offset)
     return yaml, yaml.load(text) or CommentedMap()
 
 

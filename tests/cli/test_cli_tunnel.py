@@ -21,6 +21,7 @@ from nefia.config import load
 from nefia.config.wg_quick import read_hub
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.end_to_end.documents import blocks
 from tests.state.test_state_tunnels import key
 
 HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}
@@ -76,6 +77,13 @@ def test_what_a_client_is_told(tmp_path: Path, options, lines) -> None:
     hub = {"hub": HUB | {"mtu": 1300}}
     with FakeDaemon(tmp_path, tunnel_list=hub, tunnel_add=ADDED):
         assert set(lines) <= set(run("tunnel", "add", "a", *options).stdout.splitlines())
+
+
+def test_a_route_leaves_out_the_hubs_endpoint(tmp_path: Path) -> None:
+    hub = {"hub": HUB | {"endpoint": "192.0.2.1:7"}}
+    with FakeDaemon(tmp_path, tunnel_list=hub, tunnel_add=ADDED):
+        shown = run("tunnel", "add", "a", "--route", "192.0.2.0/30").stdout
+    assert "AllowedIPs = 10.0.0.0/24, 192.0.2.0/32, 192.0.2.2/31\n" in shown
 
 
 @pytest.mark.parametrize(
@@ -135,6 +143,26 @@ def init(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     config.write_text("# Our gateway.\n")
     options = ("--config", str(config), "--directory", str(tmp_path))
     return lambda *arguments: run("tunnel", "init", *options, *arguments)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        next(block.text for block in blocks("README.md") if block.text.startswith("cluster:")),
+        "",
+        "priority: 5\nservices: []\n",
+        "services:\nhttp:\n    listen: 127.0.0.1:9701\n",
+        "services:\n- name: a\n  kind: hook\npriority: 5\n",
+        "services:\n    -   {name: a, kind: hook}\n",
+    ],
+)
+def test_init_adds_to_any_nefia_yaml(tmp_path: Path, init, text) -> None:
+    config = tmp_path / "nefia.yaml"
+    config.write_text(text)
+    result = init("--virtual-ip", "10.99.0.10/24")
+    assert result.exit_code == 0, result.stderr
+    services = load(config, state_dir="/s", environ={}, is_root=False).services
+    assert [each.name for each in services[-2:]] == ["wg0-address", "wg0"]
 
 
 def test_init_writes_tunnels_that_do_not_get_in_each_others_way(tmp_path: Path, init) -> None:

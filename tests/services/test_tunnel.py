@@ -520,7 +520,7 @@ async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> 
     add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
     wire.refused_routes.add("10.8.0.0/16")
     tunnel = await started(inner, wire, kept)
-    assert "wg0: 10.8.0.0/16 cannot be routed into it;" in tunnel.status()["warning"]
+    assert "wg0: 10.8.0.0/16 cannot be routed into it," in tunnel.status()["warning"]
     wire.refused_routes.clear()
     await tunnel.align()
     assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
@@ -547,6 +547,10 @@ async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inne
     await tunnel.reload()
     assert len(wire.told) == 1
     assert "has the address of peer-10.77.0.13" in tunnel.status()["warning"]
+    assert not tunnel.leaves_out(A)
+    edit(tunnel, "10.77.0.11, ", "")
+    await tunnel.reload()
+    assert tunnel.leaves_out(A), "it has no address left"
 
 
 @simulated

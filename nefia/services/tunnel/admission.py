@@ -99,6 +99,8 @@ def admit(
         if lost := {network for network in peer.networks if owners[network] is not peer}:
             kept = [ip for ip in peer.allowed_ips if network_text(ip) not in lost]
             given = evolve(given, allowed_ips=tuple(kept))
+            if not kept:
+                faulty.append(peer)
             troubles.append(f"{peer.name} of the file has the address of {owners[min(lost)].name}")
         if peer.endpoint in addresses:
             given = evolve(given, endpoint=addresses[peer.endpoint])

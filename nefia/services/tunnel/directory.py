@@ -221,7 +221,10 @@ class PeerDirectory:
         self._require_as_in_file(asked, preshared_key)
         namesakes = self.file.by_name.get(asked.name, ())
         if key not in namesakes and any(each not in self.records for each in namesakes):
-            raise Conflict(f"the file has a peer {asked.name}", hint="choose another name")
+            raise Conflict(
+                f"the hub's own file has a peer {asked.name} with another key",
+                hint="choose another name",
+            )
         for ip in asked.allowed_ips:
             for taken, owner in self._overlapping(ip, key, around):
                 what = f"{ip} overlaps {taken} of {owner}"

@@ -392,7 +392,7 @@ class Tunnel:
         for name in sorted(self._admission.unresolved & self._resolver.failed):
             yield f"the endpoint {name} is not found"
         for network in sorted(self._routes.missing):
-            yield f"{network} cannot be routed into it"
+            yield f"{network} cannot be routed into it, as when it has another route"
 
     def status(self) -> dict[str, Any]:
         """Peers as last read, those with the newest handshake first."""
@@ -420,4 +420,4 @@ async def _hiding_keys(hooks: Awaitable[None]) -> None:
     try:
         await hooks
     except ServiceFailed as error:
-        raise ServiceFailed(without_keys(error.message)) from None
+        raise ServiceFailed(without_keys("; ".join(error.message.splitlines()))) from None
