@@ -540,7 +540,9 @@ def _show_survivors(survivors: Sequence[Summary]) -> None:
             (
                 each.node_id,
                 each.lineage or "original",
-                f"{each.first_index}-{each.last_index}",
+                f"{each.first_index}-{each.last_index}"
+                if each.first_index <= each.last_index
+                else "none",
                 each.last_term,
                 each.term,
                 ", ".join(sorted(each.configuration.voters)),

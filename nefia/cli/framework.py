@@ -25,7 +25,7 @@ from nefia.base.errors import (
     NoDaemon,
     NotInitialized,
     TooLarge,
-    out_of_memory,
+    lack_of_resources,
 )
 from nefia.base.text import parse_duration
 from nefia.cli import output
@@ -226,9 +226,6 @@ class Root(Group):
         except NefiaError as error:
             output.show_error(error)
             code = error.exit_code
-        except MemoryError:
-            output.show_error(failure := out_of_memory())
-            code = failure.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
             output.note(error.format_message())
             code = error.exit_code
@@ -242,6 +239,11 @@ class Root(Group):
             # Nobody reads our output any more, and Python must not complain of it at its exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             code = EXIT_FAILED
+        except (MemoryError, OSError, RuntimeError) as error:
+            if (lack := lack_of_resources(error)) is None:
+                raise
+            output.show_error(lack)
+            code = lack.exit_code
         sys.exit(code if isinstance(code, int) else 0)
 
 
