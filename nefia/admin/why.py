@@ -158,10 +158,11 @@ def _leaderless(status: Status) -> Iterator[str]:
     yield from _voters_that_are_silent(status)
     if waiting := _repair(status).get("waiting"):
         yield (
-            f"Corrupt data keep {_listed(waiting)} from leading, and {status['node_id']} may lack "
-            "entries that a leader needs. Run nefia cluster why there: it says what is missing, "
-            "and whether nefia cluster recover is needed."
+            f"{_listed(waiting)} cannot lead, and may be unable to vote, until corrupt data there "
+            "are repaired."
         )
+        if not _repair(status)["wanted_index"]:
+            yield _way_out(status)
     elif not obstacles and evidence["election"] is None:
         timeout = _duration(evidence["heartbeat_timeout_ms"])
         yield f"A majority is in contact, so an election is due within about {timeout}."
@@ -217,7 +218,7 @@ def _damage(status: Status) -> Iterator[str]:
         yield (
             f"The log of {node} was damaged, so that it no longer knows what it has voted and "
             "acknowledged: it counts for nothing until a majority without it has decided something "
-            "new, and it holds that."
+            "new, and it has stored that entry."
         )
         beyond_healing = len(others) < evidence["quorum"]
     else:
@@ -268,10 +269,19 @@ def _repair_progress(status: Status) -> Iterator[str]:
     reach = max([member.get("state_index", 0) for member in members], default=0)
     if repair["lacks_snapshot"] and reach < wanted:
         yield f"No member that answers has entries {reach + 1} to {wanted}, or a snapshot of them."
-    yield (
-        "Start every member that is down, and delete nothing: suspect files are kept in the data "
-        "directory. If that brings no leader, stop the daemons and run nefia cluster recover, "
-        "which continues with what is left."
+    yield _way_out(status)
+
+
+def _way_out(status: Status) -> str:
+    """What to do about a repair that makes no progress."""
+    if down := [peer["id"] for peer in status["evidence"]["peers"] if not peer["connected"]]:
+        return (
+            f"Start {_listed(down)}, and delete nothing. If that is impossible or brings no "
+            "leader, stop the daemons and run nefia cluster recover."
+        )
+    return (
+        "All members are running. If no leader comes within a minute and no snapshot is being "
+        "sent, only nefia cluster recover helps: delete nothing, stop the daemons, and run it."
     )
 
 

@@ -10,6 +10,7 @@ another node takes over.
 
 from __future__ import annotations
 
+import errno
 from typing import Any, ClassVar, Literal
 
 Changed = bool | Literal["unknown"]
@@ -247,6 +248,26 @@ def out_of_memory() -> OutOfResources:
     )
 
 
+def lack_of_resources(error: BaseException) -> OutOfResources | None:
+    """The error to show if `error` comes from a lack of memory, descriptors or threads."""
+    number = error.errno if isinstance(error, OSError) else None
+    if isinstance(error, MemoryError) or number == errno.ENOMEM:
+        return out_of_memory()
+    if number in (errno.EMFILE, errno.ENFILE):
+        return OutOfResources(
+            "This process cannot open more files. The stored data are not affected.",
+            hint="Raise the limit on open files (LimitNOFILE=, ulimit -n, fs.file-max).",
+            full=False,
+        )
+    if isinstance(error, RuntimeError) and str(error) == "can't start new thread":
+        return OutOfResources(
+            "This process cannot start a thread. The stored data are not affected.",
+            hint="Raise its limit on memory or on tasks (TasksMax=, ulimit -u).",
+            full=False,
+        )
+    return None
+
+
 class Undecodable(NefiaError):
     """Stored data match their checksums, but this build of nefia cannot load them."""
 
@@ -339,8 +360,10 @@ def first_of(error: BaseException) -> BaseException:
 
 def unwrapped(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """What an operator should see: the first error of the world; a mistake of ours stays whole."""
-    errors, others = group.split((NefiaError, MemoryError))
+    errors, others = group.split(
+        lambda error: isinstance(error, NefiaError) or lack_of_resources(error) is not None
+    )
     if errors is None or others is not None:
         return group
     first = first_of(errors)
-    return out_of_memory() if isinstance(first, MemoryError) else first
+    return lack_of_resources(first) or first

@@ -71,6 +71,10 @@ _QUESTIONS: Codec[SnapshotWanted] = Codec({4: SnapshotWanted}, MAX_MESSAGE_BYTES
 _ANSWERS: Codec[Holdings] = Codec({4: Holdings}, MAX_MESSAGE_BYTES)
 
 
+def _fields(answer: Holdings | str) -> dict[str, Any]:
+    return asdict(answer) if isinstance(answer, Holdings) else {"problem": answer}
+
+
 class SnapshotRepair:
     """Asks for a snapshot while this node needs one, and answers other members.
 
@@ -145,7 +149,7 @@ class SnapshotRepair:
             installer.source = peer
             answer = await self._ask(peer, wanted)
             if answer != self._answers.get(peer):
-                _log.info("snapshot_wanted", index=wanted.index, peer=peer, answer=str(answer))
+                _log.info("snapshot_wanted", index=wanted.index, peer=peer, **_fields(answer))
             self._answers[peer] = answer
             if isinstance(answer, Holdings) and answer.sending:
                 return
@@ -241,9 +245,6 @@ class SnapshotRepair:
         status["evidence"]["repair"] = {
             "lacks_snapshot": lacks_snapshot,
             "wanted_index": wanted.index if wanted else None,
-            "members": [
-                {"id": peer, **(asdict(said) if isinstance(said, Holdings) else {"problem": said})}
-                for peer, said in answers
-            ],
+            "members": [{"id": peer, **_fields(answer)} for peer, answer in answers],
             "waiting": sorted(waiting),
         }

@@ -220,14 +220,9 @@ def remove(path: Path) -> None:
 
 def disk_failed(path: Path, error: OSError | MemoryError) -> errors.DiskFailed:
     """The error for an operation on `path` that the environment refused, with its true cause."""
-    if isinstance(error, MemoryError) or error.errno == errno.ENOMEM:
-        return errors.out_of_memory()
-    if error.errno in (errno.EMFILE, errno.ENFILE):
-        return errors.OutOfResources(
-            f"Cannot use {path}: {error.strerror}. The stored data are not affected.",
-            hint="Raise the limit on open files (LimitNOFILE=, ulimit -n, fs.file-max).",
-            full=False,
-        )
+    if lack := errors.lack_of_resources(error):
+        return lack
+    assert isinstance(error, OSError)
     if isinstance(error, PermissionError):
         return errors.DiskFailed(
             f"Cannot use {error.filename or path}: {error.strerror}",

@@ -23,8 +23,8 @@ from nefia.storage.snapshots import Build
 from nefia.storage.store import LogStore, Stored
 
 NOTHING_REPAIRED = (
-    "Start this node together with the other members, and it fetches what they have. If it is the "
-    "only survivor, keep its data directory, start a new cluster and restore a saved snapshot."
+    "If a member that is not listed here has data, recover on that one. Otherwise keep the data "
+    "directories, start a new cluster, and restore a backup with nefia snapshot restore."
 )
 
 LOADED_BYTES = 1024 * 1024
@@ -188,7 +188,7 @@ def missing_from(stored: Stored) -> str:
     """What a log lacks that was damaged and has not healed yet; empty if it is whole."""
     if stored.damage is not None:
         return describe(stored.damage)
-    return "it has not healed yet from a damage" if stored.hard_state.healing else ""
+    return "an earlier corruption is not repaired yet" if stored.hard_state.healing else ""
 
 
 def log_of(stored: Stored) -> Log:

@@ -210,7 +210,7 @@ async def test_why_says_what_is_missing_and_where(nursery: trio.Nursery) -> None
     assert f"No member that answers has entries {reach + 1} to {base}" in said
     assert any("n1 heals" in each for each in degradations(await cluster.ask("n1", "status")))
     for name in ALL:
-        assert "nefia cluster recover" in await why(cluster, name)
+        assert "only nefia cluster recover helps" in await why(cluster, name)
         assert "election is due" not in await why(cluster, name)
 
 

@@ -122,8 +122,11 @@ async def test_a_failure_of_the_environment_is_no_verdict_on_the_data(
     assert await start(data_dir) == (HardState(2), 20, LAST)
 
 
-def test_a_daemon_that_runs_out_of_memory_says_so() -> None:
-    error = unwrapped(ExceptionGroup("", [ExceptionGroup("", [MemoryError()])]))
+@pytest.mark.parametrize(
+    "lack", [MemoryError(), OSError(errno.EMFILE, "no"), RuntimeError("can't start new thread")]
+)
+def test_a_daemon_that_runs_out_of_resources_says_so(lack: Exception) -> None:
+    error = unwrapped(ExceptionGroup("", [ExceptionGroup("", [lack])]))
     assert isinstance(error, DiskFailed)
     assert NefiaError.from_json(error.to_json()).code == "out_of_resources"
 
