@@ -27,8 +27,8 @@ HAS_A_GAP = (
 )
 HAS_FORGOTTEN = (
     "The log of node-1 was damaged, so that it no longer knows what it has voted and acknowledged: "
-    "it counts for nothing until a majority without it has decided something new, and it holds "
-    "that."
+    "it counts for nothing until a majority without it has decided something new, and it has "
+    "stored that entry."
 )
 BEYOND_HEALING = (
     "No other nodes can make up for that. Put the data directory back if you have it as it was; "
