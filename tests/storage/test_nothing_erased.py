@@ -38,8 +38,7 @@ ALONE = act.RecoveryRequest(lost=("node-2",))
 
 
 @pytest.fixture(autouse=True)
-def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "READ_RETRY_SECONDS", (0, 0))
+def _small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "PART_BYTES", 64 * 1024)
     monkeypatch.setattr("nefia.storage.log_files.SEGMENT_BYTES", 64 * 1024)
 

@@ -1,0 +1,12 @@
+"""Fixtures for all tests of the storage."""
+
+from __future__ import annotations
+
+import pytest
+
+from nefia.storage import files
+
+
+@pytest.fixture(autouse=True)
+def _reads_are_retried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "READ_RETRY_SECONDS", (0, 0))
