@@ -50,12 +50,16 @@ RIGHT = {
     "list of objects": '[{"payload":1}]',
     "list of strings": '["1"]',
 }
+RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]'}
 
 
 def least(parameters: Iterable[Parameter]) -> dict[str, str]:
     """What they require, and no more."""
     required = [parameter for parameter in parameters if parameter.default is Default.REQUIRED]
-    return {parameter.name: RIGHT.get(parameter.kind.label, '"1"') for parameter in required}
+    return {
+        each.name: RIGHT_BY_NAME.get(each.name) or RIGHT.get(each.kind.label, '"1"')
+        for each in required
+    }
 
 
 def written(members: dict[str, str]) -> str:
