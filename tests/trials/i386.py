@@ -24,7 +24,8 @@ PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
 PYTHON = """#!/bin/sh
 lib={root}/lib/i386-linux-gnu
 export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{root}/opt:{packages}
-exec $lib/ld-linux.so.2 --library-path $lib:{root}/usr/lib/i386-linux-gnu {root}/usr/bin/python3 "$@"
+libraries=$lib:{root}/usr/lib/i386-linux-gnu
+exec $lib/ld-linux.so.2 --library-path $libraries {root}/usr/bin/python3 "$@"
 """
 
 
