@@ -30,6 +30,7 @@ from nefia.services.guard.address_table import (
     is_leased,
     is_link_local,
 )
+from nefia.services.guard.ipc import MAX_LEASE_SECONDS
 from nefia.services.guard.kernel import boottime
 from nefia.services.guard.netlink import (
     IPV4_BYTES,
@@ -298,8 +299,11 @@ class _Service(_Added):
 
     @property
     def _lifetime(self) -> int:
-        """An address outlives the lease by a second, even just before its next renewal."""
-        return math.ceil(self._longest_lease + self._period) + 1
+        """An address outlives the lease by a second, even just before its next renewal.
+
+        With a lifetime beyond the longest lease, `is_leased` would take it for the node's own.
+        """
+        return min(math.ceil(self._longest_lease + self._period) + 1, int(MAX_LEASE_SECONDS))
 
     def _keep_up(self, now: float) -> None:
         missing: list[Address] = []

@@ -13,6 +13,7 @@ from nefia.config.services import AddressConfig
 from nefia.services.guard import address
 from nefia.services.guard.address import ANNOUNCED_AFTER_SECONDS
 from nefia.services.guard.address_frames import advertisement_frame, arp_frames
+from nefia.services.guard.ipc import MAX_LEASE_SECONDS
 from nefia.services.guard.netlink import packed
 from nefia.services.guard.plan import Do
 from tests.hosts import Host, Switch, needs_hosts
@@ -130,6 +131,12 @@ def test_the_lifetime_outlasts_the_lease(monkeypatch, lease, lifetime) -> None:
         assert service.plan.status()["lifetime_s"] == lifetime
         assert service.refreshed[-1] + lifetime >= service.now + lease + 0.99
     assert len(service.refreshed) <= service.now + 1
+
+
+def test_the_longest_lease_does_not_make_an_address_look_like_the_nodes_own(monkeypatch) -> None:
+    service = Recorded(monkeypatch)
+    service.add(MAX_LEASE_SECONDS)
+    assert service.plan.status()["lifetime_s"] == MAX_LEASE_SECONDS
 
 
 def test_a_thousand_ipv6_addresses_are_renewed_a_few_at_a_time(monkeypatch) -> None:
