@@ -307,7 +307,7 @@ def test_it_needs_its_assertions() -> None:
 def test_names_are_there_and_typed() -> None:
     stub = ast.parse((ROOT / "nefia" / "__init__.pyi").read_text())
     typed = {alias.asname for n in stub.body if isinstance(n, ast.ImportFrom) for alias in n.names}
-    assert typed == vars(nefia)["_HOMES"].keys()
+    assert typed == {*vars(nefia)["_HOMES"], *vars(nefia)["_MODULES"]}
     for name in typed:
         assert getattr(nefia, str(name)) is not None
     with pytest.raises(AttributeError):

@@ -38,7 +38,7 @@ def lose_all_names(log: Path) -> None:
     log.with_name(IDENTITY_FILE).unlink()
 
 
-def old_format(log: Path) -> None:
+def corrupt_format3(log: Path) -> None:
     lose_all_names(log)
     log.write_bytes(b"a database")
 
@@ -52,7 +52,7 @@ HEALED: dict[str, Callable[[Path], None]] = {
 REFUSED: dict[str, tuple[Callable[[Path], None], int, str]] = {
     "whose?": (lose_all_names, 1, "nothing says whose it was"),
     "newer format": (newer_format, 5, "newer_format"),
-    "old format": (old_format, 5, "old_format"),
+    "corrupt format 3": (corrupt_format3, 1, "not an LMDB data file"),
 }
 """(what is done to the log, the daemon's exit code, what it says)"""
 

@@ -97,7 +97,7 @@ services:
 """
 """As in docs/services.md and docs/reactor.md, with what every machine has."""
 LOOK_SECONDS = 0.2
-COUNT = re.compile(r"(?:\d+(?:\.\d+)?(?:ms|s|m|h|d)?)+[.,;]?|\d+-\d+|[0-9a-f]{16}\.?")
+COUNT = re.compile(r"(?:\d+(?:\.\d+)?(?:ms|s|m|h|d|e-)?)+[.,;]?|\d+-\d+|[0-9a-f]{16}\.?")
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)
@@ -204,9 +204,14 @@ class Reader:
 
     def _see(self, command: str, node: Daemon) -> str:
         """What a command prints on that node, errors too, with the addresses of the documents."""
-        words = shlex.split(self._here(command))
+        own, _, reader = self._here(command).partition(" | ")
+        words = shlex.split(own)
         assert words[0] == "nefia", command
         done = node.cli(*words[1:])
+        if reader:
+            done = subprocess.run(
+                shlex.split(reader), input=done.stdout, capture_output=True, text=True
+            )
         printed = done.stdout + done.stderr
         for documented, actual in self._addresses.items():
             printed = printed.replace(actual, documented)

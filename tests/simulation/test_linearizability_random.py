@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from random import Random
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -39,6 +40,7 @@ class Truth:
 
     now: float = 0.0
     state: Machine = field(factory=Machine)
+    raft = SimpleNamespace(healing=SimpleNamespace(lacks_snapshot=False))
 
     async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         change = Change(round(self.now * 1000), request_id, command)

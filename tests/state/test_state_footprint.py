@@ -76,13 +76,20 @@ def test_a_record_counts_more_than_it_takes(shape, ids):
         for step, command in enumerate(SHAPES[shape](n)):
             outcome = driver.do(command, f"{n}-{step}".ljust(128, "r") if ids else "")
             assert not isinstance(outcome, Refusal)
+    # Now and then a load rebuilds Python's table of interned strings, which is not the state's.
+    taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
+    assert 1.5 * (taken_bytes - EMPTY_BYTES) <= driver.machine.budget.used_bytes
+
+
+def bytes_to_load(machine):
     tracemalloc.start()
     try:
-        machine = reloaded(driver.machine)
+        loaded = reloaded(machine)
         taken_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert 1.5 * (taken_bytes - EMPTY_BYTES) <= machine.budget.used_bytes
+    assert loaded.budget.used_bytes == machine.budget.used_bytes
+    return taken_bytes
 
 
 def test_a_retired_machine_frees_its_records_without_the_collector():

@@ -333,6 +333,7 @@ def test_packets_leave_from_the_floating_address(
         Runner(network.hubs[0], **service) as moves,
         hub(network, endpoints=known, source=address if is_pinned else None) as run,
     ):
+        moves("lease", LONG_LEASE)
         moves("start")
         if not is_pinned:
             prefer(network.hubs[0], own, of_host)
@@ -413,6 +414,7 @@ def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
     """One that an earlier guard has left, when the file has been lost since."""
     with hub(network) as run, hub(network) as next_guard:
         run("start")
+        assert next_guard("present")  # The runner has read the file by now.
         network.hub_file.unlink()
         next_guard("leftovers")
         assert run("present") is False
