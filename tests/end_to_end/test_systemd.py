@@ -190,7 +190,7 @@ def test_the_unit_fits_the_daemon(place: Path) -> None:
     assert unit["NotifyAccess"] == "main"
     assert parse_duration(f"{unit['TimeoutStopSec']}s") > STOP_SECONDS
     assert int(unit["RestartPreventExitStatus"]) == EXIT_USAGE
-    assert unit["ExecReload"].endswith("-HUP $MAINPID")
+    assert 'kill -HUP "$$MAINPID"' in unit["ExecReload"]
     assert "AF_NETLINK" in unit["RestrictAddressFamilies"]
     assert unit["DeviceAllow"] == "/dev/net/tun rw"
     assert unit["ProtectKernelTunables"] == "no"
