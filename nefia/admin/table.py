@@ -250,7 +250,7 @@ ACTIONS: dict[str, Action] = {
         Action(
             "service_reload",
             Access.CHANGE,
-            "Have a service of the leader take up its files anew, without an interruption.",
+            "Have a service of the leader reload its files, without an interruption.",
             "`{}`, or the reason in `not_reloaded` if the service has nothing to reload",
             (_SERVICE,),
         ),

@@ -98,7 +98,7 @@ def restart(setup: Setup, /, name: str, **common: Any) -> None:
 @changing
 @pass_setup
 def reload(setup: Setup, /, name: str, **common: Any) -> None:
-    """Have a service take up its files anew, without dropping anyone."""
+    """Have a service reload its files, without dropping anyone."""
     reason = setup.change("service_reload", name=name, **common).get("not_reloaded")
     if reason:
         line(f"Nothing was done: {reason}. To restart it, run nefia service restart {name}.")

@@ -92,7 +92,7 @@ class LeaderServices:
         raise _none_configured()
 
     async def reload(self, name: str) -> str | None:
-        """Have it take up its files anew. Raises NotFound and ServiceFailed."""
+        """Have it reload its files. Raises NotFound and ServiceFailed."""
         raise _none_configured()
 
 

@@ -277,7 +277,7 @@ class AddressMonitor:
 
 
 def _is_new_again(address: Address, created: dict[bytes, int]) -> bool:
-    """Whether the address was created anew since the last look, which `created` then remembers."""
+    """Whether the address was recreated since the last look, which `created` then remembers."""
     before, created[address.ip] = created.get(address.ip), address.created
     return before not in (None, address.created)
 

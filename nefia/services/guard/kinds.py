@@ -51,7 +51,7 @@ def plan_of(
     environment: Mapping[str, str] | None = None,
     triggers: Sequence[str] = (),
 ) -> Plan:
-    """For the arguments see `Start`. Reads no file: the guard never waits for a disk (SPEC 9).
+    """For the arguments see `Start`. Reads no file: the guard never waits for a disk.
 
     Raises OSError where the plan cannot be made.
     """
