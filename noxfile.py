@@ -90,24 +90,24 @@ def mutants(session: nox.Session) -> None:
 @nox.session
 def handovers(session: nox.Session) -> None:
     """The leader's services change hands 100 times for each kind of fault, which takes an hour or
-    so; the arguments are those of tests/end_to_end/handovers.py, such as `--mutants`."""
+    so; the arguments are those of tests/trials/failovers.py, such as `--mutants`."""
     install(session, "test")
-    session.run("python", "-m", "tests.end_to_end.handovers", *session.posargs)
+    session.run("python", "-m", "tests.trials.failovers", *session.posargs)
 
 
 PROOFS = {
-    "damage": "end_to_end.disasters damage --count 100",
-    "power": "end_to_end.disasters kill --count 100",
-    "crowd": "end_to_end.crowd",
-    "peers": "end_to_end.tunnel_peers",
-    "work": "end_to_end.work_trials",
-    "fast": "end_to_end.handovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
-    "siege": "end_to_end.siege",
-    "alerts": "end_to_end.webhooks outage --seconds 600",
-    "heard": "end_to_end.webhooks failovers --rounds 10",
-    "flows": "end_to_end.flows_table --sites nefia nefia-tunnel",
-    "fitness": "end_to_end.fitness_trials --count 20 clients frozen one drain newest preferred",
-    "damping": "end_to_end.fitness_trials kills flapping",
+    "damage": "trials.disasters damage --count 100",
+    "power": "trials.disasters kill --count 100",
+    "crowd": "trials.crowd",
+    "peers": "trials.tunnel_peers",
+    "work": "trials.workers",
+    "fast": "trials.failovers --fast --trials 20 --kinds kill freeze cut freeze_stubborn",
+    "siege": "trials.overload",
+    "alerts": "trials.webhooks outage --seconds 600",
+    "heard": "trials.webhooks failovers --rounds 10",
+    "flows": "trials.flows --sites nefia nefia-tunnel",
+    "fitness": "trials.eligibility --count 20 clients frozen one drain newest preferred",
+    "damping": "trials.eligibility kills flapping",
     "idle": "trials.idle_clients",
     "addresses": "trials.virtual_ips frozen flushed many services",
     "units": "trials.units",
@@ -192,9 +192,9 @@ def deb(session: nox.Session) -> None:
 @nox.session
 def machines(session: nox.Session) -> None:
     """Three Debian machines form a hub, are hurt and upgraded; about ten minutes. As root, with
-    mmdebstrap and systemd-nspawn; the arguments are those of tests/end_to_end/machines.py."""
+    mmdebstrap and systemd-nspawn; the arguments are those of tests/trials/machines.py."""
     install(session, "test")
-    session.run("python", "-m", "tests.end_to_end.machines", *session.posargs)
+    session.run("python", "-m", "tests.trials.machines", *session.posargs)
 
 
 @nox.session

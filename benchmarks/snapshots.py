@@ -29,13 +29,13 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NefiaError
 from nefia.daemon.runtime import tune_interpreter
 from nefia.node.settings import SnapshotSettings
-from nefia.node.snapshotter import Snapshotter
+from nefia.node.snapshot.snapshotter import Snapshotter
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.log import Log
 from nefia.state.commands import Change, NewTask, PushTasks
 from nefia.state.machine import Machine
-from nefia.storage.snapshot_files import FileSnapshots
+from nefia.storage.snapshot.file_store import FileSnapshots
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.waiting import until
 

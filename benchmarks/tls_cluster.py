@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.end_to_end.cluster import Cluster, new_cluster
-from tests.end_to_end.takeover import next_change
+from tests.trials.failover_time import next_change
 
 TRIES = 5
 """An overloaded machine costs a leader its lease now and then."""

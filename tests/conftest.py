@@ -10,9 +10,9 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
-from nefia.services.guard import cgroups
-from nefia.services.guard.children import recorded_cgroup
-from nefia.services.guard.ipc import LOCK_NAME
+from nefia.guard.ipc import LOCK_NAME
+from nefia.guard.linux import cgroups
+from nefia.guard.linux.processes import recorded_cgroup
 
 SCHEDULING_SEED = 0
 

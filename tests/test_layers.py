@@ -27,6 +27,7 @@ FLOORS = {
     "nefia.storage": 5,
     "nefia.net": 5,
     "nefia.node": 6,
+    "nefia.guard": 5,
     "nefia.services": 7,
     "nefia.admin": 8,
     "nefia.daemon": 9,
@@ -88,7 +89,7 @@ PURE_IMPORTS = {
         }
     ),
     **{
-        f"nefia.services.guard.{module}": frozenset(
+        f"nefia.guard.{module}": frozenset(
             {
                 "__future__",
                 "attrs",
@@ -100,7 +101,7 @@ PURE_IMPORTS = {
                 "typing",
             }
         )
-        for module in ("tenure", "lives", "plan")
+        for module in ("state_machine", "lifecycle", "plan")
     },
 }
 """What the pure packages may import besides nefia: no clock, file, socket, logger or event loop,
@@ -113,7 +114,7 @@ TRIO_TIME = frozenset(
     {"current_time", "sleep", "sleep_until", "move_on_at", "move_on_after", "fail_at", "fail_after"}
 )
 
-LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.guard", "nefia.cli.mcp.models", "nefia.cli.mcp.toolbox")
+LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.guard", "nefia.cli.mcp.models", "nefia.cli.mcp.tools")
 """Commands that are no question to a daemon import these when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
 SLOW_IMPORTS = frozenset(

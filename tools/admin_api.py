@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from nefia.admin import MAX_LINE_BYTES, SOCKET_NAME
+from nefia.admin.actions.action import COMMON, Access, Action
+from nefia.admin.actions.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import (
     DURATION_LABEL,
     MAX_CONTAINERS,
@@ -15,8 +18,6 @@ from nefia.admin.parameters import (
     json_bytes,
 )
 from nefia.admin.protocol import MAX_SEQ_CHARACTERS
-from nefia.admin.queue_table import MAX_CLAIM_WAIT_MS
-from nefia.admin.rows import COMMON, Access, Action
 from nefia.admin.server import (
     MAX_ASKED_BYTES,
     MAX_ASKED_BYTES_OF_ALL,
@@ -29,10 +30,9 @@ from nefia.admin.server import (
     READS_AT_A_TIME,
     SEND_TIMEOUT_SECONDS,
 )
-from nefia.admin.table import ACTIONS
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
 from nefia.base.text import format_duration
-from nefia.node.watching import MAX_UNREAD_EVENTS, MAX_WATCHERS
+from nefia.node.watchers import MAX_UNREAD_EVENTS, MAX_WATCHERS
 from nefia.state import limits
 from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.records import MAX_JSON_BYTES_PER_CHARACTER, RECORD_OVERHEAD_BYTES

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nefia.config.keys import Kind, Scalar, Setting, all_settings, shown
-from nefia.config.schema import Config
+from nefia.config.schema.keys import Kind, Scalar, Setting, all_settings, shown
+from nefia.config.schema.top_level import Config
 
 
 def render() -> str:

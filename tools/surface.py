@@ -33,7 +33,6 @@ import trio
 
 import nefia
 from nefia.admin.client import AdminClient
-from nefia.admin.table import ACTIONS
 from nefia.cli.framework import Setup, commands_of
 from nefia.cli.root import root
 
@@ -139,7 +138,11 @@ def commands(command: click.Command = root, path: str = "nefia") -> Iterator[str
 
 
 def configuration() -> Iterator[str]:
-    all_settings = find("nefia.config.keys:all_settings", "nefia.config.settings:all_settings")
+    all_settings = find(
+        "nefia.config.schema.keys:all_settings",
+        "nefia.config.keys:all_settings",
+        "nefia.config.settings:all_settings",
+    )
     for key, setting in all_settings(nefia.Config):
         yield f"key {key}"
         if setting.default is not None:
@@ -150,7 +153,8 @@ def configuration() -> Iterator[str]:
 
 
 def actions() -> Iterator[str]:
-    for name, action in ACTIONS.items():
+    actions = find("nefia.admin.actions.table:ACTIONS", "nefia.admin.table:ACTIONS")
+    for name, action in actions.items():
         subject = f"action {name}"
         yield subject
         yield _requires(subject, action.shape.required)
@@ -172,7 +176,9 @@ def errors() -> Iterator[str]:
 
 
 async def mcp() -> list[str]:
-    build = find("nefia.cli.mcp.toolbox:build", "nefia.mcp_server:build")
+    build = find(
+        "nefia.cli.mcp.tools:build", "nefia.cli.mcp.toolbox:build", "nefia.mcp_server:build"
+    )
     server = build(Setup(), read_only=False, names="dotted")
     lines = [f"mcp resource {each.uri}" for each in await server.list_resources()]
     lines += [f"mcp prompt {each.name}" for each in await server.list_prompts()]

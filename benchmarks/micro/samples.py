@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from nefia.raft.entries import Entry
+from nefia.state.codec import batch_of, encode_change
 from nefia.state.commands import Change, NewTask, PushTasks
-from nefia.state.wire import batch_of, encode_change
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks.micro.samples import BATCHES, Benchmark, batch, entries, push
 from nefia.raft.messages import AppendEntries, AppendReply
-from nefia.state.wire import (
+from nefia.state.codec import (
     MESSAGES,
     batch_of,
     decode_batch,

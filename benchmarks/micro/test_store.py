@@ -15,8 +15,8 @@ import trio
 from benchmarks.micro.samples import BATCHES, Benchmark, batch, entries
 from nefia.raft.effects import Write
 from nefia.storage.file_store import open_store
-from nefia.storage.log_files import DIRECTORY, LogFiles, create
-from nefia.storage.store import Identity
+from nefia.storage.interface import Identity
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles, create
 
 pytestmark = pytest.mark.benchmark(group="store")
 

@@ -20,6 +20,8 @@ from attrs import frozen
 from msgspec import Meta, Struct
 
 from nefia.admin import MAX_LINE_BYTES
+from nefia.admin.actions.action import COMMON, Action
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import (
     MAX_CONTAINERS,
     MAX_NESTING,
@@ -31,8 +33,6 @@ from nefia.admin.parameters import (
     nearest,
     shown,
 )
-from nefia.admin.rows import COMMON, Action
-from nefia.admin.table import ACTIONS
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
 from nefia.base.text import containers, nesting
 

@@ -30,6 +30,8 @@ import structlog
 import trio
 from msgspec.structs import replace
 
+from nefia.admin.actions.action import Access
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.protocol import (
     REQUEST_ID_BYTES,
     AdminRequest,
@@ -45,13 +47,11 @@ from nefia.admin.protocol import (
     encode_event,
     parse_request,
 )
-from nefia.admin.rows import Access
-from nefia.admin.table import ACTIONS
-from nefia.base.asking import now_asks
+from nefia.base.caller import now_asks
 from nefia.base.errors import DataInUse, DiskFailed, InvalidConfiguration, NefiaError, Overloaded
 from nefia.base.errors import Permission as PermissionRefused
+from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
-from nefia.base.turns import Allowance, turn
 
 CLAIM = "queue_claim"
 MAX_CONNECTIONS = 512
@@ -156,7 +156,7 @@ class _Clients:
         self.unread = unread
         self.asked_bytes = 0
         self.most_asked_bytes = MAX_ASKED_BYTES_OF_ALL
-        self.lines = Allowance(ROUND_BYTES)
+        self.lines = YieldBudget(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_A_ROUND)
 
     def scaled(self, bound_bytes: int) -> int:

@@ -239,7 +239,7 @@ def _damage(status: Status) -> Iterator[str]:
 
 
 def _repair(status: Status) -> Mapping[str, Any]:
-    """The evidence of `node.snapshot_repair`; empty while no node waits for a repair."""
+    """The evidence of `node.snapshot.repair`; empty while no node waits for a repair."""
     repair: Mapping[str, Any] = status["evidence"].get("repair", {})
     return repair
 

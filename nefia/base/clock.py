@@ -39,7 +39,7 @@ async def sleep(clock: NodeClock, seconds: float) -> None:
     await clock.sleep_until(clock.now() + seconds)
 
 
-class News:
+class LogThrottle:
     """The same thing is news only once in a while, and not more than so many things are.
 
     For a log that others could fill: `worth_telling` says whether to write a line.

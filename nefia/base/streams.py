@@ -99,7 +99,7 @@ def remote_name(stream: Stream) -> str:
 
 
 @frozen
-class ShownCertificate:
+class PeerCertificate:
     """What one end of a connection has proved in TLS: the node ids that its certificate names (none
     if it names none), that it has the key with this fingerprint, and since when the certificate is
     valid (UTC, seconds)."""
@@ -109,7 +109,7 @@ class ShownCertificate:
     began_s: int = 0
 
 
-def certificate_of(end: Stream | Network) -> ShownCertificate | None:
+def certificate_of(end: Stream | Network) -> PeerCertificate | None:
     """That of the other end of a stream, or our own in a network; None without TLS."""
     return getattr(end, "certificate", None)
 
@@ -152,7 +152,7 @@ def _clearest(error: OSError) -> OSError:
     return next((cause for cause in others if isinstance(cause, OSError)), error)
 
 
-class Doorway:
+class HandshakeLimiter:
     """Connections that have not introduced themselves, by the scopes in which they do so.
 
     One more than `MAX_PENDING_HANDSHAKES` ends the oldest. Refusing the newest instead would let as

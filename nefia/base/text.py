@@ -175,14 +175,14 @@ _HOST_LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 _HOST_AND_PORT = re.compile(r"(?P<host>\[[^\]]*\]|[^\[\]:]*):(?P<port>[0-9]{1,5})", re.ASCII)
 
 
-class WrongValue(ValueError):
+class InvalidValue(ValueError):
     """A sentence that says what is wrong with a value, then what would be right."""
 
 
 def parse_node_id(text: str) -> str:
     """`text`, if it may name a node; else raises ValueError."""
     if not _NODE_ID.fullmatch(text):
-        raise WrongValue(
+        raise InvalidValue(
             f"{quoted(text)} is not a node id; write 1 to 63 letters, digits, dots, hyphens and "
             "underscores that begin with a letter or digit"
         )
@@ -196,12 +196,12 @@ def parse_address(text: str) -> tuple[str, int]:
     """
     match = _HOST_AND_PORT.fullmatch(text)
     if match is None:
-        raise WrongValue(_why_no_address(text))
+        raise InvalidValue(_why_no_address(text))
     host, port = match["host"], int(match["port"])
     if not 1 <= port <= 65535:
-        raise WrongValue(f"{quoted(text)} has no possible port; write a port from 1 to 65535")
+        raise InvalidValue(f"{quoted(text)} has no possible port; write a port from 1 to 65535")
     if not (_is_ip(host[1:-1], 6) if host.startswith("[") else _is_host(host)):
-        raise WrongValue(
+        raise InvalidValue(
             f"{quoted(text)} has no possible host; write a host name, an IPv4 address or "
             "[IPv6] before the port"
         )

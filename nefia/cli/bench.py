@@ -50,7 +50,7 @@ from nefia.cli.framework import (
     timeout_option,
 )
 from nefia.cli.output import STRUCTURED, note, show_fields
-from nefia.cli.processes import Way, cpu_seconds, listeners_at, server_of
+from nefia.cli.processes import NodeClient, cpu_seconds, listeners_at, server_of
 from nefia.cli.trial_tasks import DELAY, note_leftovers, remove
 
 DEFAULT_QUEUE = "nefia-bench"
@@ -357,7 +357,7 @@ def _clean_up(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, l
     """Remove the tasks that were made. `lost`: how many more there may be, never answered for."""
     ids, gone = [task.decode() for task in made], 0
     try:
-        with closing(Way("", path, None)) as way, _bar("removing them") as progress:
+        with closing(NodeClient("", path, None)) as way, _bar("removing them") as progress:
             for count in remove([way], ids, timeout, pushes.payload_bytes):
                 gone += count
                 progress(gone / len(ids))

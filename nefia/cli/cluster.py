@@ -19,8 +19,8 @@ from nefia.base.errors import (
     NefiaError,
     Permission,
 )
-from nefia.cli.completing import node_ids
-from nefia.cli.founding import initialize_with_tls
+from nefia.cli.bootstrap import initialize_with_tls
+from nefia.cli.completion import node_ids
 from nefia.cli.framework import (
     Group,
     Setup,
@@ -49,8 +49,8 @@ from nefia.cli.watch import live, why
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from nefia.storage.recovery.act import RecoveryOutcome
-    from nefia.storage.recovery.decide import Summary
+    from nefia.storage.recovery.execute import RecoveryOutcome
+    from nefia.storage.recovery.plan import Summary
 
 MEMBERSHIP_TIMEOUT_SECONDS = 150.0
 """Longer than the leader itself takes at most to add a node and have it catch up."""
@@ -482,8 +482,8 @@ def recover(
 def _export(setup: Setup, target: str) -> None:
     import trio
 
-    from nefia.storage.recovery import act
-    from nefia.storage.recovery.decide import to_json
+    from nefia.storage.recovery import execute as act
+    from nefia.storage.recovery.plan import to_json
 
     text = to_json(trio.run(act.export, setup.load_cluster()))
     if target == STDOUT:
@@ -499,8 +499,8 @@ def _export(setup: Setup, target: str) -> None:
 def _follow(setup: Setup, text: str) -> None:
     import trio
 
-    from nefia.storage.recovery import act
-    from nefia.storage.recovery.decide import Ticket
+    from nefia.storage.recovery import execute as act
+    from nefia.storage.recovery.plan import Ticket
 
     ticket = Ticket.parse(text)
     summary = trio.run(act.follow, setup.load_cluster(), ticket)
@@ -512,7 +512,7 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
 
     import trio
 
-    from nefia.storage.recovery import act
+    from nefia.storage.recovery import execute as act
 
     config = setup.load_cluster()
     asked = act.RecoveryRequest(**request)

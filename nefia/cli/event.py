@@ -21,7 +21,7 @@ from nefia.base.errors import (
 from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Group, Json, Setup, json_value, pass_setup, timeout_option
 from nefia.cli.output import line, note
-from nefia.config.reactor import SEVERITIES, ReactorConfig, websocket_url
+from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -133,7 +133,7 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
 
 def _token_for(host: str, path: Path) -> str:
     """The first that may speak for it."""
-    from nefia.config.reactor_files import is_among, read_tokens
+    from nefia.config.parsing.reactor_files import is_among, read_tokens
 
     try:
         tokens = read_tokens(path)

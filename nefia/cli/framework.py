@@ -374,7 +374,7 @@ def argument_or_option(
 ) -> Callable[[F], F]:
     """A value that may be given as an argument or as `--name`, but in one way only.
 
-    The function gets it as `key`, by default as `name`. `complete`: see `nefia.cli.completing`.
+    The function gets it as `key`, by default as `name`. `complete`: see `nefia.cli.completion`.
     """
     positional = f"{name}_argument"
 

@@ -17,9 +17,9 @@ from nefia.base.system import own_program
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
 from nefia.config import EXTERNAL_KINDS, Config
-from nefia.services.guard import NODE_ID
-from nefia.services.guard.ipc import Section
-from nefia.services.guard.kinds import to_section
+from nefia.guard import NODE_ID
+from nefia.guard.ipc import Section
+from nefia.guard.kinds.factory import to_section
 
 
 @frozen
@@ -50,7 +50,7 @@ def become_guard(setup: Setup) -> NoReturn:
     os.environ[NODE_ID] = settings.node_id
     # A program anew: what it took to read the configuration does not stay in its memory.
     options = ["--state-dir", settings.state_dir, "--services", str(services)]
-    os.execv(sys.executable, [*own_program("nefia.services.guard"), *options])
+    os.execv(sys.executable, [*own_program("nefia.guard"), *options])
 
 
 def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:

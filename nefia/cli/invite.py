@@ -103,7 +103,7 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
 
 def _is_taken(path: Path) -> bool:
     """Unless it is the nefia.yaml of mere comments that a package brings."""
-    from nefia.config.writing import says_nothing
+    from nefia.config.parsing.writer import says_nothing
 
     content = _read(path)
     return os.path.lexists(path) and (content is None or not says_nothing(content))
@@ -128,7 +128,7 @@ def _require_free(in_the_way: Sequence[str]) -> None:
 
 def _require_safe(paths: Iterable[Path]) -> None:
     """Raises Permission where another user could change what root is about to write there."""
-    from nefia.config.ownership import why_others_decide
+    from nefia.config.validation.ownership import why_others_decide
 
     if os.geteuid() != 0:
         return
@@ -259,7 +259,7 @@ def ask(
 
 def _settle(answer: Answer, config: Path, address: str, state_dir: str | None) -> None:
     """All files, nefia.yaml last. Raises Conflict and Permission before anything is written."""
-    from nefia.config.writing import with_cluster
+    from nefia.config.parsing.writer import with_cluster
 
     files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in answer["files"]}
     others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]
@@ -292,8 +292,8 @@ def _settle(answer: Answer, config: Path, address: str, state_dir: str | None) -
 def _data_of_another(cluster_id: str, state_dir: str | None) -> list[str]:
     """The data directory, if a node of another cluster has left it there."""
     from nefia.config import resolve_state_dir
-    from nefia.storage.log_files import DIRECTORY
-    from nefia.storage.state_files import read_identity
+    from nefia.storage.wal.log_files import DIRECTORY
+    from nefia.storage.wal.stable_store import read_identity
 
     is_root = os.geteuid() == 0
     data = resolve_state_dir(state_dir, None, os.environ, is_root=is_root) / "cluster"
@@ -314,8 +314,8 @@ def _read(path: Path) -> bytes | None:
 
 def note_lacking(config: Config) -> None:
     """Programs, scripts and interfaces are a machine's own, and may come later: no mistakes."""
-    from nefia.config.programs import lacking
-    from nefia.config.services import AddressConfig
+    from nefia.config.schema.services import AddressConfig
+    from nefia.config.validation.programs import lacking
 
     if missing := lacking(config):
         note(
@@ -333,7 +333,7 @@ def note_lacking(config: Config) -> None:
 
 def _has_interface(name: str) -> bool:
     """`name` may be an altname, which only netlink looks up."""
-    from nefia.services.guard.netlink import NETLINK_ROUTE, Netlink
+    from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         return netlink.find_link(name) is not None

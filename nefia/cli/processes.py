@@ -111,7 +111,7 @@ def _owners(inodes: Iterable[str]) -> Iterator[tuple[str, int]]:
 
 
 @define
-class Way:
+class NodeClient:
     """To one node, through its admin socket. For one thread; `again` makes another.
 
     `pid` is None where it is not known which process serves there.
@@ -138,8 +138,8 @@ class Way:
         except NefiaError:
             return None
 
-    def again(self) -> Way:
-        return Way(self.node_id, self.path, self.pid)
+    def again(self) -> NodeClient:
+        return NodeClient(self.node_id, self.path, self.pid)
 
     def close(self) -> None:
         if self._client is not None:
@@ -147,19 +147,21 @@ class Way:
             self._client = None
 
 
-def find_ways(own: Way, cluster_id: str, members: Iterable[Mapping[str, Any]]) -> list[Way]:
+def find_ways(
+    own: NodeClient, cluster_id: str, members: Iterable[Mapping[str, Any]]
+) -> list[NodeClient]:
     """`own`, then those of other members whose daemons run here and may be asked."""
     others = {member["id"]: member["address"] for member in members if not member["local"]}
     ways = [own]
     for node_id, pid in listeners_at(others).items():
         for path in unix_sockets_of(pid):
-            way = Way(node_id, path, pid)
+            way = NodeClient(node_id, path, pid)
             if path.endswith(f"/{SOCKET_NAME}") and _leads_to(way, node_id, cluster_id):
                 ways.append(way)
     return ways
 
 
-def _leads_to(way: Way, node_id: str, cluster_id: str) -> bool:
+def _leads_to(way: NodeClient, node_id: str, cluster_id: str) -> bool:
     status = way.status(LOOK_SECONDS)
     found = status is not None and (status["node_id"], status["cluster_id"])
     return found == (node_id, cluster_id)

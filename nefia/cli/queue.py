@@ -15,7 +15,7 @@ from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import parse_duration
-from nefia.cli.completing import queue_names, task_ids
+from nefia.cli.completion import queue_names, task_ids
 from nefia.cli.framework import (
     F,
     Group,

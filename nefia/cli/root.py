@@ -105,7 +105,7 @@ def config() -> None:
 def check(setup: Setup, file: str | None) -> None:
     """Check nefia.yaml, or FILE, as the daemon does at its start."""
     from nefia.cli.invite import note_lacking
-    from nefia.config.checks import advice
+    from nefia.config.validation.checks import advice
 
     if file is not None:
         setup.config = file

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from nefia.base.text import format_duration
-from nefia.cli.completing import service_names
+from nefia.cli.completion import service_names
 from nefia.cli.framework import (
     Group,
     Setup,

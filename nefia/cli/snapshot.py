@@ -29,7 +29,7 @@ from nefia.cli.framework import (
 from nefia.cli.output import STRUCTURED, label_of, line, note, show_fields, show_table
 
 if TYPE_CHECKING:
-    from nefia.storage.snapshot_format import SnapshotInfo
+    from nefia.storage.snapshot.format import SnapshotInfo
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
 """A million tasks take a daemon some seconds, on a busy machine."""
@@ -59,8 +59,8 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
     It is the state that this node has applied. While no daemon runs, it is the newest snapshot on
     the disk.
     """
-    from nefia.storage.snapshot_saved import newest_in
-    from nefia.storage.snapshot_saved import save as write
+    from nefia.storage.snapshot.backup import newest_in
+    from nefia.storage.snapshot.backup import save as write
 
     data_dir = setup.load().data_dir
     try:
@@ -82,7 +82,7 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
 @output_option
 def inspect(file: Path, form: str) -> None:
     """Show what FILE, a saved snapshot, holds; every checksum in it is checked."""
-    from nefia.storage.snapshot_saved import verify
+    from nefia.storage.snapshot.backup import verify
 
     shown = described(verify(file))
     if form in STRUCTURED:
@@ -108,8 +108,8 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
     with the last piece. Members and history stay; request ids are forgotten. A new epoch begins:
     every later term and task token is larger than any before. Peers that were removed stay so.
     """
-    from nefia.state.replacing import encode_step, steps
-    from nefia.storage.snapshot_saved import opened, verify
+    from nefia.state.restore import encode_step, steps
+    from nefia.storage.snapshot.backup import opened, verify
 
     info = verify(file)
     status = setup.ask("status", timeout=timeout)

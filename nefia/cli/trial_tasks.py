@@ -8,7 +8,7 @@ from functools import partial
 
 from nefia.base.errors import NefiaError
 from nefia.cli.output import note
-from nefia.cli.processes import Way, poll_until
+from nefia.cli.processes import NodeClient, poll_until
 
 DELAY = "8760h"
 """The longest that a task may be delayed."""
@@ -21,7 +21,7 @@ PAUSE_SECONDS = 0.1
 
 
 def remove(
-    ways: Sequence[Way], ids: Sequence[str], timeout: float, payload_bytes: int = 0
+    ways: Sequence[NodeClient], ids: Sequence[str], timeout: float, payload_bytes: int = 0
 ) -> Iterator[int]:
     """Yields how many each request has removed; ends early where no leader does it.
 

@@ -33,7 +33,7 @@ from nefia.base.errors import (
     UnknownAction,
 )
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
-from nefia.cli.completing import peer_names, service_names
+from nefia.cli.completion import peer_names, service_names
 from nefia.cli.framework import (
     REQUEST_ID_BYTES,
     F,
@@ -48,7 +48,7 @@ from nefia.cli.output import STRUCTURED, line, note, show_changed, show_objects
 from nefia.cli.tunnel_init import init
 
 if TYPE_CHECKING:
-    from nefia.config.wg_quick import HubPeer
+    from nefia.config.tunnel.wg_quick import HubPeer
 
 LEADER_PATIENCE_SECONDS = 30.0
 RETRY_SECONDS = 0.2
@@ -92,7 +92,7 @@ def _several(
 
 def _server_or_domain(word: str) -> object:
     """Raises ValueError."""
-    from nefia.config.wg_quick import is_name_server
+    from nefia.config.tunnel.wg_quick import is_name_server
 
     if is_name_server(word):
         return ip_address(word.replace("%", " "))  # wg-quick takes no scope
@@ -402,7 +402,7 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
     A comment such as `# laptop` at a [Peer] is its name. Keys that the cluster has already, or has
     removed, are passed over.
     """
-    from nefia.config.wg_quick import read_hub
+    from nefia.config.tunnel.wg_quick import read_hub
 
     try:
         hub = read_hub(file)
@@ -455,7 +455,7 @@ def _as_parameters(peers: Sequence[HubPeer]) -> dict[str, dict[str, Any]]:
 
 def _why_not_imported(peer: HubPeer) -> str:
     """What shows without asking the leader; "" if nothing does."""
-    from nefia.state.tunnel_terms import MAX_ALLOWED_IPS, is_endpoint
+    from nefia.state.tunnels.validation import MAX_ALLOWED_IPS, is_endpoint
 
     if peer.mistake:
         return f"it has {peer.mistake}"

@@ -22,7 +22,7 @@ from nefia.cli.output import line, note
 
 if TYPE_CHECKING:
     from nefia.config import ServiceConfig
-    from nefia.config.wg_quick import Hub, Interface
+    from nefia.config.tunnel.wg_quick import Hub, Interface
 
 DIRECTORY = Path("/etc/wireguard")
 FIRST_PORT = 51820
@@ -103,8 +103,8 @@ def init(
     NAME is that of the interface and of the service; the default is wg0. No file is overwritten.
     """
     from nefia.config.loader import find_config, place_of_config
-    from nefia.config.new_tunnel import tunnel_text
-    from nefia.config.wg_quick import FILE_NAME
+    from nefia.config.tunnel.template import tunnel_text
+    from nefia.config.tunnel.wg_quick import FILE_NAME
     from nefia.tls.tunnel_keys import new_private_key
 
     if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
@@ -133,8 +133,8 @@ def init(
 
 
 def _hubs(services: Iterable[ServiceConfig]) -> dict[str, Hub]:
-    from nefia.config.services import WireguardConfig
-    from nefia.config.wg_quick import read_hub
+    from nefia.config.schema.services import WireguardConfig
+    from nefia.config.tunnel.wg_quick import read_hub
 
     return {s.name: read_hub(s.config) for s in services if isinstance(s, WireguardConfig)}
 
@@ -189,7 +189,7 @@ def _services(
     endpoint: str | None,
 ) -> list[dict[str, Any]]:
     """The sections to add. A virtual IP that nefia.yaml has already is used."""
-    from nefia.config.services import AddressConfig
+    from nefia.config.schema.services import AddressConfig
 
     known = [ip for each in present if isinstance(each, AddressConfig) for ip in each.ips]
     source = str(virtual_ip.ip) if virtual_ip else known[0] if len(known) == 1 else None
@@ -212,8 +212,8 @@ def _services(
 
 def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str) -> None:
     """Both files, or neither if the configuration would be wrong with them."""
-    from nefia.config.reader import yaml_text
-    from nefia.config.writing import with_services
+    from nefia.config.parsing.reader import yaml_text
+    from nefia.config.parsing.writer import with_services
     from nefia.tls.keystore import write_file
 
     path = path.resolve()

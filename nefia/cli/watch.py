@@ -156,7 +156,7 @@ def live(setup: Setup, interval: float) -> None:
 
 
 @frozen
-class Glance:
+class Observation:
     """What one look has found. `error` is why something is missing, None if nothing is."""
 
     status: Mapping[str, Any] | None
@@ -166,7 +166,7 @@ class Glance:
     at: str
 
 
-def look(setup: Setup) -> Glance:
+def look(setup: Setup) -> Observation:
     """Never raises for what may pass: a daemon that is down, a cluster without a leader."""
     status = members = error = None
     events: list[dict[str, Any]] = []
@@ -177,10 +177,10 @@ def look(setup: Setup) -> Glance:
         events = recent["events"]
     except NefiaError as problem:
         error = problem
-    return Glance(status, members, tuple(events), error, time.strftime("%H:%M:%S"))
+    return Observation(status, members, tuple(events), error, time.strftime("%H:%M:%S"))
 
 
-def frame(glance: Glance) -> RenderableType:
+def frame(glance: Observation) -> RenderableType:
     from rich.console import Group
     from rich.text import Text
 

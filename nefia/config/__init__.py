@@ -14,7 +14,7 @@ from nefia.config.loader import (
     resolve_state_dir,
     state_dir_for_client,
 )
-from nefia.config.schema import (
+from nefia.config.schema.top_level import (
     EXTERNAL_KINDS,
     ClusterConfig,
     Config,

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TypeAlias, TypeVar
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config.checks import check
-from nefia.config.keys import Items, Section, Variants, settings_of
-from nefia.config.reader import Report, Values, read_file
-from nefia.config.schema import (
+from nefia.config.parsing.reader import Report, Values, read_file
+from nefia.config.schema.keys import Items, Section, Variants, settings_of
+from nefia.config.schema.services import ServiceBase
+from nefia.config.schema.top_level import (
     KINDS,
     ClusterConfig,
     Config,
@@ -22,7 +22,7 @@ from nefia.config.schema import (
     PeerConfig,
     RaftConfig,
 )
-from nefia.config.services import ServiceBase
+from nefia.config.validation.checks import check
 
 SYSTEM_CONFIG = Path("/etc/nefia/nefia.yaml")
 SYSTEM_STATE_DIR = Path("/var/lib/nefia")

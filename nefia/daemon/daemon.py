@@ -23,7 +23,9 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.actions import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
+from nefia.admin.actions.requeue import ClaimRequeuer
+from nefia.admin.actions.table import ASKED_BY_MEMBERS, overrides_checks
 from nefia.admin.protocol import (
     AdminRequest,
     BadLine,
@@ -33,9 +35,7 @@ from nefia.admin.protocol import (
     encode_error,
     parse_request,
 )
-from nefia.admin.returning import Returns
 from nefia.admin.server import serve_admin
-from nefia.admin.table import ASKED_BY_MEMBERS, overrides_checks
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
     DataDamaged,
@@ -52,8 +52,8 @@ from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
 from nefia.daemon import ports
-from nefia.daemon.companions import Companions, known_peers
-from nefia.daemon.reloading import Reloading, watch_files
+from nefia.daemon.known_peers import KnownPeers, known_peers
+from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
     collect_at_leisure,
@@ -62,22 +62,22 @@ from nefia.daemon.runtime import (
     tune_interpreter,
 )
 from nefia.net.acceptor import plaintext
-from nefia.net.dialling import look
+from nefia.net.dialer import look
 from nefia.net.handshake import Claim, LocalIdentity, speaks_tls
-from nefia.net.surroundings import DialSetting
+from nefia.net.interfaces import DialSetting
 from nefia.net.trust import Trust
-from nefia.node.discovery import Neighbourhood
-from nefia.node.joining import first_configuration, found_cluster, require_none
+from nefia.node.cluster.bootstrap import first_configuration, found_cluster, require_none
+from nefia.node.cluster.discovery import PeerProber
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
-from nefia.services.program import PROGRAM_STOP_SECONDS, Program, Serve
-from nefia.services.units import remove_gates
-from nefia.services.wiring import Equipment
+from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
+from nefia.services.factory import ServiceFactory
+from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
-    from nefia.daemon.http.serving import HttpListener
-    from nefia.daemon.inviting import Inviter
+    from nefia.daemon.http.server import HttpListener
+    from nefia.daemon.invitations import Inviter
     from nefia.services.interface import Guard
     from nefia.state.application import Host
     from nefia.tls.rotation import Rotation
@@ -152,7 +152,7 @@ async def _ask_around(config: Config, store: FileStore) -> None:
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
     setting = DialSetting(clock=TrioNodeClock(), network=network, local=lambda: me, trust=Trust)
-    around = Neighbourhood(known_peers(config), lambda: me, partial(look, setting))
+    around = PeerProber(known_peers(config), lambda: me, partial(look, setting))
     await around.require_no_cluster()
 
 
@@ -177,14 +177,14 @@ class Daemon:
         self._plain_network = TcpNetwork(config.cluster.raft.transport_timeout)
         self._network: Network = self._plain_network
         self._guard: Guard | None = None
-        self._equipment: Equipment | None = None
-        self._reloading = Reloading()
+        self._equipment: ServiceFactory | None = None
+        self._reloading = Reloader()
         self._one_reload = trio.Lock()
         self._rotation = self._secure(config.cluster)
         self._inviter = self._invites() if self._rotation and config.path else None
         self._http = self._listener(config.http.listen)
         self._actions: Actions | None = None
-        self._returns = Returns(self.answer)
+        self._returns = ClaimRequeuer(self.answer)
         self._node: Node | None = None
         self._unavailable: NefiaError = NoLeader(
             "the daemon is starting", hint="try again in a moment"
@@ -219,14 +219,14 @@ class Daemon:
         return plaintext(speaks_tls(Claim.of(node.cluster_id, node.view()) if node else Claim()))
 
     def _invites(self) -> Inviter:
-        from nefia.daemon.inviting import Inviter
+        from nefia.daemon.invitations import Inviter
 
         return Inviter(self._config, lambda: self.node)
 
     def _listener(self, address: str | None) -> HttpListener | None:
         if address is None:
             return None
-        from nefia.daemon.http.serving import HttpListener  # it takes a while, and memory
+        from nefia.daemon.http.server import HttpListener  # it takes a while, and memory
 
         return HttpListener(address, self.answer)
 
@@ -282,8 +282,8 @@ class Daemon:
             await remove_gates(self._config.state_dir)
             yield None
             return
-        from nefia.services.guard import NODE_ID
-        from nefia.services.guard_client import open_guard
+        from nefia.guard import NODE_ID
+        from nefia.services.guard_client.client import open_guard
 
         names = {NODE_ID: self._config.node_id}
         async with open_guard(services, self._config.state_dir, self._clock, names) as guard:
@@ -417,7 +417,7 @@ class Daemon:
                 self._returns.add,
             )
             async with trio.open_nursery() as nursery:
-                self._equipment = Equipment(
+                self._equipment = ServiceFactory(
                     node,
                     self._config.services,
                     guard=self._guard,
@@ -426,7 +426,7 @@ class Daemon:
                     nursery=nursery,
                     own=self._own_services(nursery),
                 )
-                nursery.start_soon(Companions(self._config.state_dir, node.replica).run)
+                nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.likeness)
@@ -452,10 +452,10 @@ class Daemon:
             host=self._host,
         )
 
-    def _own_services(self, nursery: trio.Nursery) -> list[Program]:
+    def _own_services(self, nursery: trio.Nursery) -> list[EmbeddedService]:
         if self._serve is None:
             return []
-        return [Program(PROGRAM, self._serve, nursery)]
+        return [EmbeddedService(PROGRAM, self._serve, nursery)]
 
     def _wait_for(self, reason: NefiaError) -> None:
         """What clients hear meanwhile."""

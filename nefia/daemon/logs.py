@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any
 
-from nefia.base.log_form import HEAD, LogForm, in_order, journal_head, log_form, without_head
+from nefia.base.log_format import HEAD, LogForm, in_order, journal_head, log_form, without_head
 from nefia.base.text import without_controls
 
 

@@ -11,16 +11,16 @@ import trio
 from attrs import define, field
 from trio.abc import Listener, Stream
 
-from nefia.base.clock import News, sleep
+from nefia.base.clock import LogThrottle, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.streams import Doorway, remote_name, tls_failure
-from nefia.base.turns import Allowance, turn
+from nefia.base.fairness import YieldBudget, turn
+from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
 from nefia.net.channel import (
     MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     Channel,
-    Cut,
+    Disconnected,
     Frame,
     FrameKind,
     header,
@@ -42,8 +42,8 @@ from nefia.net.handshake import (
     judge,
     welcome_for,
 )
+from nefia.net.interfaces import Level, MeshSetting
 from nefia.net.link import TICKS_PER_PING, Link
-from nefia.net.surroundings import Level, MeshSetting
 from nefia.net.transfer import receive_snapshot
 from nefia.net.trust import Trust
 from nefia.raft.messages import (
@@ -53,7 +53,7 @@ from nefia.raft.messages import (
     PreVoteReply,
     VoteReply,
 )
-from nefia.state.wire import Malformed, decode_message
+from nefia.state.codec import Malformed, decode_message
 
 MAX_ASKS_PER_PEER = 16
 MAX_WAITS_PER_PEER = 1024
@@ -90,7 +90,7 @@ class Inbound:
 
 
 @define
-class Garbage:
+class BadFrameCounter:
     """What was cut because of what came over it: how many connections, and `last` why."""
 
     connections: int = 0
@@ -106,13 +106,13 @@ class Acceptor:
 
     def __init__(self, setting: MeshSetting, links: Mapping[str, Link]) -> None:
         self.leaving = False
-        self.garbage = Garbage()
+        self.garbage = BadFrameCounter()
         self._setting = setting
         self._links = links
-        self._doorway = Doorway()
+        self._doorway = HandshakeLimiter()
         self._turns = trio.Semaphore(1)
-        self._strangers_say = Allowance(ROUND_BYTES)
-        self._members_ask = Allowance(ROUND_BYTES)
+        self._strangers_say = YieldBudget(ROUND_BYTES)
+        self._members_ask = YieldBudget(ROUND_BYTES)
         self._inbound: list[Inbound] = []
         self._purposes = {
             RAFT: self._hear,
@@ -120,7 +120,7 @@ class Acceptor:
             WAIT: self._answer_while_there,
             SNAPSHOT: self._take_in,
         }
-        self._news = News(setting.clock)
+        self._news = LogThrottle(setting.clock)
 
     async def run(self, listeners: Sequence[Listener[Stream]]) -> None:
         if listeners:
@@ -152,15 +152,17 @@ class Acceptor:
             with clock.deadline_scope(deadline) as scope:
                 inbound = await self._admit(channel, scope)
             if scope.cancelled_caught:
-                raise Cut("the handshake was not finished in time, or too many others were waiting")
+                raise Disconnected(
+                    "the handshake was not finished in time, or too many others were waiting"
+                )
             if inbound is not None:
                 await self._serve(inbound)
         except _Refused as refused:
             self._report("warning", "peer_refused", remote, str(refused))
         except Malformed as garbage:
-            self.garbage = Garbage(self.garbage.connections + 1, str(garbage))
+            self.garbage = BadFrameCounter(self.garbage.connections + 1, str(garbage))
             self._report("warning", "garbage", remote, str(garbage))
-        except Cut as end:
+        except Disconnected as end:
             if tls_failure(end):
                 self._report("warning", "tls_refused", remote, str(end))
             else:
@@ -252,7 +254,7 @@ class Acceptor:
         # `cut` did not see it while it introduced itself.
         if late := self._setting.trust().refuse(inbound.peer, inbound.channel.certificate):
             self._inbound.remove(inbound)
-            raise Cut(late.message)
+            raise Disconnected(late.message)
         if self._is_stranger(inbound.peer):
             inbound.channel.on_data = self._bound_strangers
         try:
@@ -269,7 +271,7 @@ class Acceptor:
         """
         others = [i for i in self._inbound if i is not inbound and i.hello.purpose == SNAPSHOT]
         if inbound.peer not in self._links and any(i.peer in self._links for i in others):
-            raise Cut("a peer brings a snapshot already")
+            raise Disconnected("a peer brings a snapshot already")
         for other in others:
             other.scope.cancel()
         accept = partial(self._setting.events.incoming, inbound.peer)
@@ -287,7 +289,7 @@ class Acceptor:
         async def answer() -> None:
             answer = await self._setting.events.answer(inbound.peer, request)
             await inbound.channel.send(FrameKind.ANSWER, answer)
-            raise Cut("answered")
+            raise Disconnected("answered")
 
         async def heed_its_end() -> None:
             frame = await inbound.channel.receive_one()
@@ -303,7 +305,7 @@ class Acceptor:
         with clock.deadline_scope(deadline) as scope:
             frame = await inbound.channel.receive_one()
         if scope.cancelled_caught:
-            raise Cut("no request came")
+            raise Disconnected("no request came")
         if frame.kind is not FrameKind.REQUEST:
             raise Malformed(f"a {frame.kind.name} frame in place of a request")
         if not self._is_stranger(inbound.peer):  # whose request nobody looks at
@@ -396,7 +398,7 @@ class Acceptor:
                 alive_at = clock.now()
                 channel.post(FrameKind.PONG)
             elif clock.now() - alive_at > self._setting.transport_timeout_seconds:
-                raise Cut("nothing heard within the transport timeout")
+                raise Disconnected("nothing heard within the transport timeout")
 
 
 def plaintext(refusal: Rejection) -> bytes:

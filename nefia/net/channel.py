@@ -1,7 +1,8 @@
 """One connection: bytes fall into frames, frames are read in batches and written together.
 
 A frame is a length (4 bytes, big-endian, of what follows), a kind (1 byte) and a body. Whatever
-ends a connection, our own closing included, is a `Cut` with a sentence that says how; what a peer
+ends a connection, our own closing included, is a `Disconnected` with a sentence that says how;
+what a peer
 must not send is a `Malformed`. Both are the world's faults and are caught where the connection is
 owned; everything else that comes out of a connection's tasks is a bug of ours.
 """
@@ -17,8 +18,8 @@ from attrs import frozen
 from trio.abc import Stream
 
 from nefia.base.clock import NodeClock
-from nefia.base.streams import ShownCertificate, certificate_of, receive, send_now
-from nefia.state.wire import Malformed
+from nefia.base.streams import PeerCertificate, certificate_of, receive, send_now
+from nefia.state.codec import Malformed
 
 MAX_FRAME_BYTES = 8 * 1024 * 1024
 """Kind and body of one frame, at most."""
@@ -139,7 +140,7 @@ class FrameReader:
 # The connection.
 
 
-class Cut(Exception):
+class Disconnected(Exception):
     """The connection has ended."""
 
 
@@ -164,7 +165,7 @@ class Channel:
         self._writing = False
 
     @property
-    def certificate(self) -> ShownCertificate | None:
+    def certificate(self) -> PeerCertificate | None:
         """What the other side has shown, once anything has come from it."""
         return certificate_of(self._stream)
 
@@ -178,7 +179,7 @@ class Channel:
         self._reader.max_frame_bytes = max_frame_bytes
 
     async def receive(self) -> list[Frame]:
-        """Frames that have arrived; waits for the first. Raises `Cut` and `Malformed`."""
+        """Frames that have arrived; waits for the first. Raises `Disconnected` and `Malformed`."""
         frames = [await self.receive_one()]
         while (frame := self._reader.next()) is not None:
             frames.append(frame)
@@ -192,9 +193,9 @@ class Channel:
             try:
                 data = await receive(self._stream, RECEIVE_BYTES)
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                raise Cut(_why(error)) from error
+                raise Disconnected(_why(error)) from error
             if not data:
-                raise Cut("closed by the other side")
+                raise Disconnected("closed by the other side")
             self.heard_at = self._clock.now()
             self._reader.feed(data)
             self.on_data()
@@ -224,7 +225,7 @@ class Channel:
         return True
 
     async def write_loop(self) -> None:
-        """Send what is posted, all that has gathered at a time. Raises `Cut`."""
+        """Send what is posted, all that has gathered at a time. Raises `Disconnected`."""
         while True:
             await self._posted.wait()
             self._posted = trio.Event()
@@ -254,7 +255,7 @@ class Channel:
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            raise Cut(_why(error)) from error
+            raise Disconnected(_why(error)) from error
 
 
 def _why(error: Exception) -> str:
@@ -269,17 +270,17 @@ def _forget_tracebacks(error: BaseException | None) -> None:
         error = error.__cause__ or error.__context__
 
 
-async def run_until_cut(*parts: Callable[[], Awaitable[None]]) -> Cut | Malformed:
+async def run_until_cut(*parts: Callable[[], Awaitable[None]]) -> Disconnected | Malformed:
     """Run the tasks of one connection until the first is cut; cancel the others; return why.
 
     Tracebacks stay behind: they would keep what was heard last until Python looks for cycles.
     """
-    ends: list[Cut | Malformed] = []
+    ends: list[Disconnected | Malformed] = []
 
     async def run(part: Callable[[], Awaitable[None]]) -> None:
         try:
             await part()
-        except (Cut, Malformed) as end:
+        except (Disconnected, Malformed) as end:
             _forget_tracebacks(end)
             ends.append(end)
             nursery.cancel_scope.cancel()

@@ -30,9 +30,9 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.text import parse_node_id
-from nefia.raft.bounds import MAX_INDEX, MAX_NUMBER
 from nefia.raft.configuration import Member
-from nefia.state.wire import FEATURES, Codec, Malformed
+from nefia.raft.validation import MAX_INDEX, MAX_NUMBER
+from nefia.state.codec import FEATURES, Codec, Malformed
 
 PROTOCOL_VERSION = 2
 OLDEST_VERSION = 1

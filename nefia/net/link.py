@@ -12,13 +12,13 @@ from attrs import frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
-from nefia.net.channel import Channel, Cut, FrameKind, run_until_cut
-from nefia.net.dialling import PeerRefused, hello_to, probe, reach
+from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_cut
+from nefia.net.dialer import PeerRefused, hello_to, probe, reach
 from nefia.net.handshake import RAFT, LockedOut, OtherLineage, Welcome
-from nefia.net.surroundings import MeshSetting, PeerTarget
+from nefia.net.interfaces import MeshSetting, PeerTarget
 from nefia.net.trust import Trust
 from nefia.raft.messages import AppendEntries, Message
-from nefia.state.wire import MESSAGES, Malformed
+from nefia.state.codec import MESSAGES, Malformed
 
 FIRST_BACKOFF_SECONDS = 0.002
 """So short because a killed process's lanes end a little before its port refuses (measured).
@@ -88,7 +88,7 @@ class Link:
         self.target = target
         self.scope = trio.CancelScope()
         self.leaving = False
-        self.presence = Presence()
+        self.presence = LivenessDetector()
         self.welcome: Welcome | None = None
         """The latest on any lane."""
         self.announced = ""
@@ -218,7 +218,7 @@ class Link:
             events.peer_met(self.peer, welcome)
             self._have_tried()
 
-    def lane_down(self, end: Cut | Malformed) -> None:
+    def lane_down(self, end: Disconnected | Malformed) -> None:
         self._failed(str(end), "peer_disconnected")
         if not self.channels:
             self._since = self._setting.clock.now()
@@ -324,7 +324,7 @@ class _DialledLane:
 
     async def _until_renewal(self) -> None:
         await self.renewal.wait()
-        raise Cut("made anew, as certificates have changed")
+        raise Disconnected("made anew, as certificates have changed")
 
     async def _read(self, channel: Channel) -> None:
         """Nothing but signs of life comes back; reading is what notices the connection's end."""
@@ -345,10 +345,10 @@ class _DialledLane:
             await sleep(clock, period_seconds / TICKS_PER_PING)
             silent_seconds = clock.now() - channel.heard_at
             if silent_seconds > SILENT_PINGS * period_seconds:
-                raise Cut(f"nothing heard for {silent_seconds:.1f} s")
+                raise Disconnected(f"nothing heard for {silent_seconds:.1f} s")
 
 
-class Presence:
+class LivenessDetector:
     """Is a peer's process gone? Pure: the rule behind the crash fast path (SPEC 5).
 
     It is lost when every connection to and from it has ended without its goodbye, and either a dial

@@ -17,13 +17,13 @@ from trio.abc import Listener, Stream
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import PeerUnreachable
-from nefia.base.streams import Network, ShownCertificate, certificate_of
-from nefia.net import dialling
-from nefia.net.acceptor import Acceptor, Garbage
+from nefia.base.streams import Network, PeerCertificate, certificate_of
+from nefia.net import dialer
+from nefia.net.acceptor import Acceptor, BadFrameCounter
 from nefia.net.channel import FrameKind
 from nefia.net.handshake import LocalIdentity, Welcome
+from nefia.net.interfaces import MeshEvents, MeshSetting, PeerTarget
 from nefia.net.link import Lane, Link, PeerStatus
-from nefia.net.surroundings import MeshEvents, MeshSetting, PeerTarget
 from nefia.net.transfer import Read, send_snapshot
 from nefia.net.trust import Trust
 from nefia.raft.messages import Message
@@ -142,7 +142,7 @@ class Mesh:
         else:
             raise PeerUnreachable(f"no address of {peer} is known")
         turns = link.turns if link else trio.Semaphore(1)
-        return await dialling.ask(
+        return await dialer.ask(
             self._setting, peer, target, request, timeout_seconds, turns=turns, waits=waits
         )
 
@@ -151,11 +151,11 @@ class Mesh:
 
         Raises PeerUnreachable, OtherNode (also a wiped data directory), OtherCluster, NewerFormat.
         """
-        return await dialling.probe(self._setting, address, expected_id or "", timeout_seconds)
+        return await dialer.probe(self._setting, address, expected_id or "", timeout_seconds)
 
     async def look(self, address: str, expected_id: str, timeout_seconds: float) -> Welcome:
         """As `probe`, but of any cluster, and whatever data directory this node has."""
-        return await dialling.look(self._setting, address, expected_id, timeout_seconds)
+        return await dialer.look(self._setting, address, expected_id, timeout_seconds)
 
     async def renew(self) -> None:
         """Make all lanes anew, peer by peer, so that they rest on the present certificates.
@@ -197,7 +197,7 @@ class Mesh:
         link = self._links.get(peer)
         return link.welcome if link and link.channels else None
 
-    def shown_by(self, peer: str) -> ShownCertificate | None:
+    def shown_by(self, peer: str) -> PeerCertificate | None:
         """What `peer` has shown on the lanes to it, or what this node shows itself.
 
         None without TLS, or if no lane is up.
@@ -208,7 +208,7 @@ class Mesh:
         return link.channels[0].certificate if link and link.channels else None
 
     @property
-    def garbage(self) -> Garbage:
+    def garbage(self) -> BadFrameCounter:
         return self._acceptor.garbage
 
     def status(self) -> dict[str, PeerStatus]:

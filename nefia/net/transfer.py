@@ -17,11 +17,11 @@ from attrs import frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import BY_CODE, NefiaError, PeerUnreachable
-from nefia.net.channel import MAX_HELLO_BYTES, Channel, Cut, Frame, FrameKind
-from nefia.net.dialling import hello_to, reach
+from nefia.net.channel import MAX_HELLO_BYTES, Channel, Disconnected, Frame, FrameKind
+from nefia.net.dialer import hello_to, reach
 from nefia.net.handshake import SNAPSHOT, Rejection
-from nefia.net.surroundings import Inlet, MeshSetting, PeerTarget
-from nefia.state.wire import Codec, Malformed
+from nefia.net.interfaces import MeshSetting, PeerTarget, SnapshotSink
+from nefia.state.codec import Codec, Malformed
 
 BLOCK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * 1024 * 1024
@@ -43,7 +43,7 @@ _ANSWERS: Codec[_Progress | Rejection] = Codec({1: _Progress, 2: Rejection}, MAX
 
 
 class _End:
-    """Reading and writing frames within the transport timeout. Raises `Cut`."""
+    """Reading and writing frames within the transport timeout. Raises `Disconnected`."""
 
     def __init__(self, channel: Channel, setting: MeshSetting) -> None:
         self._channel = channel
@@ -54,7 +54,7 @@ class _End:
         with self._clock.deadline_scope(self._clock.now() + self._timeout_seconds) as scope:
             await self._channel.send(kind, body)
         if scope.cancelled_caught:
-            raise Cut(f"the other side has taken nothing for {self._timeout_seconds:g} s")
+            raise Disconnected(f"the other side has taken nothing for {self._timeout_seconds:g} s")
 
     async def hear(self, *, alive: bool = False) -> Frame:
         """The next frame but pongs; with `alive`, a pong says that it may take longer."""
@@ -67,7 +67,7 @@ class _End:
                 if alive:
                     deadline = self._clock.now() + self._timeout_seconds
             if scope.cancelled_caught:
-                raise Cut(f"the other side stands still for {self._timeout_seconds:g} s")
+                raise Disconnected(f"the other side stands still for {self._timeout_seconds:g} s")
 
 
 # The leader's side.
@@ -87,7 +87,7 @@ async def send_snapshot(
     channel, _ = await reach(setting, target.address, hello, deadline)
     try:
         await _send(_End(channel, setting), offer, total_bytes, read)
-    except (Cut, Malformed) as end:
+    except (Disconnected, Malformed) as end:
         raise PeerUnreachable(f"{peer} did not get the snapshot: {end}") from end
     finally:
         await channel.close()
@@ -101,7 +101,7 @@ async def _send(end: _End, offer: bytes, total_bytes: int, read: Read) -> None:
         while sent_bytes < min(total_bytes, progress.staged_bytes + WINDOW_BYTES):
             block = await read(sent_bytes, min(BLOCK_BYTES, total_bytes - sent_bytes))
             if not block:
-                raise Cut("the data end before they should")
+                raise Disconnected("the data end before they should")
             await end.say(FrameKind.DATA, block)
             sent_bytes += len(block)
         progress = await _progress(end, alive=progress.staged_bytes >= total_bytes)
@@ -121,9 +121,9 @@ async def _progress(end: _End, *, alive: bool) -> _Progress:
 
 
 async def receive_snapshot(
-    setting: MeshSetting, channel: Channel, accept: Callable[[bytes], Awaitable[Inlet]]
+    setting: MeshSetting, channel: Channel, accept: Callable[[bytes], Awaitable[SnapshotSink]]
 ) -> None:
-    """Hear one offer and take in its data. Raises `Cut` and `Malformed`."""
+    """Hear one offer and take in its data. Raises `Disconnected` and `Malformed`."""
     end = _End(channel, setting)
     offer = await end.hear()
     if offer.kind is not FrameKind.REQUEST:
@@ -148,7 +148,7 @@ async def _tell(end: _End, answer: _Progress | Rejection) -> None:
     await end.say(FrameKind.ANSWER, _ANSWERS.encode(answer))
 
 
-async def _finish(end: _End, inlet: Inlet, setting: MeshSetting) -> None:
+async def _finish(end: _End, inlet: SnapshotSink, setting: MeshSetting) -> None:
     """It may take long; the leader hears meanwhile that this node is alive."""
     failure: list[Exception] = []
 
@@ -157,7 +157,7 @@ async def _finish(end: _End, inlet: Inlet, setting: MeshSetting) -> None:
             while True:
                 await sleep(setting.clock, setting.ping_seconds)
                 await end.say(FrameKind.PONG)
-        except Cut as cut:
+        except Disconnected as cut:
             failure.append(cut)
             nursery.cancel_scope.cancel()
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from nefia.base.streams import ShownCertificate
+from nefia.base.streams import PeerCertificate
 from nefia.base.text import format_second
 from nefia.net.handshake import KeyRejection, Rejection
 from nefia.raft.configuration import KeyLock, NameLock
@@ -23,7 +23,7 @@ class Trust:
     names_only: bool = False
     name_locks: tuple[NameLock, ...] = ()
 
-    def refuse_key(self, shown: ShownCertificate | None) -> Rejection | None:
+    def refuse_key(self, shown: PeerCertificate | None) -> Rejection | None:
         """Why nothing is taken from whoever has this key, or None. None without TLS."""
         lock = next((lock for lock in self.locks if shown and lock.key == shown.key), None)
         if lock is None:
@@ -34,7 +34,7 @@ class Trust:
         )
         return KeyRejection("removed", message, lock.index, lock.term)
 
-    def refuse_name(self, node_id: str, shown: ShownCertificate | None) -> Rejection | None:
+    def refuse_name(self, node_id: str, shown: PeerCertificate | None) -> Rejection | None:
         """Why who calls itself `node_id` is not believed, or None."""
         if shown is None:
             return None
@@ -53,7 +53,7 @@ class Trust:
             return None  # it may be anyone's
         return Rejection("tls", why)
 
-    def _refuse_earlier(self, node_id: str, shown: ShownCertificate) -> Rejection | None:
+    def _refuse_earlier(self, node_id: str, shown: PeerCertificate) -> Rejection | None:
         """It may name other nodes too, and is good for those."""
         for lock in self.name_locks:
             if lock.node_id == node_id and shown.began_s < lock.began_s:
@@ -66,5 +66,5 @@ class Trust:
                 return KeyRejection("removed", message, lock.index, lock.term)
         return None
 
-    def refuse(self, node_id: str, shown: ShownCertificate | None) -> Rejection | None:
+    def refuse(self, node_id: str, shown: PeerCertificate | None) -> Rejection | None:
         return self.refuse_key(shown) or self.refuse_name(node_id, shown)

@@ -15,29 +15,23 @@ import trio
 from attrs import asdict
 
 import nefia
-from nefia.base.asking import now_asks
 from nefia.base.build import build_id
+from nefia.base.caller import now_asks
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Network
 from nefia.net.handshake import FIRST_RELEASE_FEATURES, LocalIdentity, View, Welcome, program_of
+from nefia.net.interfaces import Level, SnapshotSink
 from nefia.net.mesh import Mesh
-from nefia.net.surroundings import Inlet, Level
 from nefia.net.trust import Trust
-from nefia.node import report
-from nefia.node.caretaker import Caretaker
-from nefia.node.digests import Comparing
-from nefia.node.discovery import Neighbourhood
-from nefia.node.gaps import Gaps
-from nefia.node.installer import Installer
-from nefia.node.joining import Joining, join_own_cluster
-from nefia.node.leading import Chronicle, Housekeeping, LeaderServices
-from nefia.node.left_out import LeftOut
-from nefia.node.likeness import Likeness
-from nefia.node.lookout import Lookout
-from nefia.node.membership import Membership
-from nefia.node.mending import Mender
-from nefia.node.peers import (
+from nefia.node import status as report
+from nefia.node.claim_waiters import Waiters
+from nefia.node.cluster.bootstrap import Bootstrapper, join_own_cluster
+from nefia.node.cluster.discovery import PeerProber
+from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
+from nefia.node.cluster.member_reconciler import MemberReconciler
+from nefia.node.cluster.membership import Membership
+from nefia.node.cluster.peers import (
     AddressBook,
     WallClocks,
     forward,
@@ -45,30 +39,36 @@ from nefia.node.peers import (
     received_from,
     refusal_to,
 )
-from nefia.node.proofs import Proofs
-from nefia.node.proposals import Applier
-from nefia.node.replica import Replica
-from nefia.node.rivals import Rivals
-from nefia.node.roster import Readiness, Roster
+from nefia.node.cluster.split_brain import SplitBrainDetector
+from nefia.node.leader_tasks import EventRecorder, Housekeeping, LeaderServices
+from nefia.node.monitors.config_drift import DriftMonitor
+from nefia.node.monitors.health_events import HealthEvents
+from nefia.node.monitors.state_digest import DigestChecker
+from nefia.node.monitors.state_limit import StateLimiter
+from nefia.node.placement.fence_proofs import FenceProofs
+from nefia.node.placement.leader_placement import LeaderPlacement
+from nefia.node.placement.member_health import MemberHealth, Readiness
+from nefia.node.replication.log_repair import LogRepair
+from nefia.node.replication.proposals import Applier
+from nefia.node.replication.replica import Replica
+from nefia.node.replication.state_rebuild import StateRebuilder
 from nefia.node.settings import Settings
-from nefia.node.snapshot_repair import SnapshotRepair
-from nefia.node.snapshotter import SnapshotSender, Snapshotter
-from nefia.node.state_limit import StateLimiter
-from nefia.node.steward import Steward
-from nefia.node.waiters import Waiters
-from nefia.node.watching import Watching
-from nefia.raft.bounds import ProtocolViolation
+from nefia.node.snapshot.installer import Installer
+from nefia.node.snapshot.repair import SnapshotRepair
+from nefia.node.snapshot.snapshotter import SnapshotSender, Snapshotter
+from nefia.node.watchers import Watchers
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import ConfigurationChanged, Notice
+from nefia.raft.leader_preference import Fitness
 from nefia.raft.messages import Message
-from nefia.raft.preference import Fitness
+from nefia.raft.validation import ProtocolViolation
 from nefia.state.application import Host
-from nefia.state.cluster_clock import ClusterClock
+from nefia.state.cluster.clock import ClusterClock
+from nefia.state.codec import Malformed
 from nefia.state.machine import Machine
-from nefia.state.wire import Malformed
-from nefia.storage.restoring import restore
-from nefia.storage.store import LogStore
+from nefia.storage.interface import LogStore
+from nefia.storage.startup import restore
 
 RELAY_SECONDS = 1.0
 """How long a follower waits for the leader's view before it shows its own."""
@@ -157,7 +157,7 @@ class Node:
         self._clock = clock
         self._answer = answer
         self._wall_clocks = WallClocks()
-        self.likeness = Likeness(
+        self.likeness = DriftMonitor(
             clock,
             settings.alike,
             machine.machine_name,
@@ -180,29 +180,31 @@ class Node:
             lead=self._lead,
             on_configuration=self._configured,
         )
-        around = self.neighbourhood = Neighbourhood(settings.peers, self._identity, self._mesh.look)
-        self.joining = Joining(self.replica, store, clock, settings, around, _utc_ms)
-        self.rivals = Rivals(self.replica, clock, around, lambda: self.services)
-        self._left_out = LeftOut(raft, clock, around)
-        self.watching = Watching(self.replica)
+        around = self.neighbourhood = PeerProber(settings.peers, self._identity, self._mesh.look)
+        self.joining = Bootstrapper(self.replica, store, clock, settings, around, _utc_ms)
+        self.rivals = DuplicateClusterResolver(self.replica, clock, around, lambda: self.services)
+        self._left_out = SplitBrainDetector(raft, clock, around)
+        self.watching = Watchers(self.replica)
         self.waiters = Waiters(self.replica, clock)
         self.snapshotter = Snapshotter(
             self.replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
         )
-        self._gaps = Gaps(self.replica, store, clock, self._mesh.ask, self._mesh.status)
+        self._gaps = LogRepair(self.replica, store, clock, self._mesh.ask, self._mesh.status)
         self._repair = self._wire_snapshots()
-        self.proofs = Proofs(self.replica, clock)
-        self.chronicle = Chronicle(self.replica, clock, _utc_ms)
+        self.proofs = FenceProofs(self.replica, clock)
+        self.chronicle = EventRecorder(self.replica, clock, _utc_ms)
         self.membership = self._make_membership()
-        self._comparing = Comparing(self.chronicle, store.snapshots, self._mesh.ask)
+        self._comparing = DigestChecker(self.chronicle, store.snapshots, self._mesh.ask)
         own = Readiness(priority=settings.priority, may_lead=self.may_lead)
-        self.roster = Roster(self.replica, clock, self._mesh.ask, self._mesh.met, own)
-        self.steward = Steward(self.membership, self.roster)
-        self._caretaker = Caretaker(self.membership, settings.features, settings.dead_peer_cleanup)
+        self.roster = MemberHealth(self.replica, clock, self._mesh.ask, self._mesh.met, own)
+        self.steward = LeaderPlacement(self.membership, self.roster)
+        self._caretaker = MemberReconciler(
+            self.membership, settings.features, settings.dead_peer_cleanup
+        )
         self.limiter = StateLimiter(
             self.chronicle, self.roster, settings.state_limit, settings.memory
         )
-        self.lookout = Lookout(self._caretaker, self.roster, store)
+        self.lookout = HealthEvents(self._caretaker, self.roster, store)
         self.lookout.limit_troubles = self.limiter.troubles
         self.lookout.fullness = self.limiter.fullness
         self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
@@ -266,7 +268,7 @@ class Node:
             nursery.start_soon(self.likeness.run)
             nursery.start_soon(self.roster.run)
             nursery.start_soon(self.lookout.examine)
-            nursery.start_soon(Mender(self.replica, self._store, self.snapshotter).run)
+            nursery.start_soon(StateRebuilder(self.replica, self._store, self.snapshotter).run)
             nursery.start_soon(self.joining.look_around)
             if self._store.identity.lineage:
                 nursery.start_soon(self._left_out.run)
@@ -487,7 +489,7 @@ class Node:
         except ProtocolViolation as violation:
             raise Malformed(str(violation)) from violation
 
-    async def incoming(self, peer: str, offer: bytes) -> Inlet:
+    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
         return await self._installer.incoming(peer, offer)
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
@@ -496,13 +498,13 @@ class Node:
     async def answer(self, peer: str, request: bytes) -> bytes:
         if refusal := refusal_to(peer, self._raft.log.configuration):
             return refusal
-        if Comparing.is_question(request):
+        if DigestChecker.is_question(request):
             return await self._comparing.answer(peer, request)
-        if Gaps.is_question(request):
+        if LogRepair.is_question(request):
             return await self._gaps.answer(request)
         if SnapshotRepair.is_question(request):
             return self._repair.answer(peer, request)
-        if Roster.is_question(request):
+        if MemberHealth.is_question(request):
             return self.roster.answer(peer, request)
         return await self._answer(received_from(peer, request))
 

@@ -14,14 +14,14 @@ from attrs import field, frozen
 
 from nefia.base.memory import usable_bytes
 from nefia.config import Config, PeerConfig, RaftConfig
-from nefia.config.keys import values_of
-from nefia.config.programs import run_by
-from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import MAX_FILE_BYTES
-from nefia.raft.preference import DEFAULT_PRIORITY
+from nefia.config.schema.keys import values_of
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
+from nefia.config.validation.programs import run_by
+from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
+from nefia.state.codec import FEATURES
 from nefia.state.commands import DEFAULT_RETENTION, SetRetention
-from nefia.state.wire import FEATURES
 
 DIGEST_BYTES = 8
 MAX_LOG_BYTES = 64 * 1024 * 1024

@@ -24,7 +24,7 @@ class Member:
     node that answers under this id with another instance has lost its log (a wiped disk) and must
     not vote on what it no longer knows. `promote` says that this learner is to become a voter once
     it has caught up; every leader pursues it. `features` is the newest feature level that it
-    understood when it was last met (`nefia.state.wire`), 0 until then.
+    understood when it was last met (`nefia.state.codec`), 0 until then.
 
     `keys` are the fingerprints of those that it has shown in TLS, the newest last, and `named`
     whether its newest certificate names node ids (SPEC 7). The protocol looks at neither.
@@ -73,7 +73,7 @@ class Note:
 
     `kind` is one of those below, `node_id` whom it concerns, `reason` the operator's, and `time_ms`
     the cluster time at which the leader made it. `utc_ms` is instead of that in what is made
-    without a leader, by init and recover; 0 otherwise. `asked_by`: see `nefia.base.asking`.
+    without a leader, by init and recover; 0 otherwise. `asked_by`: see `nefia.base.caller`.
     """
 
     kind: str = ""

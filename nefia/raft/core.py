@@ -21,7 +21,7 @@ from typing import Any, assert_never
 from attrs import evolve
 
 from nefia.base.errors import NotLeader
-from nefia.raft import bounds
+from nefia.raft import validation as bounds
 from nefia.raft.configuration import Configuration
 from nefia.raft.durability import Durability
 from nefia.raft.effects import (
@@ -36,8 +36,8 @@ from nefia.raft.effects import (
 from nefia.raft.election import Election
 from nefia.raft.entries import NOTHING, Entry, HardState, Payload, SnapshotMeta
 from nefia.raft.follower import Follower
-from nefia.raft.healing import SelfHealing
 from nefia.raft.leader import Leader
+from nefia.raft.leader_preference import FitnessOf
 from nefia.raft.log import Log
 from nefia.raft.messages import (
     AppendEntries,
@@ -52,8 +52,8 @@ from nefia.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from nefia.raft.preference import FitnessOf
-from nefia.raft.standing import Standing
+from nefia.raft.removal import RemovalTracker
+from nefia.raft.repair import SelfRepair
 from nefia.raft.timing import Options
 
 BOOTSTRAP_ENTRY_TERM = 1
@@ -119,8 +119,8 @@ class Raft:
         self.halted = False
         self.effects = Effects()
         self._fetching = False
-        self.standing = Standing(self)
-        self.healing = SelfHealing(self, random, lacks_snapshot=lacks_snapshot)
+        self.standing = RemovalTracker(self)
+        self.healing = SelfRepair(self, random, lacks_snapshot=lacks_snapshot)
         self.election = Election(self, random)
         self._follower = Follower(self)
         self.healing.persisted()
@@ -163,7 +163,7 @@ class Raft:
 
     @property
     def removed(self) -> bool:
-        """Whether it was a member of its cluster, as far as it knows (`raft.standing`)."""
+        """Whether it was a member of its cluster, as far as it knows (`raft.removal`)."""
         return self.standing.removed_by > 0
 
     @property

@@ -129,7 +129,7 @@ class Removed:
 
 @frozen
 class LogDamaged:
-    """A member, as its leader hears, has lost something of its log and heals (`raft.healing`)."""
+    """A member, as its leader hears, has lost something of its log and heals (`raft.repair`)."""
 
     node_id: str
 

@@ -14,8 +14,8 @@ from attrs import define, evolve, field
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
+from nefia.raft.leader_preference import best_first, leaves_the_field
 from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
-from nefia.raft.preference import best_first, leaves_the_field
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
     ELECTION_SPREAD,

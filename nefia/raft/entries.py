@@ -33,7 +33,7 @@ class Entry:
 
 @frozen
 class Healing:
-    """What a node has to know until it has healed from a damage of its log (`raft.healing`).
+    """What a node has to know until it has healed from a damage of its log (`raft.repair`).
 
     `generation` is random and tells this damage from others. `term` and `index` are those of the
     last entry that the log had; both are 0 if that is forgotten.

@@ -23,7 +23,7 @@ from nefia.raft.effects import (
     TransferEnded,
 )
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
-from nefia.raft.healing import Healer
+from nefia.raft.leader_preference import rank
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -31,9 +31,9 @@ from nefia.raft.messages import (
     InstallSnapshotReply,
     TimeoutNow,
 )
-from nefia.raft.preference import rank
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value
+from nefia.raft.repair import RepairCoordinator
 from nefia.raft.timing import Rounds
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ class Leader:
         """When the tenures of all earlier leaders are over (`raft.timing`)."""
         self.rounds = Rounds()
         self.progress: dict[str, Progress] = {}
-        self.healer = Healer(self)
+        self.healer = RepairCoordinator(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
         self._transfer: _Transfer | None = None
@@ -522,7 +522,8 @@ class Leader:
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
 
     def _best_follower(self) -> str | None:
-        """The best leader (`raft.preference`) of the voters heard lately that can win at once."""
+        """The best leader (`raft.leader_preference`) of the voters heard lately that can win at
+        once."""
         since = self.raft.now - self.raft.options.heartbeat_timeout
         matched = {
             node_id: progress.match_index

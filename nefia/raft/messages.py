@@ -124,7 +124,7 @@ class InstallSnapshotReply(_Message):
 
 @frozen(kw_only=True)
 class HealingReply(AppendReply):
-    """In place of the two replies above, from a node that heals (`raft.healing`).
+    """In place of the two replies above, from a node that heals (`raft.repair`).
 
     `generation` tells of which damage, and `forgotten` that this answer counts for nothing.
     """

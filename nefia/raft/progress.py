@@ -27,7 +27,7 @@ class Mode(Enum):
 
 @define
 class Progress:
-    """`match_index` never decreases, unless the follower's log was damaged (`raft.healing`);
+    """`match_index` never decreases, unless the follower's log was damaged (`raft.repair`);
     `next_index` is always above it.
 
     `acked_round`: the newest round that the follower has answered. `heard_at`: when it last

@@ -16,7 +16,7 @@ from attrs import field, frozen
 
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.services.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
+from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 
 
 class ServiceState(Enum):
@@ -150,7 +150,7 @@ class Guard(Protocol):
     """Called with each newly acknowledged lease end."""
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
-        """A tenure begins; returns the guard's pledge for it (`nefia.base.pledge`).
+        """A tenure begins; returns the guard's pledge for it (`nefia.base.commitment`).
 
         Raises GuardLost if it is not there, still cleans up, or has ended that term already.
         """

@@ -46,7 +46,7 @@ class Supervised:
     failures: int = 0
     check_said: str = ""
     is_wanted: bool = True
-    """Whether no operator has stopped it (`state.duty`)."""
+    """Whether no operator has stopped it (`state.cluster.placement`)."""
     restart: trio.Event = field(factory=trio.Event)
     """Set by an operator who wants it restarted, stopped, or started without further waiting."""
     lets_pass: trio.Event = field(factory=trio.Event)

@@ -24,7 +24,7 @@ from nefia.state.records import (
     TaskState,
     TunnelPeer,
 )
-from nefia.state.tunnels import clash_among
+from nefia.state.tunnels.peers import clash_among
 
 
 class Consistency:

@@ -30,7 +30,7 @@ the claim and the ack, so a full queue can be drained even if every request has 
 INDEXED_BYTES = 768
 """The index entries for a key, or for a priority other than 0. It is part of a task's content."""
 SHELF_BYTES = 6 * 1024
-"""The index of one queue, one host, or one pair of both (`task_index.Shelf`)."""
+"""The index of one queue, one host, or one pair of both (`task_index.QueueIndex`)."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
 NETWORK_BYTES = 3 * 1024

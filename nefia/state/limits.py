@@ -59,7 +59,8 @@ MAX_COUNTED = 2**63 - 1
 MAX_RESTORED = 2**53 - 1
 """Counters of a state that is restored: they go on from there."""
 MAX_TIME_MS = 110 * 365 * DAY_MS
-"""Any time in a record: what ends a year after the last time that a leader may say (`raft.bounds`),
+"""Any time in a record: what ends a year after the last time that a leader may say
+(`raft.validation`),
 with ten years for a session. All of them have to be dates."""
 MAX_RESTORED_MS = 50 * 365 * DAY_MS
 """Cluster time of a state that is restored; it goes on from there."""

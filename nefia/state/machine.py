@@ -23,13 +23,16 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
-from nefia.state.budget import Budget
+from nefia.state.cluster.history import History
+from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
+from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.format3 import Format3Change
-from nefia.state.history import History
 from nefia.state.limits import task_number
-from nefia.state.queue import Queue, shared
+from nefia.state.memory_limit import Budget
+from nefia.state.queue.index import turn_ms
+from nefia.state.queue.tasks import Queue, shared
 from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
@@ -55,13 +58,10 @@ from nefia.state.records import (
     session_happening,
     task_happening,
 )
-from nefia.state.replacing import Part, Replacement
-from nefia.state.requests import Requests, with_texts, without_texts
+from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
-from nefia.state.succession import Succession
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, sum_of
-from nefia.state.task_index import turn_ms
-from nefia.state.tunnels import Tunnels, clash_among
+from nefia.state.tunnels.peers import Tunnels, clash_among
 
 T = TypeVar("T")
 
@@ -105,11 +105,11 @@ class Machine:
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(sessions)
         self._queue = Queue(tasks, counters)
-        self._requests = Requests(requests, self._queue.table.get)
+        self._requests = RequestCache(requests, self._queue.table.get)
         self._history = History(events)
-        self.succession = Succession(counters, memories)
+        self.succession = ServiceLease(counters, memories)
         self.tunnels = Tunnels(peers)
-        self._replacement: Replacement | None = None
+        self._replacement: PendingRestore | None = None
         self.replaced = 0
         """How often another state was put in place of this one, unseen by those who watch."""
         self._connect(limit)
@@ -128,7 +128,7 @@ class Machine:
         A machine is part of reference cycles, and the daemon's collector ignores old objects.
         """
         self._sessions, self._queue = Sessions(()), Queue((), BEFORE_THE_FIRST_ENTRY)
-        self._requests, self._replacement = Requests(()), None
+        self._requests, self._replacement = RequestCache(()), None
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
@@ -301,7 +301,7 @@ class Machine:
             command.check()
         except InvalidArgument as error:
             return Refusal(error.code, error.message)
-        self._replacement = Replacement(command, now)
+        self._replacement = PendingRestore(command, now)
         return TimeOutcome()
 
     def _restore_part(self, command: Part, now: int) -> Outcome:
@@ -339,7 +339,7 @@ class Machine:
         new.queue.retention_ms = old.retention_ms
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
-        self._sessions, self._queue, self._requests = new.sessions, new.queue, Requests(())
+        self._sessions, self._queue, self._requests = new.sessions, new.queue, RequestCache(())
         self._connect(self.budget.limit)
         self.budget.excuse_excess()
         self.replaced += 1

@@ -2,7 +2,7 @@
 
 These records are what a snapshot holds and what the digest stands for; everything else that the
 state machine keeps is derived from them. Fields may only be added at the end and with a default
-(see `nefia.state.wire`). All times are milliseconds of cluster time; 0 where there is no time yet.
+(see `nefia.state.codec`). All times are milliseconds of cluster time; 0 where there is no time yet.
 
 `check` of a record raises InvalidArgument or TooLarge for what no change of the state can make:
 it is asked wherever one comes in. How records go together is the business of `consistency`.
@@ -19,8 +19,9 @@ from msgspec import Struct
 from msgspec.structs import force_setattr, replace
 
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
-from nefia.state import limits, tunnel_terms
+from nefia.state import limits
 from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS, between, in_order
+from nefia.state.tunnels import validation as tunnel_terms
 
 RECORD_OVERHEAD_BYTES = 2048
 """What a record counts besides its free text where memory is bounded: names, ids, indexes."""

@@ -20,15 +20,16 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
-from nefia.storage import files, log_files
-from nefia.storage.direct_writer import DirectWriter
+from nefia.storage import files
 from nefia.storage.format3.migration import migrate_if_needed
+from nefia.storage.interface import LOW_BYTES, Ended, Identity, Room, Stored
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock
-from nefia.storage.log_files import MAX_QUICK_BYTES, Addition, LogFiles
-from nefia.storage.snapshot_files import SNAPSHOTS_DIRECTORY, FileSnapshots
-from nefia.storage.state_files import IDENTITY_FILE
-from nefia.storage.store import LOW_BYTES, Ended, Identity, Room, Stored
+from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY, FileSnapshots
+from nefia.storage.wal import log_files
+from nefia.storage.wal.direct_writer import DirectWriter
+from nefia.storage.wal.log_files import MAX_QUICK_BYTES, Addition, LogFiles
+from nefia.storage.wal.stable_store import IDENTITY_FILE
 
 INSTANCE_ID_BYTES = 8
 CLOSE_TIMEOUT_SECONDS = 5.0

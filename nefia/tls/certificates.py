@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from attrs import field, frozen
 
-from nefia.base.streams import ShownCertificate
+from nefia.base.streams import PeerCertificate
 from nefia.base.text import parse_node_id, printable
 from nefia.tls.openssl import ExtendedKeyUsageOID, ec, hashes, serialization, x509
 
@@ -69,8 +69,8 @@ class Description:
     key_fingerprint: str
 
     @property
-    def shown(self) -> ShownCertificate:
-        return ShownCertificate(
+    def shown(self) -> PeerCertificate:
+        return PeerCertificate(
             self.node_ids, self.key_fingerprint, int(self.not_before.timestamp())
         )
 

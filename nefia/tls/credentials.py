@@ -19,7 +19,7 @@ from attrs import field, frozen
 
 from nefia.base.errors import TLSFailed
 from nefia.base.system import why_not_secret
-from nefia.config.schema import ClusterConfig
+from nefia.config.schema.top_level import ClusterConfig
 from nefia.tls.certificates import (
     CLOCKS_DIFFER,
     Description,

@@ -23,7 +23,7 @@ from attrs import define, frozen
 from trio.abc import Listener, Stream
 
 from nefia.base.errors import TLSFailed
-from nefia.base.streams import Network, ShownCertificate, tls_failure
+from nefia.base.streams import Network, PeerCertificate, tls_failure
 from nefia.tls.certificates import (
     CLOCKS_DIFFER,
     Description,
@@ -83,7 +83,7 @@ class TlsNetwork:
         self._streams: WeakSet[TlsStream] = WeakSet()
 
     @property
-    def certificate(self) -> ShownCertificate:
+    def certificate(self) -> PeerCertificate:
         """Our own."""
         return self._setup.credentials.path[0].shown
 
@@ -163,7 +163,7 @@ class TlsStream(Stream):
         )
 
     @property
-    def certificate(self) -> ShownCertificate:
+    def certificate(self) -> PeerCertificate:
         """The other side's."""
         certificate = self._tls.verdict.certificate
         assert certificate is not None, "asked before the handshake"

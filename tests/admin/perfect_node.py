@@ -11,12 +11,12 @@ from typing import Any, cast
 import msgspec
 import trio
 
-from nefia.admin.actions import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
 from nefia.admin.protocol import AdminRequest, Result, encode_answer, parse_request
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
-from nefia.node.leading import LeaderServices
-from nefia.node.watching import Watcher
+from nefia.node.leader_tasks import LeaderServices
+from nefia.node.watchers import Watcher
 from nefia.state.commands import Change, Command, validate
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome

@@ -10,9 +10,10 @@ import trio
 import trio.testing
 from msgspec.structs import replace
 
-from nefia.admin import actions, views
+from nefia.admin import views
+from nefia.admin.actions import dispatcher as actions
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import json_bytes
-from nefia.admin.table import ACTIONS
 from nefia.admin.views import Views
 from nefia.base.errors import (
     Conflict,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from nefia.admin import queue_table
+from nefia.admin.actions import queue_table
 from nefia.admin.parameters import MAX_CONTAINERS
 from nefia.admin.protocol import BadLine, parse_request
 from nefia.base.errors import NefiaError

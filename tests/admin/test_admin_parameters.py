@@ -11,11 +11,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nefia.admin import protocol
+from nefia.admin.actions.action import Action
+from nefia.admin.actions.queue_table import TASK
+from nefia.admin.actions.table import ACTIONS, TOPICS
 from nefia.admin.parameters import MAX_NESTING, Default, Parameter
 from nefia.admin.protocol import AdminRequest, BadLine, parse_carefully, parse_request
-from nefia.admin.queue_table import TASK
-from nefia.admin.rows import Action
-from nefia.admin.table import ACTIONS, TOPICS
 from nefia.state.records import TaskState
 
 VALUES = (

@@ -11,6 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.admin import MAX_LINE_BYTES, READING_ACTIONS
+from nefia.admin.actions.action import Access
+from nefia.admin.actions.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import MAX_NESTING, json_bytes
 from nefia.admin.protocol import (
     AdminRequest,
@@ -21,9 +24,6 @@ from nefia.admin.protocol import (
     encode_error,
     parse_request,
 )
-from nefia.admin.queue_table import MAX_CLAIM_WAIT_MS
-from nefia.admin.rows import Access
-from nefia.admin.table import ACTIONS
 from nefia.admin.views import PushedView, Views
 from nefia.base.errors import Internal, NotLeader
 from nefia.state.commands import AckTask, FailTask, NewTask, PushTasks

@@ -12,11 +12,11 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from nefia.admin.actions import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
+from nefia.admin.actions.requeue import TRIES, ClaimRequeuer
 from nefia.admin.protocol import AdminRequest, Reply, parse_request
-from nefia.admin.returning import TRIES, Returns
 from nefia.admin.server import serve_admin
-from nefia.base.turns import Allowance
+from nefia.base.fairness import YieldBudget
 from nefia.node import node as node_module
 from tests.admin.perfect_node import Node
 from tests.waiting import eventually
@@ -110,7 +110,7 @@ async def test_all_that_is_claimed_for_a_client_that_awaits_its_end_is_known(
     client = await shop.client(nursery, tmp_path / "s")
     await client.send_all(claims)
     await wait_all_tasks_blocked(0.01)
-    monkeypatch.setattr(Allowance, "spend", tasks_come_meanwhile)
+    monkeypatch.setattr(YieldBudget, "spend", tasks_come_meanwhile)
     await client.aclose()
     await wait_all_tasks_blocked(0.05)
     assert sorted(shop.unread) == sorted(shop.asked) != []
@@ -125,7 +125,7 @@ async def test_it_is_given_back_as_soon_as_there_is_a_leader(
         asked.append(json.loads(line))
         return json.dumps({"ok": len(asked) == TRIES - 1}).encode()
 
-    returns = Returns(answer)
+    returns = ClaimRequeuer(answer)
     nursery.start_soon(returns.run)
     returns.add("r")
     await trio.sleep(60)

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from nefia.admin import server
-from nefia.admin.actions import LOOKS_A_ROUND, READS_A_ROUND, Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import LOOKS_A_ROUND, READS_A_ROUND, Actions, SessionLifetimes
 from nefia.admin.protocol import AdminRequest, Handler, Reply, parse_request
 from nefia.admin.server import MAX_WAITING_PER_CONNECTION, WAITS_A_ROUND, serve_connection
 from nefia.state.limits import MAX_PAGE_QUEUES

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from nefia.base.clock import MAX_NEWS, NEWS_SECONDS, News, TrioNodeClock
+from nefia.base.clock import MAX_NEWS, NEWS_SECONDS, LogThrottle, TrioNodeClock
 from nefia.base.errors import Conflict, NotFound, first_of, unwrapped
 from nefia.base.system import notify_manager, why_not_secret
 
@@ -32,7 +32,7 @@ def test_what_is_no_group_is_its_own_first() -> None:
 
 
 async def test_the_same_is_news_once_in_a_while(autojump_clock: MockClock) -> None:
-    news = News(TrioNodeClock())
+    news = LogThrottle(TrioNodeClock())
     assert [news.worth_telling("it") for _ in range(2)] == [True, False]
     assert sum(news.worth_telling(f"number {n}") for n in range(2 * MAX_NEWS)) == MAX_NEWS - 1
     await trio.sleep(NEWS_SECONDS)

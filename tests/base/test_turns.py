@@ -6,14 +6,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from nefia.base.turns import Allowance
+from nefia.base.fairness import YieldBudget
 
 
 @pytest.mark.parametrize(("turn_seconds", "all_seconds"), [(0.01, 0.03), (0.1, 0.5)])
 async def test_a_long_turn_is_followed_by_a_rest(
     autojump_clock: MockClock, turn_seconds: float, all_seconds: float
 ) -> None:
-    allowance = Allowance(1)
+    allowance = YieldBudget(1)
 
     async def work() -> None:
         await allowance.spend(2)

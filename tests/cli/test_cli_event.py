@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from nefia.config.reactor import ReactorConfig
+from nefia.config.schema.reactor import ReactorConfig
 from nefia.state.records import Task
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.processes import free_ports

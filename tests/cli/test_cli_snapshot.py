@@ -12,9 +12,9 @@ from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import ChangeInProgress, NefiaError, NoLeader, OutcomeUnknown
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
-from nefia.state.replacing import decode_step
-from nefia.storage.snapshot_files import SnapshotDirectory
-from nefia.storage.snapshot_format import Encoder, Sealer, SnapshotInfo
+from nefia.state.restore import decode_step
+from nefia.storage.snapshot.file_store import SnapshotDirectory
+from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, ask, run
 from tests.storage.snapshots_made import described, state

@@ -18,7 +18,7 @@ from nefia.base.errors import (
 )
 from nefia.cli import tunnel_init
 from nefia.config import load
-from nefia.config.wg_quick import read_hub
+from nefia.config.tunnel.wg_quick import read_hub
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.end_to_end.documents import blocks

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from nefia.cli.drill.judging import Acknowledged, Evidence, Holdings, TermLeader, judge, longest_gap
+from nefia.cli.drill.verdict import Acknowledged, Evidence, Holdings, TermLeader, judge, longest_gap
 
 ACKNOWLEDGED = tuple(
     Acknowledged(number, at) for number, at in enumerate((1.00, 1.02, 1.04, 1.30, 1.32))

@@ -16,7 +16,8 @@ from nefia import config
 from nefia.base.errors import EXIT_USAGE, InvalidConfiguration, Permission
 from nefia.base.text import parse_address
 from nefia.config import ClusterConfig, Config, PeerConfig, RaftConfig
-from nefia.config.reactor import (
+from nefia.config.parsing.reader import MAX_CONFIG_BYTES, MAX_DEPTH, MAX_MISTAKES_SHOWN
+from nefia.config.schema.reactor import (
     AlertConfig,
     Condition,
     EnqueueConfig,
@@ -27,7 +28,6 @@ from nefia.config.reactor import (
     Template,
     websocket_url,
 )
-from nefia.config.reader import MAX_CONFIG_BYTES, MAX_DEPTH, MAX_MISTAKES_SHOWN
 from tests import ROOT
 from tools import configuration
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.config.keys import differing
-from nefia.config.programs import lacking
-from nefia.config.schema import MAX_SERVICES
-from nefia.node.roster import Readiness
+from nefia.config.schema.keys import differing
+from nefia.config.schema.top_level import MAX_SERVICES
+from nefia.config.validation.programs import lacking
+from nefia.guard.kinds.factory import from_section, to_section
+from nefia.node.placement.member_health import Readiness
 from nefia.node.settings import alike
-from nefia.services.guard.kinds import from_section, to_section
-from nefia.state.duty import Duty
+from nefia.state.cluster.placement import PlacementState
 from tests.config.test_config_checks import Place
 
 ROUTE = {"to": "default", "via": "192.0.2.1"}
@@ -89,7 +89,7 @@ def test_the_names_of_128_services_can_be_told_and_remembered() -> None:
             return remembered.get(service, {})
 
     for services in (Readiness(services=names).services, names[:2]):
-        for command in Duty.of(Succession()).recording(services):
+        for command in PlacementState.of(Succession()).recording(services):
             command.check()
             remembered.setdefault(command.service, {})[command.key] = command.value
-        assert Duty.of(Succession()).services == services
+        assert PlacementState.of(Succession()).services == services

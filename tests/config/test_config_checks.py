@@ -13,9 +13,17 @@ import pytest
 
 from nefia import config
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import Config, checks
-from nefia.config.programs import lacking
-from nefia.config.wg_quick import MAX_FILE_BYTES, MAX_PEERS, Hub, HubPeer, parse_hub, read_hub
+from nefia.config import Config
+from nefia.config.tunnel.wg_quick import (
+    MAX_FILE_BYTES,
+    MAX_PEERS,
+    Hub,
+    HubPeer,
+    parse_hub,
+    read_hub,
+)
+from nefia.config.validation import checks
+from nefia.config.validation.programs import lacking
 
 SECRET = "k" * 43 + "="
 TUNNEL = """\

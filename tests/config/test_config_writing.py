@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nefia.config.writing import shared_part, with_cluster
+from nefia.config.parsing.writer import shared_part, with_cluster
 
 WRITTEN = """\
 # the hub

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.ownership import deciding, why_others_decide
-from nefia.config.programs import lacking
-from nefia.config.schema import ClusterConfig, Config
-from nefia.config.services import HookConfig, WireguardConfig
+from nefia.config.schema.services import HookConfig, WireguardConfig
+from nefia.config.schema.top_level import ClusterConfig, Config
+from nefia.config.validation.ownership import deciding, why_others_decide
+from nefia.config.validation.programs import lacking
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to another user")
 

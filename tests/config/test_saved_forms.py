@@ -10,10 +10,10 @@ import pytest
 from nefia.admin import MAX_LINE_BYTES
 from nefia.base.errors import InvalidConfiguration, TLSFailed
 from nefia.config import load
-from nefia.config.reactor import ReactorConfig
-from nefia.config.reactor_files import read_tokens, server_context
-from nefia.config.reader import yaml_text
-from nefia.config.writing import shared_part
+from nefia.config.parsing.reactor_files import read_tokens, server_context
+from nefia.config.parsing.reader import yaml_text
+from nefia.config.parsing.writer import shared_part
+from nefia.config.schema.reactor import ReactorConfig
 from nefia.tls.credentials import load_credentials
 from nefia.tls.openssl import serialization
 from tests.cli.conftest import environment as environment

@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nefia.base.text import PEER_NAME
-from nefia.config import programs
-from nefia.config.peer_names import as_name
-from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import MAX_FILE_BYTES, MAX_LINES, parse_hub, read_hub
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.peer_names import as_name
+from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES, MAX_LINES, parse_hub, read_hub
+from nefia.config.validation import programs
 
 KEY = "k" * 43 + "="
 OWN = f"# Server\n[Interface]\nPrivateKey = {KEY}\nAddress = 10.6.0.1/24\nListenPort = 51820\n"

@@ -25,10 +25,10 @@ from nefia.base.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
+from nefia.guard.linux.syscalls import KillTimer
 from nefia.raft.effects import Write
-from nefia.services.guard.kernel import KillTimer
 from nefia.storage.file_store import FileStore
-from nefia.storage.store import Ended
+from nefia.storage.interface import Ended
 from tests import ROOT
 from tests.processes import free_ports
 from tests.state.words import Words
@@ -162,7 +162,7 @@ def test_a_node_that_nobody_can_succeed_may_stand_still(
         def set(self, when: float) -> None:
             set_to.add(when)
 
-    monkeypatch.setattr("nefia.services.program.KillTimer", Timer)
+    monkeypatch.setattr("nefia.services.embedded.KillTimer", Timer)
 
     async def main() -> None:
         async with nefia.open_node(config_of(place), machine=Words, serve=service):

@@ -29,8 +29,8 @@ from nefia.base.errors import (
 from nefia.base.text import parse_address
 from nefia.cli.invite import Line, ask
 from nefia.config import load
-from nefia.daemon import inviting
-from nefia.daemon.inviting import Inviter
+from nefia.daemon import invitations
+from nefia.daemon.invitations import Inviter
 from nefia.node.node import Node
 from nefia.raft.configuration import Configuration, Member, NameLock
 from nefia.tls.certificates import describe, in_pem
@@ -101,7 +101,7 @@ class Place:
 
 @pytest.fixture
 async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
-    from nefia.cli.founding import certify
+    from nefia.cli.bootstrap import certify
 
     certify(tmp_path, "node-1")
     [port] = free_ports(1)
@@ -142,7 +142,7 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(place: Place) -
     await eventually(lambda: "node-2" in place.member.members)
     await eventually(lambda: not place.inviter._address)
     assert refuses(address), "the port is open only while an invitation is"
-    stored = place.directory / inviting.FILE_NAME
+    stored = place.directory / invitations.FILE_NAME
     assert json.loads(stored.read_text()) == []
     assert stored.stat().st_mode & 0o777 == 0o600
 
@@ -301,7 +301,7 @@ class Middle:
 async def test_nobody_in_the_middle_gets_in_or_is_believed(
     place: Place, nursery: trio.Nursery, answers_itself: bool
 ) -> None:
-    from nefia.cli.founding import certify
+    from nefia.cli.bootstrap import certify
 
     address, token = await place.invite()
     stolen = place.directory / "stolen"
@@ -340,7 +340,7 @@ async def test_an_error_that_is_none_is_no_answer(place: Place, nursery: trio.Nu
 
 
 async def test_garbage_costs_nobody_anything(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inviting, "EXCHANGE_SECONDS", 1.0)
+    monkeypatch.setattr(invitations, "EXCHANGE_SECONDS", 1.0)
     address, token = await place.invite()
     silent = [socket.create_connection(parse_address(address)) for _ in range(80)]
     with socket.create_connection(parse_address(address)) as plain:
@@ -392,5 +392,5 @@ async def test_a_disk_that_takes_nothing_costs_nobody_anything(
     def refuse(*_: object) -> None:
         raise Permission("no room left")
 
-    monkeypatch.setattr(inviting, "write_file", refuse)
+    monkeypatch.setattr(invitations, "write_file", refuse)
     assert (await join(*await place.invite()))["node_id"] == "node-2"

@@ -52,7 +52,7 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
         "hypercorn",
         "mcp",
         "nefia.cli.root",
-        "nefia.services.guard.loop",
+        "nefia.guard.loop",
         "nefia.daemon.http",
         "nefia.services.reactor",
         "prometheus_client",

@@ -20,8 +20,8 @@ from pathlib import Path
 import trio
 
 import nefia
-from nefia.services import program
-from nefia.services.guard.kernel import KillTimer
+from nefia.guard.linux.syscalls import KillTimer
+from nefia.services import embedded
 from tests import ROOT
 
 COUNTER = ROOT / "fixtures" / "embedding" / "counter.py"
@@ -45,7 +45,7 @@ async def main(path: str, lock: str) -> None:
         def set(self, when: float) -> None:
             super().set(math.inf if Path(f"{lock}.untimed").exists() else when)
 
-    vars(program)["KillTimer"] = Timer
+    vars(embedded)["KillTimer"] = Timer
 
     async def serve(node: nefia.EmbeddedNode[nefia.StateMachine], tenure: nefia.Tenure) -> None:
         fd = os.open(lock, os.O_RDWR | os.O_CREAT, LOCK_MODE)

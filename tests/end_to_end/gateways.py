@@ -19,7 +19,13 @@ from ipaddress import ip_interface
 from pathlib import Path
 from typing import Any
 
-from nefia.services.conntrackd import CONFIGURATION, DIRECTORY, LOCK, SyncLink, configuration
+from nefia.services.conntrack.conntrackd import (
+    CONFIGURATION,
+    DIRECTORY,
+    LOCK,
+    SyncLink,
+    configuration,
+)
 from tests.end_to_end.cluster import Cluster, Daemon
 from tests.end_to_end.traffic import Traffic
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, new_pair, write_tunnel

@@ -18,7 +18,7 @@ from nefia.net.channel import MAX_FRAME_BYTES, FrameKind, header
 from nefia.net.handshake import ASK, RAFT, Hello, encode
 from nefia.raft.messages import AppendEntries, Message
 from nefia.raft.timing import EPOCH_SHIFT
-from nefia.state.wire import MESSAGES
+from nefia.state.codec import MESSAGES
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib, open_files
 from tests.waiting import until

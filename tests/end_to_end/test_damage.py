@@ -8,9 +8,9 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from nefia.storage.log_files import DIRECTORY
-from nefia.storage.pieces import BLOCK_BYTES
-from nefia.storage.state_files import IDENTITY_FILE, NAMES
+from nefia.storage.wal.format import BLOCK_BYTES
+from nefia.storage.wal.log_files import DIRECTORY
+from nefia.storage.wal.stable_store import IDENTITY_FILE, NAMES
 from tests.end_to_end.cluster import Daemon, all_tasks, new_cluster
 
 

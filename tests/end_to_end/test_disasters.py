@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end import disasters
+from tests.trials import disasters
 
 
 @pytest.mark.parametrize("disaster", ["damage", "kill"])

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import NefiaError
-from nefia.storage.direct_writer import DirectWriter, open_file
+from nefia.storage.wal.direct_writer import DirectWriter, open_file
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, all_tasks, new_cluster
-from tests.end_to_end.takeover import next_change
+from tests.trials.failover_time import next_change
 from tests.waiting import until
 
 FILE_SYSTEM_MIB = 40

@@ -57,7 +57,7 @@ NOT_RUN = {
     ".venv/bin/nox": "takes minutes or hours",
     ".venv/bin/python -m tests.": "takes minutes or hours",
     ".ci/run": "this is part of it",
-    "apt-get install": "tests/end_to_end/machines.py does, on machines of its own",
+    "apt-get install": "tests/trials/machines.py does, on machines of its own",
     "systemctl enable": "the same",
     "cp packaging/": "would change this machine",
     "PIPX_BIN_DIR=": "the same",

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from tests.end_to_end.fitness_trials import KINDS, Scene, attempt, kill_others
 from tests.hosts import TOOLS, needs
+from tests.trials.eligibility import KINDS, Scene, attempt, kill_others
 
 TURNS = {
     "clients": KINDS["clients"],

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.services.conntrackd import PORT, TABLE
+from nefia.services.conntrack.conntrackd import PORT, TABLE
 from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.gateways import CONNTRACKD, NefiaGateways, needs_conntrackd, signal_all
 from tests.end_to_end.traffic import socket_on

@@ -15,8 +15,8 @@ import pytest
 
 from nefia.cli.processes import cpu_seconds
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
-from tests.end_to_end.reactor_load import with_reactors
 from tests.processes import memory_kib, open_files
+from tests.trials.reactor_load import with_reactors
 from tests.waiting import until
 
 WAITING = 40

@@ -14,11 +14,11 @@ import pytest
 
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT
-from tests.end_to_end.handover_mutants import MUTANTS, Mutant
-from tests.end_to_end.handovers import FAST, KINDS, HandOver, kill, measure, staged, violation
 from tests.end_to_end.patched import patched_tree, planted
 from tests.end_to_end.test_disk import needs_strace
 from tests.hosts import needs_hosts
+from tests.trials.failover_mutants import MUTANTS, Mutant
+from tests.trials.failovers import FAST, KINDS, HandOver, kill, measure, staged, violation
 
 TRIALS = 1
 """Of each kind; `nox -s handovers` has the many."""

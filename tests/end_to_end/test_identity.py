@@ -20,8 +20,8 @@ from nefia.tls.certificates import KeyPair
 from nefia.tls.credentials import TlsFiles
 from nefia.tls.invitation import vouch_for
 from tests.end_to_end.cluster import PATIENT, Daemon, certified, new_cluster
-from tests.end_to_end.tls_table import SECONDS, one_handshake, send
 from tests.tls.certificates import Recipe, signer
+from tests.trials.tls_matrix import SECONDS, one_handshake, send
 from tests.waiting import until
 
 BACK, LEARNS = "it is a follower again", "it learns that it was removed"

@@ -9,7 +9,7 @@ import pytest
 
 from nefia.base.errors import Internal, NefiaError
 from nefia.raft.timing import first_of_epoch
-from nefia.state.replacing import Step, encode_step
+from nefia.state.restore import Step, encode_step
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.state.crafted import CRAFTED, SOUND
@@ -54,7 +54,7 @@ def test_crafted_snapshots_end_no_node(place: Path) -> None:
 
 
 MISTAKE = Patch(
-    "nefia/state/queue.py",
+    "nefia/state/queue/tasks.py",
     "        self.index.replace(old, new)\n",
     "        self.index.replace(old, new)\n        assert new.worker != 'poison'\n",
 )

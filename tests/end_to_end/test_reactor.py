@@ -31,9 +31,9 @@ from tests.end_to_end.cluster import (
     paused,
 )
 from tests.end_to_end.documents import program
-from tests.end_to_end.reactor_load import Beacons, check, go_through, with_reactors
-from tests.end_to_end.webhooks import Receiver, assert_no_secret_is_kept, kill_leader
 from tests.tls.certificates import Recipe
+from tests.trials.reactor_load import Beacons, check, go_through, with_reactors
+from tests.trials.webhooks import Receiver, assert_no_secret_is_kept, kill_leader
 from tests.waiting import until
 
 TOKEN = "0123456789abcdef0123456789abcdef"

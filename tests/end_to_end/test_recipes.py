@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from ruamel.yaml import YAML
 
-from nefia.services.units import DROP_INS
+from nefia.services.systemd_units import DROP_INS
 from tests.end_to_end import fake_cloud
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.end_to_end.documents import blocks, program

@@ -12,7 +12,7 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import epoch_of
 from nefia.storage.file_store import open_store
-from nefia.storage.log_files import DIRECTORY
+from nefia.storage.wal.log_files import DIRECTORY
 from tests.end_to_end.cluster import Daemon, all_tasks, new_cluster
 from tests.waiting import until
 

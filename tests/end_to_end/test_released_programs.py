@@ -16,8 +16,8 @@ from nefia.config import load
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
 from tests.end_to_end.documents import blocks, program
-from tests.end_to_end.work_trials import install, running
 from tests.processes import free_ports
+from tests.trials.workers import install, running
 from tests.waiting import until
 
 EXAMPLES = {

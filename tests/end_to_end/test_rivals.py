@@ -16,7 +16,7 @@ import pytest
 
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import Claim, encode, speaks_tls
-from nefia.node.rivals import ASK_SECONDS
+from nefia.node.cluster.duplicate_cluster import ASK_SECONDS
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon
 from tests.end_to_end.test_joining import Machine, votes
 from tests.processes import free_ports

@@ -15,11 +15,11 @@ import pytest
 from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.cli.dev import nodes
 from nefia.config import load
-from tests.end_to_end import tls_table
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, certified, new_cluster
 from tests.end_to_end.test_abuse import MAX_GROWTH_KIB, dial, read_to_the_end
 from tests.processes import free_ports, memory_kib, open_files
 from tests.tls.certificates import RECIPES, bake, signer, write
+from tests.trials import tls_matrix
 from tests.waiting import until
 
 HALF_OPEN = 500
@@ -27,7 +27,7 @@ HALF_OPEN = 500
 
 def test_who_is_let_in(place: Path) -> None:
     """The only member has a certificate with its name, so that no other kind is taken."""
-    rows = tls_table.measure(place)
+    rows = tls_matrix.measure(place)
     outcome = {(row.stranger, row.side): row.accepted for row in rows}
     expected = {
         (stranger, side): stranger in RECIPES and RECIPES[stranger].good and stranger != "no-id"
@@ -35,8 +35,8 @@ def test_who_is_let_in(place: Path) -> None:
     }
     assert outcome == expected
     assert all(row.log for row in rows if not row.accepted)
-    # To be made anew with `python -m tests.end_to_end.tls_table --rewrite`.
-    assert tls_table.rendered(rows) in tls_table.DOCUMENT.read_text()
+    # To be made anew with `python -m tests.trials.tls_matrix --rewrite`.
+    assert tls_matrix.rendered(rows) in tls_matrix.DOCUMENT.read_text()
 
 
 @pytest.fixture

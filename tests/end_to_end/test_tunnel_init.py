@@ -12,9 +12,9 @@ from ruamel.yaml import YAML
 
 from nefia.tls.tunnel_keys import new_preshared_key
 from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnel_peers import reaches
 from tests.end_to_end.tunnels import FLOATING, Network, needs_wireguard
 from tests.hosts import Host
+from tests.trials.tunnel_peers import reaches
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from nefia.base.errors import EXIT_CODES, NewerFormat
-from nefia.cli.drill.gathering import Pusher
-from nefia.cli.processes import Way
-from nefia.state.wire import FEATURES
+from nefia.cli.drill.observers import Pusher
+from nefia.cli.processes import NodeClient
+from nefia.state.codec import FEATURES
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree
 from tests.waiting import until
@@ -24,9 +24,9 @@ GREETED = "greeted"
 
 GATE = "while raft.log.configuration_at(raft.commit_index)[1].features < GREETING:"
 NEWER_BUILD = (
-    Patch("nefia/state/wire.py", f"FEATURES = {FEATURES}\n", f"FEATURES = GREETING = {NEWER}\n"),
+    Patch("nefia/state/codec.py", f"FEATURES = {FEATURES}\n", f"FEATURES = GREETING = {NEWER}\n"),
     Patch(
-        "nefia/state/commands/for_cluster.py",
+        "nefia/state/commands/cluster.py",
         "class AdvanceTime(",
         """class Greet(Command, frozen=True, tag=99):
     action = "greet"
@@ -51,11 +51,11 @@ class AdvanceTime(""",
             ),""",
     ),
     Patch(
-        "nefia/node/leading.py",
+        "nefia/node/leader_tasks.py",
         "raft.campaign_reason)\n",
         f"""raft.campaign_reason)
         from nefia.state.commands import Greet
-        from nefia.state.wire import GREETING
+        from nefia.state.codec import GREETING
         {GATE}
             await self.replica.changed.wait()
         await self.replica.change(Greet(raft.node_id, raft.term))
@@ -63,7 +63,7 @@ class AdvanceTime(""",
     ),
 )
 """A command that this build cannot read, which each leader proposes once all voters can."""
-UNGATED = Patch("nefia/node/leading.py", GATE, "while False:")
+UNGATED = Patch("nefia/node/leader_tasks.py", GATE, "while False:")
 
 
 def run_from(tree: Path, daemon: Daemon) -> None:
@@ -97,7 +97,7 @@ def greeted_by(daemon: Daemon) -> list[str]:
 @contextmanager
 def changes_go_on(cluster: Cluster) -> Iterator[Pusher]:
     """At the end, all nodes have all that was acknowledged, each change once."""
-    pusher = Pusher([Way(d.node_id, str(d.socket), None) for d in cluster.daemons], QUEUE)
+    pusher = Pusher([NodeClient(d.node_id, str(d.socket), None) for d in cluster.daemons], QUEUE)
     pusher.start()
     try:
         yield pusher

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.wg_quick import read_hub
-from tests.end_to_end.tunnel_peers import Office, reaches
-from tests.end_to_end.tunnel_table import MAX_LOSS_SECONDS, Tunnelled
+from nefia.config.tunnel.wg_quick import read_hub
 from tests.end_to_end.tunnels import needs_wireguard
+from tests.trials.tunnel_outage import MAX_LOSS_SECONDS, Tunnelled
+from tests.trials.tunnel_peers import Office, reaches
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]

@@ -12,8 +12,8 @@ from shutil import which
 import pytest
 
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
-from tests.end_to_end.work_trials import at_work, finished, ticks, workers
 from tests.hosts import TOOLS, needs
+from tests.trials.workers import at_work, finished, ticks, workers
 from tests.waiting import until
 
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views, event_view
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.state import commands, limits, wire
+from nefia.state import codec, commands, limits
 from nefia.state.application import hosted
 from nefia.state.commands import (
     AdvanceTime,
@@ -31,7 +31,7 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import DisabledKey, PeerSighting, Record, Refusal, TaskState, TunnelPeer
-from nefia.state.replacing import Step, steps
+from nefia.state.restore import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
 from tests.state.words import Words
 
@@ -186,8 +186,8 @@ def live(data: bytes) -> None:
             with suppress(InvalidArgument, TooLarge):
                 validate(command, request_id)
                 change = Change(now_ms, request_id, command)
-                payload = wire.batch_of([wire.encode_change(change)])
-                machine.apply(machine.applied_index + 1, wire.decode_batch(payload).changes)
+                payload = codec.batch_of([codec.encode_change(change)])
+                machine.apply(machine.applied_index + 1, codec.decode_batch(payload).changes)
                 if isinstance(command, EndRestore):
                     machine.apply(machine.applied_index + 1, [Change(now_ms, "", AdvanceTime())])
                     stored(machine)
@@ -198,7 +198,7 @@ def live(data: bytes) -> None:
 def stored(machine: Machine) -> list[tuple[str, Record]]:
     """Its snapshot. A node that begins with that answers as one that has applied all."""
     records: list[tuple[str, Record]] = [
-        (kind, wire.RECORDS.decode(wire.RECORDS.encode(record)))
+        (kind, codec.RECORDS.decode(codec.RECORDS.encode(record)))
         for kind, record in machine.snapshot_records()
     ]
     again = Machine.from_records(records, Words)

@@ -17,12 +17,13 @@ from attrs import evolve, frozen
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error, parse_request
 from nefia.base.errors import InvalidArgument, TooLarge
-from nefia.daemon.inviting import Question
+from nefia.daemon.invitations import Question
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
 from nefia.net.handshake import ASK, PROBE, RAFT, Hello, View, Welcome
 from nefia.raft.configuration import Member
-from nefia.state import wire
+from nefia.state import codec
+from nefia.state.codec import Malformed
 from nefia.state.commands import (
     Change,
     ClaimTasks,
@@ -34,9 +35,8 @@ from nefia.state.commands import (
     validate,
 )
 from nefia.state.machine import Machine
-from nefia.state.replacing import Step, decode_step, encode_step, steps
-from nefia.state.wire import Malformed
-from nefia.storage.snapshot_format import INFOS, Encoder, Sealer
+from nefia.state.restore import Step, decode_step, encode_step, steps
+from nefia.storage.snapshot.format import INFOS, Encoder, Sealer
 from nefia.tls.certificates import describe, untrusted
 from nefia.tls.credentials import load_credentials
 from nefia.tls.invitation import requested_key
@@ -181,7 +181,7 @@ def endure(*steps_taken: Step) -> None:
             taken.append(step)
     for index, command in enumerate((*taken, claim)):
         change = Change(10_000 * index, "", command)
-        wire.encode_change(change)
+        codec.encode_change(change)
         machine.apply(index + 1, [change])
     encoder = Encoder(machine.snapshot_records())
     while encoder.next_chunk():
@@ -294,20 +294,20 @@ def read_question(data: bytes) -> None:
 TARGETS = (
     Target("frames", frames, read_frames, 20),
     Target("handshakes", handshakes, decoding(handshake.decode), 20),
-    Target("messages", lambda: recorded("messages.txt"), decoding(wire.decode_message), 25),
-    Target("entries", lambda: recorded("entries.txt"), decoding(wire.decode_entries), 15),
+    Target("messages", lambda: recorded("messages.txt"), decoding(codec.decode_message), 25),
+    Target("entries", lambda: recorded("entries.txt"), decoding(codec.decode_entries), 15),
     Target(
         "configurations",
         lambda: recorded("configurations.txt"),
-        decoding(wire.decode_configuration),
+        decoding(codec.decode_configuration),
         5,
     ),
-    Target("batches", lambda: recorded("batches.txt"), decoding(wire.decode_batch), 15),
+    Target("batches", lambda: recorded("batches.txt"), decoding(codec.decode_batch), 15),
     Target("snapshot offers", offers, decoding(INFOS.decode), 5),
     Target("restore steps", lambda: [b64decode(encode_step(s)) for s in restoring()], read_step, 3),
     Target("restored records", parts, put_back, 3),
     Target("state machine", lambda: states.SEEDS, states.live, 4),
-    Target("records", lambda: recorded("records.txt"), decoding(wire.RECORDS.decode), 10),
+    Target("records", lambda: recorded("records.txt"), decoding(codec.RECORDS.decode), 10),
     Target("admin lines", lambda: LINES, read_lines, 25),
     Target("certificates", certificates, read_certificate, 8),
     Target("TLS hellos", hellos, begin_tls, 2),

@@ -17,12 +17,12 @@ import sys
 from tests.kernel.guest import run_in_guest
 
 SESSION = (
-    "tests/services/guard/test_kernel_lease.py",
-    "tests/services/guard/test_kill_timer.py",
-    "tests/services/guard/test_cgroups.py",
-    "tests/services/guard/test_address.py",
-    "tests/services/guard/test_address_fencing.py",
-    "tests/services/guard/test_wireguard.py",
+    "tests/guard/test_kernel_lease.py",
+    "tests/guard/test_kill_timer.py",
+    "tests/guard/test_cgroups.py",
+    "tests/guard/test_address.py",
+    "tests/guard/test_address_fencing.py",
+    "tests/guard/test_wireguard.py",
     "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",
     "tests/end_to_end/test_like_wg_quick.py",

@@ -9,10 +9,10 @@ WAITERS = ("tests/node/test_node_waiters.py",)
 QUEUE = ("tests/node/test_node_queue.py",)
 RETURNING = ("tests/admin/test_admin_returning.py",)
 REQUESTS = ("tests/state/test_state_requests.py",)
-ACTIONS = "nefia/admin/actions.py"
+ACTIONS = "nefia/admin/actions/dispatcher.py"
 SERVER = "nefia/admin/server.py"
-WAITING = "nefia/node/waiters.py"
-DIALLING = "nefia/net/dialling.py"
+WAITING = "nefia/node/claim_waiters.py"
+DIALLING = "nefia/net/dialer.py"
 LISTENER = "nefia/services/reactor/listener.py"
 
 
@@ -107,7 +107,7 @@ FAIRNESS_MUTANTS = (
     ),
     _mutant(
         "a task is taken back from who has asked for it again",
-        "nefia/state/requests.py",
+        "nefia/state/deduplication.py",
         "claim is None or claim.repeated:",
         "claim is None:",
         REQUESTS,

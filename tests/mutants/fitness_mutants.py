@@ -12,7 +12,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "a leader hands over to who is no better",
-        "nefia/raft/preference.py",
+        "nefia/raft/leader_preference.py",
         "other.fitness.ability > leader.ability]",
         "other.fitness.ability >= leader.ability]",
         PREFERENCE,
@@ -21,7 +21,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "a priority counts at once",
-        "nefia/raft/preference.py",
+        "nefia/raft/leader_preference.py",
         "        and other.steady_seconds >= other.patience_seconds\n",
         "",
         PREFERENCE,
@@ -30,7 +30,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "who could serve waits for others too",
-        "nefia/raft/preference.py",
+        "nefia/raft/leader_preference.py",
         "    return not own.can_serve and max(others, default=own) > own\n",
         "    return max(others, default=own) >= own\n",
         PREFERENCE,
@@ -39,7 +39,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "a drained leader starts services",
-        "nefia/services/leadership.py",
+        "nefia/services/tenure.py",
         "        return self._replica.raft.node_id in self._node.roster.duty.drained\n",
         "        return False\n",
         FITNESS,
@@ -48,7 +48,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "who fails again and again is as good as any",
-        "nefia/node/roster.py",
+        "nefia/node/placement/member_health.py",
         "        if self._suspect_seconds(node_id) > 0:\n",
         "        if False:\n",
         FITNESS,
@@ -57,7 +57,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "an operator's transfer is taken back for a priority",
-        "nefia/node/steward.py",
+        "nefia/node/placement/leader_placement.py",
         "        if voter in duty.passed_over:\n            return math.inf\n",
         "",
         FITNESS,
@@ -66,7 +66,7 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "services stop for a successor that lags",
-        "nefia/node/membership.py",
+        "nefia/node/cluster/membership.py",
         "            and progress.match_index >= enough\n",
         "",
         FITNESS,

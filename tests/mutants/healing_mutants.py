@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 CORE = "nefia/raft/core.py"
-HEALING = "nefia/raft/healing.py"
+HEALING = "nefia/raft/repair.py"
 PROGRESS = "nefia/raft/progress.py"
 
 STORIES = ("tests/raft/test_raft_healing.py",)

@@ -19,9 +19,9 @@ FOLLOWER = "nefia/raft/follower.py"
 LEADER = "nefia/raft/leader.py"
 LOG = "nefia/raft/log.py"
 ACCEPTOR = "nefia/net/acceptor.py"
-REPLICA = "nefia/node/replica.py"
+REPLICA = "nefia/node/replication/replica.py"
 TENURE = "nefia/raft/timing.py"
-LEADERSHIP = "nefia/services/leadership.py"
+LEADERSHIP = "nefia/services/tenure.py"
 
 ELECTIONS = ("tests/raft/test_raft_elections.py", "tests/raft/test_raft_transcripts.py")
 REPLICATION = ("tests/raft/test_raft_replication.py", "tests/raft/test_raft_transcripts.py")
@@ -273,7 +273,7 @@ MUTANTS = (
     Mutant(
         13,
         "the log is compacted before its snapshot is written",
-        "nefia/node/snapshotter.py",
+        "nefia/node/snapshot/snapshotter.py",
         "                info = await self._write()\n",
         "                self.replica.post(partial(self._compact, wanted_index))\n"
         "                info = await self._write()\n",
@@ -283,7 +283,7 @@ MUTANTS = (
     Mutant(
         13,
         "a start ignores a snapshot that is newer than the log",
-        "nefia/storage/restoring.py",
+        "nefia/storage/startup.py",
         "    if place is not None and log.term_at(place.index) != place.term:\n",
         "    if False:\n",
         ("tests/storage/recovery/test_recovery_act.py",),
@@ -341,7 +341,7 @@ MUTANTS = (
     Mutant(
         17,
         "a request id that was used is performed again",
-        "nefia/state/requests.py",
+        "nefia/state/deduplication.py",
         "            return first.outcome\n",
         "            return None\n",
         (

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-LEADERSHIP = "nefia/services/leadership.py"
-PROOF = "nefia/services/guard/proof.py"
-PROOFS = "nefia/node/proofs.py"
-SUCCESSION = "nefia/state/succession.py"
-TENURE = "nefia/services/guard/tenure.py"
+LEADERSHIP = "nefia/services/tenure.py"
+PROOF = "nefia/guard/fence_proof.py"
+PROOFS = "nefia/node/placement/fence_proofs.py"
+SUCCESSION = "nefia/state/cluster/service_lease.py"
+TENURE = "nefia/guard/state_machine.py"
 NUMBER = 19
 
 
@@ -21,7 +21,7 @@ def _of_cluster(name: str, file: str, old: str, new: str) -> Mutant:
 
 
 def _of_guard(name: str, file: str, old: str, new: str) -> Mutant:
-    tests = ("tests/services/guard/test_guard_tenure.py::test_nothing_is_violated",)
+    tests = ("tests/guard/test_guard_tenure.py::test_nothing_is_violated",)
     return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="guard")
 
 

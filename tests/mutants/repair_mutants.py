@@ -5,11 +5,11 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 CORE = "nefia/raft/core.py"
-GAPS = "nefia/node/gaps.py"
-LOG_FILES = "nefia/storage/log_files.py"
-LOG_INDEX = "nefia/storage/log_index.py"
-SNAPSHOT_FILES = "nefia/storage/snapshot_files.py"
-SNAPSHOT_REPAIR = "nefia/node/snapshot_repair.py"
+GAPS = "nefia/node/replication/log_repair.py"
+LOG_FILES = "nefia/storage/wal/log_files.py"
+LOG_INDEX = "nefia/storage/wal/index.py"
+SNAPSHOT_FILES = "nefia/storage/snapshot/file_store.py"
+SNAPSHOT_REPAIR = "nefia/node/snapshot/repair.py"
 
 NODES = "tests/node/test_node_repair.py"
 FILES = "tests/storage/test_nothing_erased.py"
@@ -26,13 +26,13 @@ def tested(name: str, file: str, old: str, new: str, test: str) -> Mutant:
 REPAIR_MUTANTS = (
     simulated(
         "a lack of memory is taken for malformed bytes",
-        "nefia/state/wire.py",
+        "nefia/state/codec.py",
         "    except MemoryError:\n        raise\n",
         "",
     ),
     simulated(
         "a node without a sound snapshot erases its log",
-        "nefia/storage/restoring.py",
+        "nefia/storage/startup.py",
         "        machine = None\n",
         "        machine = None\n"
         "        from nefia.raft.entries import NOTHING\n"
@@ -47,7 +47,7 @@ REPAIR_MUTANTS = (
     ),
     simulated(
         "a node without a snapshot stands for election",
-        "nefia/raft/healing.py",
+        "nefia/raft/repair.py",
         "healing is None and not self.lacks_snapshot\n",
         "healing is None\n",
     ),
@@ -94,7 +94,7 @@ REPAIR_MUTANTS = (
     ),
     tested(
         "state files that cannot be read count as lost",
-        "nefia/storage/state_files.py",
+        "nefia/storage/wal/stable_store.py",
         "            raise each\n",
         "            pass\n",
         f"{FILES}::test_a_failure_of_the_environment_is_no_verdict_on_the_data",
@@ -108,14 +108,14 @@ REPAIR_MUTANTS = (
     ),
     tested(
         "each attempt at a repair sets the log aside again",
-        "nefia/storage/set_aside.py",
+        "nefia/storage/wal/set_aside.py",
         "    return bool(same) and all(same)\n",
         "    return False\n",
         f"{FILES}::test_a_repair_that_fails_at_any_step_loses_nothing",
     ),
     tested(
         "a snapshot that recover left out replaces the new log",
-        "nefia/storage/restoring.py",
+        "nefia/storage/startup.py",
         "            await store.snapshots.discard(info)\n",
         "            pass\n",
         f"{FILES}::test_a_snapshot_that_recover_left_out_never_replaces_the_new_log",
@@ -129,7 +129,7 @@ REPAIR_MUTANTS = (
     ),
     tested(
         "recover gives up a log that a survivor can repair",
-        "nefia/storage/recovery/decide.py",
+        "nefia/storage/recovery/plan.py",
         "        if best is not None and 0 < each.needs_index <= best.last_index:\n",
         "        if False:\n",
         f"{FILES}::test_recover_gives_up_no_log_that_a_survivor_can_repair",

@@ -40,7 +40,7 @@ SIMULATORS = {
     "core": ("tests.simulation.core_simulator", "simulate(seed, float(sys.argv[2])).violation"),
     "successions": ("tests.simulation.successions", "simulate(seed).violation"),
     "corruptions": ("tests.simulation.corruptions", "simulate(seed).violation"),
-    "guard": ("tests.services.guard.guard_world", "simulate(seed, 200) and ''"),
+    "guard": ("tests.guard.guard_world", "simulate(seed, 200) and ''"),
 }
 """Where `simulate` is, and how it is asked for the violation of a seed, which it may also raise."""
 SIMULATION = """

@@ -13,7 +13,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a restore's records are not checked before they are proposed",
-        "nefia/state/commands/for_cluster.py",
+        "nefia/state/commands/cluster.py",
         "            session.check()\n        for task in tasks:\n            task.check()\n",
         "            pass\n",
         RESTORING,
@@ -31,7 +31,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a node goes on with half a command",
-        "nefia/node/proposals.py",
+        "nefia/node/replication/proposals.py",
         "        self.failure = failure\n        self.failed.set()\n",
         "",
         MENDING,
@@ -40,7 +40,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a command that failed is tried again when the state is made anew",
-        "nefia/node/proposals.py",
+        "nefia/node/replication/proposals.py",
         "machine.apply(entry.index, changes, self._failing.get(entry.index))",
         "machine.apply(entry.index, changes)",
         MENDING,
@@ -49,7 +49,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a state that differs keeps its own snapshots",
-        "nefia/node/digests.py",
+        "nefia/node/monitors/state_digest.py",
         "            await self._snapshots.discard(info)\n",
         "            pass\n",
         DIGESTS,
@@ -58,7 +58,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "an entry that no voter knows is stored",
-        "nefia/raft/bounds.py",
+        "nefia/raft/validation.py",
         "            return why_unknown(message.entries, raft)\n",
         '            return ""\n',
         ("tests/raft/test_raft_bounds.py",),

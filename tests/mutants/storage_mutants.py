@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-LOG_FILES = "nefia/storage/log_files.py"
-LOG_INDEX = "nefia/storage/log_index.py"
-LOG_READING = "nefia/storage/log_reading.py"
-STATE_FILES = "nefia/storage/state_files.py"
-PIECES = "nefia/storage/pieces.py"
-DIRECT_WRITER = "nefia/storage/direct_writer.py"
+LOG_FILES = "nefia/storage/wal/log_files.py"
+LOG_INDEX = "nefia/storage/wal/index.py"
+LOG_READING = "nefia/storage/wal/reader.py"
+STATE_FILES = "nefia/storage/wal/stable_store.py"
+PIECES = "nefia/storage/wal/format.py"
+DIRECT_WRITER = "nefia/storage/wal/direct_writer.py"
 
 STORAGE_MUTANTS = (
     Mutant(

@@ -12,8 +12,8 @@ from attrs import evolve
 from nefia.base.clock import TrioNodeClock
 from nefia.base.streams import Network
 from nefia.net.handshake import Hello, LocalIdentity, View, Welcome
+from nefia.net.interfaces import Level, PeerTarget, SnapshotSink
 from nefia.net.mesh import Mesh
-from nefia.net.surroundings import Inlet, Level, PeerTarget
 from nefia.net.trust import Trust
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, Message, TimeoutNow
@@ -47,7 +47,7 @@ class Recorder:
         self.before_receive: Callable[[Sequence[Message]], Awaitable[None]] | None = None
         self.answering: Callable[[str, bytes], Awaitable[bytes]] | None = None
         self.refuse_adoption: Exception | None = None
-        self.accept: Callable[[str, bytes], Awaitable[Inlet]] | None = None
+        self.accept: Callable[[str, bytes], Awaitable[SnapshotSink]] | None = None
 
     async def receive(self, messages: Sequence[Message]) -> None:
         assert messages
@@ -63,7 +63,7 @@ class Recorder:
         self.adopted.append(cluster_id)
         self.node.me = evolve(self.node.me, cluster_id=cluster_id)
 
-    async def incoming(self, peer: str, offer: bytes) -> Inlet:
+    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
         assert self.accept is not None
         return await self.accept(peer, offer)
 

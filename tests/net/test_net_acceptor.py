@@ -25,7 +25,7 @@ from nefia.net.channel import (
     MAX_BATCH_FRAMES,
     MAX_FRAME_BYTES,
     Channel,
-    Cut,
+    Disconnected,
     Frame,
     FrameKind,
     header,
@@ -42,10 +42,10 @@ from nefia.net.handshake import (
     decode,
     encode,
 )
-from nefia.net.surroundings import PeerTarget
-from nefia.node.peers import AddressBook
+from nefia.net.interfaces import PeerTarget
+from nefia.node.cluster.peers import AddressBook
 from nefia.raft.messages import Message
-from nefia.state.wire import MAX_PLAIN_BYTES, MESSAGES
+from nefia.state.codec import MAX_PLAIN_BYTES, MESSAGES
 from tests.net.net_driver import TIMEOUT_SECONDS, Meshes, Node, large, small
 from tests.net.net_memory import MemoryNetwork
 from tests.rounds import counted_rounds
@@ -100,7 +100,7 @@ async def ends(channel: Channel) -> list[Frame]:
     try:
         while True:
             frames += await channel.receive()
-    except Cut:
+    except Disconnected:
         return frames
 
 

@@ -7,8 +7,8 @@ import trio
 from trio.testing import MockClock
 
 from nefia.base.errors import OtherCluster, OtherNode, OutcomeUnknown, PeerUnreachable, TooLarge
-from nefia.net.dialling import MAX_REQUEST_BYTES
-from nefia.net.surroundings import PeerTarget
+from nefia.net.dialer import MAX_REQUEST_BYTES
+from nefia.net.interfaces import PeerTarget
 from tests.net.net_driver import Meshes, Node
 
 

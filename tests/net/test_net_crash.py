@@ -6,9 +6,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from nefia.net.interfaces import PeerTarget
 from nefia.net.link import STABLE_SECONDS
 from nefia.net.mesh import GOODBYE_SECONDS
-from nefia.net.surroundings import PeerTarget
 from tests.net.net_driver import Meshes, large
 from tests.waiting import eventually
 

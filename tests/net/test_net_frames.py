@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.net.channel import MAX_FRAME_BYTES, Frame, FrameKind, FrameReader, header
-from nefia.state.wire import Malformed
+from nefia.state.codec import Malformed
 
 frames = st.lists(
     st.builds(Frame, st.sampled_from(FrameKind), st.binary(max_size=40)), min_size=1, max_size=8

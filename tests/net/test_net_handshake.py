@@ -40,7 +40,7 @@ from nefia.net.handshake import (
     welcome_for,
 )
 from nefia.raft.configuration import Member
-from nefia.state.wire import Malformed
+from nefia.state.codec import Malformed
 
 ME = LocalIdentity("node-2", "instance-2", "c1", "run-2")
 HELLO = Hello(

@@ -10,8 +10,8 @@ from attrs import evolve
 from trio.testing import MockClock
 
 from nefia.net.channel import MAX_QUEUE_FRAMES
+from nefia.net.interfaces import MAX_ATTEMPT_SECONDS, PeerTarget
 from nefia.net.link import LOOK_SECONDS, MAX_BACKOFF_SECONDS
-from nefia.net.surroundings import MAX_ATTEMPT_SECONDS, PeerTarget
 from nefia.raft.messages import AppendEntries, Message, RequestVote, TimeoutNow, VoteReply
 from tests.net.net_driver import LANES, Meshes, Node, large, small
 from tests.waiting import eventually

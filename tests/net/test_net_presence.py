@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from nefia.net.link import REFUSAL_FRESH_SECONDS, Presence
+from nefia.net.link import REFUSAL_FRESH_SECONDS, LivenessDetector
 
 LONG = 10 * REFUSAL_FRESH_SECONDS
 
 
-def connected() -> Presence:
-    presence = Presence()
+def connected() -> LivenessDetector:
+    presence = LivenessDetector()
     assert not presence.opened("out", "run-1")
     assert not presence.opened("in", "run-1")
     return presence
@@ -97,4 +97,4 @@ def test_the_same_process_can_be_lost_again_after_it_was_back() -> None:
 
 
 def test_who_was_never_there_is_not_lost() -> None:
-    assert not Presence().refused(1.0)
+    assert not LivenessDetector().refused(1.0)

@@ -14,8 +14,8 @@ import trio
 
 from nefia.base.errors import PeerUnreachable
 from nefia.base.streams import TcpNetwork, remote_name
+from nefia.net.interfaces import PeerTarget
 from nefia.net.link import STABLE_SECONDS
-from nefia.net.surroundings import PeerTarget
 from tests import ROOT
 from tests.net.net_driver import LANES, Node, connect, large, small
 from tests.processes import free_ports
@@ -139,7 +139,7 @@ sys.path.insert(0, {root!r})
 from tests.net.net_driver import LANES, Node
 from tests.waiting import eventually
 from nefia.base.streams import TcpNetwork
-from nefia.net.surroundings import PeerTarget
+from nefia.net.interfaces import PeerTarget
 
 async def main():
     node = Node("victim", TcpNetwork(10.0), address="127.0.0.1:{port}")

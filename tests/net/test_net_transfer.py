@@ -12,9 +12,9 @@ from trio.testing import MockClock
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import DataDamaged, NefiaError, NotLeader, PeerUnreachable
 from nefia.net import transfer
-from nefia.net.channel import MAX_FRAME_BYTES, Channel, Cut, FrameKind
+from nefia.net.channel import MAX_FRAME_BYTES, Channel, Disconnected, FrameKind
 from nefia.net.handshake import SNAPSHOT, encode
-from nefia.net.surroundings import Inlet
+from nefia.net.interfaces import SnapshotSink
 from tests.net.net_driver import TIMEOUT_SECONDS, Meshes
 from tests.waiting import eventually
 
@@ -23,7 +23,7 @@ BLOCK_BYTES = 10_000
 
 
 class Sink:
-    """An `Inlet` that keeps what comes, and may be slow or refuse it at the end."""
+    """An `SnapshotSink` that keeps what comes, and may be slow or refuse it at the end."""
 
     def __init__(self, staged: bytes = b"", total_bytes: int = len(DATA)) -> None:
         self.data = bytearray(staged)
@@ -56,7 +56,7 @@ class Pair:
         self.reads: list[int] = []
         self.follower.events.accept = self.accept
 
-    async def accept(self, peer: str, offer: bytes) -> Inlet:
+    async def accept(self, peer: str, offer: bytes) -> SnapshotSink:
         await trio.lowlevel.checkpoint()
         self.offers.append((peer, offer))
         return self.sink
@@ -122,7 +122,7 @@ async def test_a_long_end_is_no_standstill(pair: Pair, autojump_clock: MockClock
 
 @pytest.mark.parametrize("at_once", [True, False])
 async def test_a_refusal_is_told(pair: Pair, autojump_clock: MockClock, at_once: bool) -> None:
-    async def refuse(*_: object) -> Inlet:
+    async def refuse(*_: object) -> SnapshotSink:
         await trio.lowlevel.checkpoint()
         raise NotLeader("not you") if at_once else DataDamaged("spoilt")
 
@@ -253,6 +253,6 @@ async def test_more_than_was_offered_is_refused(pair: Pair, autojump_clock: Mock
 async def test_who_says_nothing_is_cut(pair: Pair, autojump_clock: MockClock) -> None:
     channel = await outsider(pair)
     await trio.sleep(TIMEOUT_SECONDS + 1)
-    with pytest.raises(Cut, match="closed by the other side"):
+    with pytest.raises(Disconnected, match="closed by the other side"):
         await channel.receive_one()
     await channel.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.base.streams import ShownCertificate
+from nefia.base.streams import PeerCertificate
 from nefia.net.handshake import KeyRejection
 from nefia.net.trust import Trust
 from nefia.raft.configuration import MAX_KEYS, Configuration, KeyLock, Member, NameLock
@@ -12,8 +12,8 @@ from nefia.raft.configuration import MAX_KEYS, Configuration, KeyLock, Member, N
 LOCK = KeyLock("stolen", 12, 3)
 
 
-def shown(*ids: str, key: str = "k") -> ShownCertificate:
-    return ShownCertificate(frozenset(ids), key)
+def shown(*ids: str, key: str = "k") -> PeerCertificate:
+    return PeerCertificate(frozenset(ids), key)
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def shown(*ids: str, key: str = "k") -> ShownCertificate:
     ],
 )
 def test_who_may_speak_for_a_node(
-    certificate: ShownCertificate | None, names_only: bool, says: str
+    certificate: PeerCertificate | None, names_only: bool, says: str
 ) -> None:
     refusal = Trust(names_only=names_only).refuse("n", certificate)
     if not says:
@@ -52,7 +52,7 @@ def test_a_key_that_is_locked_out_is_told_since_when_whatever_its_name() -> None
 def test_what_was_made_for_a_name_before_it_was_locked_is_no_more_for_it() -> None:
     """What names others too is still good for those, and what names nobody cannot be told."""
     trust = Trust(name_locks=Configuration().locking_name("n", 100, 12, 3).name_locks)
-    old, new = (ShownCertificate(frozenset(("n", "m")), "k", began) for began in (99, 100))
+    old, new = (PeerCertificate(frozenset(("n", "m")), "k", began) for began in (99, 100))
     refusal = trust.refuse("n", old)
     assert isinstance(refusal, KeyRejection)
     assert (refusal.code, refusal.index, refusal.term) == ("removed", 12, 3)

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 import trio
 from attrs import define, evolve, field
 
-from nefia.admin.actions import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
 from nefia.admin.protocol import BadLine, encode_answer, encode_error, parse_request
 from nefia.base.errors import (
     DataDamaged,
@@ -34,8 +34,8 @@ from nefia.raft.core import Raft
 from nefia.raft.timing import Options
 from nefia.state.application import Host
 from nefia.state.machine import Machine
-from nefia.storage.memory import Disk, open_memory
 from tests.net.net_memory import MemoryNetwork
+from tests.storage.memory_store import Disk, open_memory
 from tests.waiting import LIMIT_SECONDS, eventually
 
 WRITE_SECONDS = 0.002

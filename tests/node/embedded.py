@@ -9,9 +9,9 @@ from typing import Any
 
 import trio
 
+from nefia.services.embedded import EmbeddedService
 from nefia.services.interface import Tenure
-from nefia.services.leadership import Leadership
-from nefia.services.program import Program
+from nefia.services.tenure import Leadership
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import Life, Lives
 from tests.state.words import Words
@@ -32,7 +32,7 @@ def words(cluster: Cluster, name: str) -> list[bytes]:
 
 
 class _Tasks:
-    """What of a nursery a `Program` uses; its tasks end with the process."""
+    """What of a nursery a `EmbeddedService` uses; its tasks end with the process."""
 
     def __init__(self, nursery: trio.Nursery, process: Process) -> None:
         self._nursery = nursery
@@ -78,7 +78,7 @@ class Programs:
 
         tasks: Any = _Tasks(self._nursery, process)
         node = process.node
-        program = Program("program", serve, tasks, end)
+        program = EmbeddedService("program", serve, tasks, end)
         node.services = Leadership(node, process.clock, [program], guard=None)
 
     async def _serve(self, name: str, tenure: Tenure) -> None:

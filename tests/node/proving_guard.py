@@ -12,8 +12,8 @@ from random import Random
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.pledge import SECRET_BYTES
-from nefia.services.guard.proof import TenureProof
+from nefia.base.commitment import SECRET_BYTES
+from nefia.guard.fence_proof import TenureProof
 from tests.node.service_stubs import Lives, StubGuard
 
 ENDS_AFTER = (0.002, 0.002, 0.1, 0.5, 0.5)

@@ -14,14 +14,14 @@ from attrs import define, field
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.services import AddressConfig, CommandConfig
-from nefia.raft.preference import DEFAULT_PRIORITY
-from nefia.services.fitness import SelfExamination
-from nefia.services.health import Health
+from nefia.config.schema.services import AddressConfig, CommandConfig
+from nefia.raft.leader_preference import DEFAULT_PRIORITY
+from nefia.services.checks.eligibility import EligibilityCheck
+from nefia.services.checks.health import Health
+from nefia.services.checks.links import Links
+from nefia.services.embedded import ProgramConfig
 from nefia.services.interface import Service, Tenure
-from nefia.services.leadership import Leadership
-from nefia.services.links import Links
-from nefia.services.program import ProgramConfig
+from nefia.services.tenure import Leadership
 from tests.node.cluster import Cluster, Process
 
 ACKNOWLEDGE_SECONDS = 0.001
@@ -415,10 +415,10 @@ class ServiceCluster:
             names = tuple(each.config.name for each in services)
             priority = self._priorities.get(process.name, DEFAULT_PRIORITY)
             node.roster.say(services=names, priority=priority)
-            examination = SelfExamination(node.roster, process.clock, NEEDS_LINK, guard, health)
+            examination = EligibilityCheck(node.roster, process.clock, NEEDS_LINK, guard, health)
             self._nursery.start_soon(self._examine, process, examination)
 
-    async def _examine(self, process: Process, examination: SelfExamination) -> None:
+    async def _examine(self, process: Process, examination: EligibilityCheck) -> None:
         scope = trio.CancelScope()
         process.calls.add(scope)
         with scope:

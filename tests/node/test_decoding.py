@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from nefia.base.errors import NewerFormat
-from nefia.node import decoding
-from nefia.node.decoding import PayloadDecoder
+from nefia.node.replication import decoding
+from nefia.node.replication.decoding import PayloadDecoder
 from nefia.raft.configuration import Configuration, Member
+from nefia.state.codec import batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change
-from nefia.state.wire import batch_of, encode_change
 
 
 def payload(time_ms: int) -> bytes:

@@ -7,11 +7,11 @@ import pytest
 
 from nefia.base.errors import OutcomeUnknown
 from nefia.net.handshake import View, Welcome, decode, encode
-from nefia.node.decoding import PayloadDecoder
-from nefia.node.peers import part_of, result_of
+from nefia.node.cluster.peers import part_of, result_of
+from nefia.node.replication.decoding import PayloadDecoder
+from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
+from nefia.state.codec import Malformed, batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Remember
-from nefia.state.duty import FAULTS, Duty, Faults
-from nefia.state.wire import Malformed, batch_of, encode_change
 from tests.node.cluster import Cluster
 from tests.state.state_driver import Driver
 
@@ -62,7 +62,7 @@ def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
 def test_absurd_faults_are_none(name: str, number: int) -> None:
     driver = Driver()
     driver.do(Remember(FAULTS, "n", f'{{"{name}":{number}}}'))
-    assert Duty.of(driver.restored().succession).faults == {"n": Faults()}
+    assert PlacementState.of(driver.restored().succession).faults == {"n": Faults()}
 
 
 async def test_a_long_readiness_is_not_decoded(cluster: Cluster) -> None:

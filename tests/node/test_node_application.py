@@ -16,7 +16,7 @@ from nefia.base.errors import (
     OtherMachine,
     Refused,
 )
-from nefia.node import membership
+from nefia.node.cluster import membership
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.embedded import Programs, apply, words
 from tests.node.simulated import run_simulated
@@ -240,7 +240,7 @@ async def test_what_does_not_end_takes_its_process_with_it(
 async def test_without_that_two_would_run(
     programs: Programs, nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nefia.services.program.Program.fence", lambda program: None)
+    monkeypatch.setattr("nefia.services.embedded.EmbeddedService.fence", lambda program: None)
     programs.lingers = 5.0
     nodes.isolate("n1")
     await moved(programs, nodes, "n1")

@@ -6,7 +6,12 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.node.close_calls import ONE_PAUSE_SECONDS, TOO_MANY, WINDOW_SECONDS, CloseCalls
+from nefia.node.monitors.lease_monitor import (
+    ONE_PAUSE_SECONDS,
+    TOO_MANY,
+    WINDOW_SECONDS,
+    LeaseMonitor,
+)
 from nefia.raft.timing import Options
 from tests.node.cluster import SETTINGS, Cluster
 
@@ -31,7 +36,7 @@ async def test_a_leader_that_pauses_for_most_of_its_lease_says_so(
 
 
 def test_one_pause_counts_once_and_old_ones_not_at_all() -> None:
-    calls = CloseCalls(FAST.leader_lease)
+    calls = LeaseMonitor(FAST.leader_lease)
     for now in (0.0, 0.01, 0.02, 10.0):
         calls.lease_replaced(now, now)
     assert not calls.warning(10.0)

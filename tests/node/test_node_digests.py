@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from nefia.base.errors import DataDamaged
-from nefia.node import digests as comparing
-from nefia.node.digests import VERSION, Digests, StateDigest, differing
-from nefia.node.proposals import MAX_MARKS
-from nefia.state.wire import Malformed
+from nefia.node.monitors import state_digest as comparing
+from nefia.node.monitors.state_digest import VERSION, Digests, StateDigest, differing
+from nefia.node.replication.proposals import MAX_MARKS
+from nefia.state.codec import Malformed
 from tests.node.cluster import Cluster, Process
 
 OFTEN_SECONDS = 2.0

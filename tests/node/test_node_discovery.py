@@ -12,18 +12,18 @@ from structlog.testing import capture_logs
 
 from nefia.base.errors import PeerUnreachable
 from nefia.config import PeerConfig, load
-from nefia.config.services import HookConfig, WireguardConfig
-from nefia.daemon.reloading import FILES_SECONDS
+from nefia.config.schema.services import HookConfig, WireguardConfig
+from nefia.daemon.reload import FILES_SECONDS
 from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.link import LOOK_SECONDS
-from nefia.node import likeness
-from nefia.node.discovery import Neighbourhood
+from nefia.node.cluster.discovery import PeerProber
+from nefia.node.monitors import config_drift
 from nefia.node.settings import files_alike
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
 from tests.node.cluster import Cluster
 
-MAX_SECONDS_UNTIL_TOLD = LOOK_SECONDS + likeness.LOOK_SECONDS + 1
+MAX_SECONDS_UNTIL_TOLD = LOOK_SECONDS + config_drift.LOOK_SECONDS + 1
 
 
 async def test_a_waiting_node_says_how_to_be_added(nodes: Cluster) -> None:
@@ -66,7 +66,7 @@ async def test_who_comes_by_while_others_are_asked_is_asked_the_next_time() -> N
         raise PeerUnreachable(peer)
 
     me = LocalIdentity("n1", "data-of-n1", "", "run")
-    around = Neighbourhood((PeerConfig(id="n2", address="n2:9700"),), lambda: me, look)
+    around = PeerProber((PeerConfig(id="n2", address="n2:9700"),), lambda: me, look)
     assert [answer.peer.id for answer in await around.ask()] == ["n2"]
     assert {answer.peer.id for answer in await around.ask()} == {"n2", "n3"}
 

@@ -11,15 +11,15 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import Overloaded
-from nefia.config.reactor import EnqueueConfig, ReactorConfig
-from nefia.node import lookout
-from nefia.node.leading import Chronicle
-from nefia.services.leadership import Leadership
-from nefia.services.reactor.own_events import MEMORY, OwnEvents
+from nefia.config.schema.reactor import EnqueueConfig, ReactorConfig
+from nefia.node.leader_tasks import EventRecorder
+from nefia.node.monitors import health_events
+from nefia.services.reactor.cluster_events import MEMORY, OwnEvents
 from nefia.services.reactor.service import Reactor
+from nefia.services.tenure import Leadership
 from nefia.state.commands import Command, PushTasks, Remember
 from nefia.state.records import Outcome
-from nefia.storage.store import Room
+from nefia.storage.interface import Room
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster
 from tests.services.reactor.driving import rule
@@ -110,7 +110,7 @@ async def test_without_the_cursor_a_failover_is_lost(
 
     def forgetful(self: OwnEvents) -> int:
         with monkeypatch.context() as patch:
-            patch.setattr("nefia.services.reactor.own_events.CURSOR", "another")
+            patch.setattr("nefia.services.reactor.cluster_events.CURSOR", "another")
             return beginning(self)
 
     monkeypatch.setattr(OwnEvents, "_beginning", forgetful)
@@ -157,8 +157,8 @@ async def test_a_leader_that_becomes_unfit(own: Reacting) -> None:
 async def test_what_lasts_is_told_again_only_as_a_reminder(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lookout, "QUIET_MS", 1000)
-    monkeypatch.setattr(lookout, "REMINDER_SECONDS", 12.0)
+    monkeypatch.setattr(health_events, "QUIET_MS", 1000)
+    monkeypatch.setattr(health_events, "REMINDER_SECONDS", 12.0)
     own.cluster.disks["n1"].room = Room(1, 2**30)
     assert await own.hosts("disk_low", 10) == ["n1"]
     assert await own.hosts("disk_low", 10) == ["n1", "n1"]
@@ -167,7 +167,7 @@ async def test_what_lasts_is_told_again_only_as_a_reminder(
 async def test_a_trouble_that_returns_soon_and_lasts_is_told_after_the_quiet(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lookout, "QUIET_MS", 12_000)
+    monkeypatch.setattr(health_events, "QUIET_MS", 12_000)
     for free_bytes in (1, 2**30, 1):
         own.cluster.disks["n1"].room = Room(free_bytes, 2**30)
         assert await own.hosts("disk_low", 3) == ["n1"]
@@ -193,7 +193,7 @@ async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -
 async def test_a_damaged_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if no leader has written of it while it healed."""
     if not seen:
-        monkeypatch.setattr(Chronicle, "tell_of_damage", staticmethod(trio.sleep_forever))
+        monkeypatch.setattr(EventRecorder, "tell_of_damage", staticmethod(trio.sleep_forever))
         await own.cluster.ask("n1", "transfer_leader", to="n2")
     own.cluster.crash("n3")
     own.cluster.disks["n3"].spoil(8, 9)

@@ -9,8 +9,8 @@ import trio
 
 from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
 from nefia.daemon.http.app import not_serving
+from nefia.state.cluster.placement import FAULTS
 from nefia.state.commands import Remember
-from nefia.state.duty import FAULTS
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_services import moved

@@ -11,10 +11,11 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import ServiceFailed
-from nefia.config.services import AddressConfig, WireguardConfig
-from nefia.services import conntrackd, flows
-from nefia.services.conntrackd import CacheFigures, Control, SyncLink
-from nefia.services.flows import LOOK_SECONDS, Flows
+from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.services.conntrack import conntrackd
+from nefia.services.conntrack import sync as flows
+from nefia.services.conntrack.conntrackd import CacheFigures, Control, SyncLink
+from nefia.services.conntrack.sync import LOOK_SECONDS, ConntrackSync
 from nefia.state.commands import AcquireTenure
 from tests.node.cluster import Cluster
 
@@ -29,7 +30,7 @@ class Gateway:
     """The flows of n2, which follows; with the addresses and the conntrackd of its machine."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.flows = Flows(cluster.up["n2"].node, cluster.up["n2"].clock, [ADDRESS, TUNNEL])
+        self.flows = ConntrackSync(cluster.up["n2"].node, cluster.up["n2"].clock, [ADDRESS, TUNNEL])
         self.addresses = [("eth0", "fd00::2/64"), ("eth0", "192.0.2.2/24")]
         self.asked: list[Control] = []
         self.text = self.trouble = ""

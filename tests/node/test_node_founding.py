@@ -7,9 +7,9 @@ import trio
 
 from nefia.base.errors import AlreadyInitialized, OtherCluster
 from nefia.net.handshake import Claim
-from nefia.storage.memory import Disk
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
+from tests.storage.memory_store import Disk
 
 ROUND_SECONDS = 8.0
 """Longer than a node waits between two questions to its peers."""

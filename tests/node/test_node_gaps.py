@@ -11,17 +11,17 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.node.gaps import _QUESTIONS, Gaps, MissingEntries
-from nefia.node.replica import Replica
+from nefia.node.replication.log_repair import _QUESTIONS, LogRepair, MissingEntries
+from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, Healing
 from nefia.raft.messages import AppendEntries
 from nefia.raft.timing import Options
-from nefia.state.wire import decode_entries, encode_entries
-from nefia.storage.memory import Disk, MemoryStore, open_memory
-from nefia.storage.restoring import log_of
+from nefia.state.codec import decode_entries, encode_entries
+from nefia.storage.startup import log_of
+from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
 VOTERS = Configuration((Member("n1", "a:1", voter=True), Member("n2", "b:1", voter=True)))
 OLD = (Entry(1, 1, VOTERS), *[Entry(index, 1, b"old") for index in range(2, 10)])
@@ -43,12 +43,12 @@ async def opened(disk: Disk) -> tuple[Raft, MemoryStore]:
     return raft, store
 
 
-def gaps_of(raft: Raft, store: MemoryStore, ask: Callable[..., Awaitable[bytes]]) -> Gaps:
+def gaps_of(raft: Raft, store: MemoryStore, ask: Callable[..., Awaitable[bytes]]) -> LogRepair:
     async def perform(action: Callable[[float], Any]) -> Any:
         return action(trio.current_time())
 
     replica = SimpleNamespace(raft=raft, ask=perform, end=lambda error: None)
-    return Gaps(cast(Replica, replica), store, TrioNodeClock(), ask)
+    return LogRepair(cast(Replica, replica), store, TrioNodeClock(), ask)
 
 
 def hear_leader(raft: Raft) -> Write:

@@ -8,16 +8,16 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.asking import now_asks
+from nefia.base.caller import now_asks
 from nefia.base.errors import (
     InvalidArgument,
     NewerFormat,
     NotMember,
     WouldLoseQuorum,
 )
-from nefia.node.caretaker import MIN_VOTERS_AFTER_CLEANUP
+from nefia.node.cluster.member_reconciler import MIN_VOTERS_AFTER_CLEANUP
+from nefia.state.codec import FEATURES
 from nefia.state.commands import RemoveTasks
-from nefia.state.wire import FEATURES
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import FEW, base_index, fill, held
 

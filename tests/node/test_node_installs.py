@@ -213,7 +213,7 @@ async def test_a_damaged_snapshot_is_not_installed(nursery: trio.Nursery) -> Non
 
 
 async def test_who_gives_its_state_up_gets_the_leaders(nursery: trio.Nursery) -> None:
-    """What a node does that believed a liar: see `raft.healing`."""
+    """What a node does that believed a liar: see `raft.repair`."""
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 50)

@@ -6,7 +6,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin.why import degradations
-from nefia.node.left_out import ASK_SECONDS
+from nefia.node.cluster.split_brain import ASK_SECONDS
 from nefia.raft.configuration import RECOVERED, Note
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState

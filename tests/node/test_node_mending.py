@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nefia.base.errors import Internal
+from nefia.state.queue.index import TaskIndex
 from nefia.state.records import Task
-from nefia.state.task_index import TaskIndex
 from tests.node.cluster import Cluster
 
 POISON = "poison"

@@ -7,8 +7,13 @@ import socket
 import pytest
 import trio
 
-from nefia.base.pledge import SECRET_BYTES, pledge_of
-from nefia.node.proofs import GREETING_SECONDS, MAX_EARLY, SILENCE_SECONDS, Proofs
+from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.node.placement.fence_proofs import (
+    GREETING_SECONDS,
+    MAX_EARLY,
+    SILENCE_SECONDS,
+    FenceProofs,
+)
 from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
@@ -23,20 +28,20 @@ async def pledge(cluster: Cluster, pledged: str) -> None:
 
 
 @pytest.fixture
-async def proofs(cluster: Cluster) -> Proofs:
+async def proofs(cluster: Cluster) -> FenceProofs:
     """A follower's, of a cluster whose leader has given that pledge."""
     await pledge(cluster, PLEDGE)
     return cluster.up["n2"].node.proofs
 
 
-async def proves(proofs: Proofs, pledge: str) -> bool:
+async def proves(proofs: FenceProofs, pledge: str) -> bool:
     with trio.move_on_after(0.1):
         await proofs.proof_of(pledge)
         return True
     return False
 
 
-async def test_the_secret_proves_it_however_often_it_comes(proofs: Proofs) -> None:
+async def test_the_secret_proves_it_however_often_it_comes(proofs: FenceProofs) -> None:
     for _ in range(2):
         proofs.take(SECRET)
         assert await proves(proofs, PLEDGE)
@@ -51,14 +56,14 @@ async def test_a_secret_may_come_before_its_pledge_is_applied(cluster: Cluster) 
     assert await proves(proofs, PLEDGE)
 
 
-async def test_rubbish_does_not_push_a_proof_out(proofs: Proofs) -> None:
+async def test_rubbish_does_not_push_a_proof_out(proofs: FenceProofs) -> None:
     proofs.take(SECRET)
     for number in range(2 * MAX_EARLY):
         proofs.take(number.to_bytes(SECRET_BYTES))
     assert await proves(proofs, PLEDGE)
 
 
-async def test_nothing_else_does(proofs: Proofs) -> None:
+async def test_nothing_else_does(proofs: FenceProofs) -> None:
     for data in (b"", SECRET[1:], SECRET + b"s", PLEDGE.encode(), bytes.fromhex(PLEDGE)):
         proofs.take(data)
     assert not await proves(proofs, PLEDGE)
@@ -66,7 +71,7 @@ async def test_nothing_else_does(proofs: Proofs) -> None:
     assert not await proves(proofs, ""), "without a pledge only time tells"
 
 
-async def test_who_hears_no_greeting_says_so(proofs: Proofs) -> None:
+async def test_who_hears_no_greeting_says_so(proofs: FenceProofs) -> None:
     for _ in range(5):
         await trio.sleep(GREETING_SECONDS)
         proofs.take(PLEDGE.encode())
@@ -75,7 +80,7 @@ async def test_who_hears_no_greeting_says_so(proofs: Proofs) -> None:
     assert "UDP from n1" in proofs.warning
 
 
-async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: Proofs) -> None:
+async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: FenceProofs) -> None:
     async with trio.open_nursery() as nursery:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", 0))
@@ -91,14 +96,14 @@ async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: Proofs) -> No
         nursery.cancel_scope.cancel()
 
 
-async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: Proofs) -> None:
+async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: FenceProofs) -> None:
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning
     assert cluster.up["n1"].node.proofs.warning == ""
 
 
 async def test_no_greeting_is_missed_of_a_leader_that_has_pledged_nothing(
-    cluster: Cluster, proofs: Proofs
+    cluster: Cluster, proofs: FenceProofs
 ) -> None:
     """As when `services:` was emptied: the last pledge stays in the state."""
     await cluster.up["n1"].node.membership.transfer("n3")

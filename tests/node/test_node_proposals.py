@@ -7,15 +7,15 @@ import math
 import pytest
 
 from nefia.base.errors import NefiaError, NoLeader, NoQuorum, OutcomeUnknown, Overloaded
-from nefia.node.proposals import (
+from nefia.node.replication.proposals import (
     MAX_BATCH_BYTES,
     MAX_BATCH_CHANGES,
     MAX_WAITING,
     Proposals,
 )
+from nefia.state.codec import decode_batch
 from nefia.state.commands import AdvanceTime, Batch, Change, ClaimTasks, NewTask, PushTasks
 from nefia.state.records import Outcome, TimeOutcome
-from nefia.state.wire import decode_batch
 
 End = Outcome | NefiaError
 

@@ -13,9 +13,9 @@ from attrs import evolve
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest, parse_request
 from nefia.base.errors import NefiaError, ShuttingDown
-from nefia.node import watching
+from nefia.node import watchers
+from nefia.node.claim_waiters import NEXT_CLAIM_SECONDS
 from nefia.node.node import Node
-from nefia.node.waiters import NEXT_CLAIM_SECONDS
 from nefia.state.commands import SetRetention
 from nefia.state.limits import DAY_MS
 from nefia.state.records import RECORD_OVERHEAD_BYTES
@@ -274,7 +274,7 @@ async def test_roles_leaders_and_members_show(cluster: Cluster) -> None:
 async def test_a_slow_watcher_is_told_how_much_it_missed(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "MAX_EVENTS_BYTES", 3 * RECORD_OVERHEAD_BYTES)
+    monkeypatch.setattr(watchers, "MAX_EVENTS_BYTES", 3 * RECORD_OVERHEAD_BYTES)
     with cluster.up["n1"].node.watching.watch(["queue"]) as watcher:
         for number in range(5):
             await cluster.push("n1", number)
@@ -293,7 +293,7 @@ async def test_a_watcher_is_told_when_its_node_ends(cluster: Cluster) -> None:
 
 
 async def test_watchers_are_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "MAX_WATCHERS", 1)
+    monkeypatch.setattr(watchers, "MAX_WATCHERS", 1)
     process = cluster.up["n1"]
     watch = process.node.watching.watch
     with watch(["queue"]), pytest.raises(NefiaError, match="1 clients"), watch(["queue"]):

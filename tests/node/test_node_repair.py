@@ -11,10 +11,10 @@ from attrs import evolve
 from nefia.admin.why import degradations, explain
 from nefia.base.errors import ChangeInProgress, DataDamaged, DiskFailed, OutOfResources
 from nefia.node.settings import SnapshotSettings
-from nefia.node.snapshot_repair import SnapshotRepair
+from nefia.node.snapshot.repair import SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
-from nefia.state.wire import RECORDS
+from nefia.state.codec import RECORDS
 from tests.node.cluster import Cluster
 from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations
@@ -256,7 +256,7 @@ async def test_a_snapshot_that_runs_out_of_memory_costs_only_itself(
         raise MemoryError
 
     with monkeypatch.context() as patched:
-        patched.setattr("nefia.storage.snapshot_format.Encoder.next_chunk", fail)
+        patched.setattr("nefia.storage.snapshot.format.Encoder.next_chunk", fail)
         with pytest.raises(DiskFailed, match="out of memory") as raised:
             await cluster.ask("n1", "snapshot")
     assert raised.value.code == "out_of_resources"

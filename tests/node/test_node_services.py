@@ -10,9 +10,9 @@ from attrs import evolve
 
 from nefia.base.errors import NefiaError, PeerUnreachable, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.services import CommandConfig
+from nefia.config.schema.services import CommandConfig
 from nefia.raft.timing import first_of_next_epoch
-from nefia.services import leadership as leadership_module
+from nefia.services import tenure as leadership_module
 from nefia.services.interface import Service
 from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster

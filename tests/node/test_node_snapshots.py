@@ -13,11 +13,11 @@ from attrs import evolve
 
 from nefia.base.errors import ChangeInProgress, Conflict, NefiaError, NotInitialized
 from nefia.node.settings import SnapshotSettings
-from nefia.raft.healing import DOUBT_TIMEOUTS
+from nefia.raft.repair import DOUBT_TIMEOUTS
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, Options, epoch_of
 from nefia.state.records import Happening
-from nefia.state.replacing import Step, encode_step, steps
-from nefia.storage.snapshot_format import read_records
+from nefia.state.restore import Step, encode_step, steps
+from nefia.storage.snapshot.format import read_records
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import (
     BY_HAND,

@@ -9,8 +9,8 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import Overloaded
+from nefia.node.monitors.state_limit import derived_limit
 from nefia.node.settings import SnapshotSettings
-from nefia.node.state_limit import derived_limit
 from tests.node.cluster import SETTINGS
 from tests.waiting import eventually
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from nefia.base.errors import NefiaError
-from nefia.node.leading import MIN_ADVANCE_SECONDS, TIME_ENTRY_SECONDS
+from nefia.node.leader_tasks import MIN_ADVANCE_SECONDS, TIME_ENTRY_SECONDS
+from nefia.state.codec import decode_batch
 from nefia.state.commands import AdvanceTime
-from nefia.state.wire import decode_batch
 from tests.node.cluster import Cluster
 
 IDLE_TIMEOUT_SECONDS = 60.0

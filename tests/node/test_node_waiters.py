@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from nefia.admin.protocol import AdminRequest, parse_request
-from nefia.node import watching
-from nefia.node.waiters import WOKEN_A_ROUND
+from nefia.node import watchers
+from nefia.node.claim_waiters import WOKEN_A_ROUND
 from nefia.state.records import RECORD_OVERHEAD_BYTES
 from tests.node.cluster import Cluster
 from tests.rounds import counted_rounds
@@ -106,8 +106,8 @@ async def test_what_a_watcher_has_not_read_is_bounded_in_bytes(
     labels = {"l": "x" * 1000}
     opened = (await cluster.ask("n1", "session_open", host="web", labels=labels))["session"]
     size_bytes = cluster.up["n1"].machine.get_session(opened["id"]).size_bytes
-    monkeypatch.setattr(watching, "MAX_EVENTS_BYTES", 3 * size_bytes)
-    monkeypatch.setattr(watching, "TAKEN_BYTES", size_bytes + 1)
+    monkeypatch.setattr(watchers, "MAX_EVENTS_BYTES", 3 * size_bytes)
+    monkeypatch.setattr(watchers, "TAKEN_BYTES", size_bytes + 1)
     with cluster.up["n1"].node.watching.watch(["session", "queue"]) as watcher:
         for _ in range(5):
             await cluster.ask("n1", "session_touch", id=opened["id"])
@@ -125,7 +125,7 @@ async def test_a_watcher_lets_others_come_between(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where each line that it is sent goes out at once, so that nothing has to wait."""
-    monkeypatch.setattr(watching, "TAKEN_BYTES", 1)
+    monkeypatch.setattr(watchers, "TAKEN_BYTES", 1)
     process = cluster.up["n1"]
     with counted_rounds() as rounds:
         seen: list[Any] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from nefia.node.window import MAX_EFFORT, Window
+from nefia.node.replication.apply_budget import MAX_EFFORT, ApplyBudget
 from nefia.state.commands import CancelTask, ClaimTasks, NewTask, PushTasks, ReleaseClaim
 from nefia.state.machine import Machine
 from tests.node.cluster import Cluster
@@ -27,7 +27,7 @@ async def test_many_claims_are_applied_a_few_at_a_time(cluster: Cluster) -> None
     assert rounds.most == 4
 
 
-def cancellations_that_fit(open_window: Window) -> int:
+def cancellations_that_fit(open_window: ApplyBudget) -> int:
     count = 0
     while open_window.left > 0:
         open_window.take(CancelTask("1"), 10)
@@ -36,7 +36,7 @@ def cancellations_that_fit(open_window: Window) -> int:
 
 
 def test_fewer_fit_where_tasks_are_large_or_are_about_to_be() -> None:
-    small, large, coming, driver = Window(), Window(), Window(), Driver()
+    small, large, coming, driver = ApplyBudget(), ApplyBudget(), ApplyBudget(), Driver()
     driver.push(LARGE)
     large.slide(1, 0, driver.restored(), 0)
     coming.take(PushTasks((NewTask(LARGE),)), len(LARGE))
@@ -47,7 +47,7 @@ def test_fewer_fit_where_tasks_are_large_or_are_about_to_be() -> None:
 
 def test_entries_of_an_earlier_term_take_no_room() -> None:
     """They may have been replaced, and never be applied."""
-    full, machine = Window(), Machine()
+    full, machine = ApplyBudget(), Machine()
     assert full.slide(1, 0, machine, 0)
     while full.left > 0:
         full.take(ReleaseClaim("c"), 10)
@@ -57,7 +57,7 @@ def test_entries_of_an_earlier_term_take_no_room() -> None:
 
 
 def test_few_fit_while_each_brings_many_expiries() -> None:
-    before, then, driver = Window(), Window(), Driver()
+    before, then, driver = ApplyBudget(), ApplyBudget(), Driver()
     for _ in range(2):
         driver.do(PushTasks((NewTask(b"1", delay_ms=1),) * 1000))
     before.slide(1, 0, driver.machine, driver.now_ms)

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from random import Random
 from typing import TypeVar
 
-from nefia.raft.bounds import ProtocolViolation
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects, Notice, ReadReady, SendSnapshot, Write
@@ -20,6 +19,7 @@ from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.log import Log
 from nefia.raft.messages import Message
 from nefia.raft.timing import Options
+from nefia.raft.validation import ProtocolViolation
 from tests.raft.disk import Disk
 
 MAX_STEPS = 10_000

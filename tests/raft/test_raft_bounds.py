@@ -7,10 +7,8 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from nefia.raft.bounds import MAX_CLUSTER_MS, MAX_INDEX, ProtocolViolation
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
-from nefia.raft.healing import DOUBT_TIMEOUTS
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -20,7 +18,9 @@ from nefia.raft.messages import (
     RequestVote,
     VoteReply,
 )
+from nefia.raft.repair import DOUBT_TIMEOUTS
 from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD, MAX_TENURE_MS
+from nefia.raft.validation import MAX_CLUSTER_MS, MAX_INDEX, ProtocolViolation
 from tests.raft.raft_cluster import Cluster, members
 
 TERM = 2

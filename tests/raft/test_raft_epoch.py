@@ -8,7 +8,7 @@ import pytest
 
 from nefia.base.errors import NotLeader
 from nefia.raft.effects import Role
-from nefia.raft.healing import DOUBT_TIMEOUTS
+from nefia.raft.repair import DOUBT_TIMEOUTS
 from nefia.raft.timing import (
     EPOCH_SHIFT,
     MAX_EPOCHS_AHEAD,

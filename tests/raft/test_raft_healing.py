@@ -1,4 +1,4 @@
-"""A node whose log was damaged, and what others make of it (`raft.healing`; SPEC 6)."""
+"""A node whose log was damaged, and what others make of it (`raft.repair`; SPEC 6)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from nefia.base.errors import PeerUnreachable, WouldLoseQuorum
 from nefia.raft.core import Raft
 from nefia.raft.effects import LogDamaged, LogWhole
 from nefia.raft.entries import Damage, Entry, Forgotten, Gap, HardState, Healing
-from nefia.raft.healing import DOUBT_TIMEOUTS, noted
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -19,6 +18,7 @@ from nefia.raft.messages import (
     RequestVote,
     VoteReply,
 )
+from nefia.raft.repair import DOUBT_TIMEOUTS, noted
 from nefia.raft.timing import EPOCH_SHIFT
 from tests.raft.raft_cluster import Cluster, members
 

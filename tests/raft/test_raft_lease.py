@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from nefia.node.report import voters_are_slow
+from nefia.node.status import voters_are_slow
 from nefia.raft.effects import Role
 from nefia.raft.messages import AppendEntries, TimeoutNow
 from nefia.raft.timing import Options, Rounds

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from nefia.raft.preference import (
+from nefia.raft.leader_preference import (
     Ability,
     Contender,
     Fitness,

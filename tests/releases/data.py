@@ -10,11 +10,11 @@ from contextlib import closing
 import msgspec
 
 from nefia.base.errors import NefiaError
-from nefia.node.proposals import Applier
-from nefia.state import wire
+from nefia.node.replication.proposals import Applier
+from nefia.state import codec
 from nefia.state.machine import Machine
-from nefia.storage import snapshot_saved
-from nefia.storage.log_files import DIRECTORY, LogFiles
+from nefia.storage.snapshot import backup
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from tests.end_to_end.cluster import all_tasks
 from tests.releases import FIXTURES
 from tests.releases.record import TAIL_QUEUES
@@ -37,7 +37,7 @@ def answers(release):
 
 
 def machine_of(snapshot):
-    with snapshot_saved.opened(snapshot) as (_, records):
+    with backup.opened(snapshot) as (_, records):
         return Machine.from_records(records)
 
 
@@ -52,7 +52,7 @@ def stored_in(data_dir):
 
 def replay(machine, entries):
     """Apply those of `entries` that follow the machine's state."""
-    applier = Applier(machine, wire.FEATURES)
+    applier = Applier(machine, codec.FEATURES)
     for entry in entries:
         if entry.index > machine.applied_index:
             assert applier.decoder.why_unknown(entry.index, entry.payload) == ""
@@ -62,7 +62,7 @@ def replay(machine, entries):
 
 def batch_byte(release):
     """The type byte that the release's entries have in today's log."""
-    return wire.FORMAT3_BATCH_BYTE if release == "e82f0cb" else wire.BATCH_BYTE
+    return codec.FORMAT3_BATCH_BYTE if release == "e82f0cb" else codec.BATCH_BYTE
 
 
 def check_stories(encoded, type_byte):
@@ -74,11 +74,11 @@ def check_stories(encoded, type_byte):
     for story in msgspec.msgpack.decode(encoded):
         machines = [Machine()]
         for index, (payload, written) in enumerate(story, 1):
-            changes = wire.decode_batch(type_byte + payload[1:]).changes
+            changes = codec.decode_batch(type_byte + payload[1:]).changes
             for machine in machines:
                 machine.apply(index, changes)
             if written is not None:
-                expected = wire.RECORDS.decode_all(written)
+                expected = codec.RECORDS.decode_all(written)
                 resumed = Machine.from_records([("", record) for record in expected])
                 for machine in machines:
                     assert records_of(machine) == expected, f"after entry {index}"

@@ -20,9 +20,8 @@ try:
     from nefia.state import wire
     from nefia.state.replacing import steps
 except ImportError:  # e82f0cb
-    from nefia.admin.restoring import steps
-
     from nefia import wire
+    from nefia.admin.restoring import steps
 
 HAS_LEVEL_2 = hasattr(commands, "SweepTasks")
 HOUR_MS = 3_600_000

@@ -5,13 +5,13 @@ from hashlib import sha256
 
 import pytest
 
-from nefia.state import wire
+from nefia.state import codec
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
 from nefia.state.records import Session, Task
-from nefia.state.replacing import steps
+from nefia.state.restore import steps
 from nefia.storage.file_store import open_store
-from nefia.storage.snapshot_saved import newest_in
+from nefia.storage.snapshot.backup import newest_in
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.record import NODES
 
@@ -39,15 +39,15 @@ def test_entries_make_the_state_that_they_made_in_their_release(release):
 
 
 def test_later_bounds_in_bytes_do_not_apply_to_format_3_entries(monkeypatch):
-    monkeypatch.setattr("nefia.state.queue.MAX_GROWN_TASKS_BYTES", 0)
+    monkeypatch.setattr("nefia.state.queue.tasks.MAX_GROWN_TASKS_BYTES", 0)
     monkeypatch.setattr("nefia.state.sessions.MAX_SESSIONS_BYTES", 0)
-    monkeypatch.setattr("nefia.state.requests.MAX_REQUESTS_BYTES", 0)
-    assert data.check_stories(stories("e82f0cb"), wire.FORMAT3_BATCH_BYTE) == 36
+    monkeypatch.setattr("nefia.state.deduplication.MAX_REQUESTS_BYTES", 0)
+    assert data.check_stories(stories("e82f0cb"), codec.FORMAT3_BATCH_BYTE) == 36
 
 
 def test_todays_rules_would_make_another_state_of_format_3_entries():
     with pytest.raises(AssertionError, match="after entry"):
-        data.check_stories(stories("e82f0cb"), wire.BATCH_BYTE)
+        data.check_stories(stories("e82f0cb"), codec.BATCH_BYTE)
 
 
 @each_release

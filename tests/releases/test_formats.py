@@ -8,10 +8,10 @@ import pytest
 
 from nefia.base.errors import NewerFormat
 from nefia.config import load
-from nefia.daemon.companions import known_peers
+from nefia.daemon.known_peers import known_peers
 from nefia.state import records
-from nefia.storage import snapshot_format
-from nefia.storage.snapshot_format import FORMAT_1_KINDS, KindSize, SnapshotInfo
+from nefia.storage.snapshot import format as snapshot_format
+from nefia.storage.snapshot.format import FORMAT_1_KINDS, KindSize, SnapshotInfo
 from nefia.tls.invitation import EXCHANGE_VERSION, require_version
 from tests.releases import data
 from tests.releases.record import cluster_of

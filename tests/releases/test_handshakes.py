@@ -5,9 +5,9 @@ from attrs import evolve
 
 from nefia.base.errors import NewerFormat
 from nefia.net import handshake
-from nefia.net.dialling import hello_to
+from nefia.net.dialer import hello_to
 from nefia.net.handshake import RAFT, LocalIdentity, Welcome
-from nefia.state.wire import Malformed
+from nefia.state.codec import Malformed
 
 ONE = LocalIdentity("node-1", "instance-1", "cluster", "start-1", version="0.2.0", build="abcd")
 TWO = LocalIdentity("node-2", "instance-2", "cluster", "start-2")

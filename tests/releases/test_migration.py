@@ -78,7 +78,7 @@ async def test_the_old_files_are_kept_and_migrated_once(original, directory, mig
 
 
 def test_two_crashes_at_any_step_lose_nothing(original, migrated, tmp_path, monkeypatch):
-    monkeypatch.setattr("nefia.storage.log_files.SEGMENT_BYTES", 64 * 1024)
+    monkeypatch.setattr("nefia.storage.wal.log_files.SEGMENT_BYTES", 64 * 1024)
     layouts, before = set(), content(original)
     for step in count():
         directory = shutil.copytree(original, tmp_path / str(step), copy_function=os.link)

@@ -11,8 +11,8 @@ from pathlib import Path
 import trio
 
 from nefia.base.clock import BootClock, TrioNodeClock
-from nefia.config.services import CommandConfig
-from nefia.services.guard_client import open_guard
+from nefia.config.schema.services import CommandConfig
+from nefia.services.guard_client.client import open_guard
 from nefia.services.interface import Tenure
 
 STOP_BUDGET = 0.5

@@ -5,13 +5,13 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from nefia.base.clock import TrioNodeClock
-from nefia.config.services import AddressConfig
-from nefia.services import address_monitor
-from nefia.services.address_claims import Claim
-from nefia.services.address_monitor import AddressMonitor
-from nefia.services.guard.address_table import AddressTable
-from nefia.services.guard.netlink import Address, packed
-from nefia.services.links import Links
+from nefia.config.schema.services import AddressConfig
+from nefia.guard.kinds.virtual_ip.address_table import AddressTable
+from nefia.guard.linux.netlink import Address, packed
+from nefia.services.checks.links import Links
+from nefia.services.virtual_ip import conflict_monitor
+from nefia.services.virtual_ip.claims import Claim
+from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 
 VIP = Address(packed("192.0.2.10"), 24, 7, 3)
 CONFIG = AddressConfig(name="ip", address=str(VIP))
@@ -28,9 +28,9 @@ async def test_a_claim_is_answered_once_and_only_under_the_lease(
 ) -> None:
     sent = []
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
-    monkeypatch.setattr(address_monitor, "_whereabouts", lambda _: ([VIP], []))
-    monkeypatch.setattr(address_monitor, "probe", lambda *_: None)
-    monkeypatch.setattr(address_monitor, "announce", lambda _, ips, __: sent.append(ips))
+    monkeypatch.setattr(conflict_monitor, "_whereabouts", lambda _: ([VIP], []))
+    monkeypatch.setattr(conflict_monitor, "probe", lambda *_: None)
+    monkeypatch.setattr(conflict_monitor, "announce", lambda _, ips, __: sent.append(ips))
     monitor = AddressMonitor(TrioNodeClock(), Links(TrioNodeClock()))
     monkeypatch.setattr(monitor, "_name", lambda _: "eth0")
 

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.config.services import CommandConfig, HookConfig
-from nefia.services.fitness import SelfExamination
-from nefia.services.health import Health
+from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.services.checks.eligibility import EligibilityCheck
+from nefia.services.checks.health import Health
 from tests.processes import free_ports
 from tests.services.test_health import TENURE
 from tests.tls.certificates import bake, write
@@ -124,7 +124,7 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
     health = SimpleNamespace(can_run=can_run, links=links, obstacle=lambda _: "")
     config = HookConfig(name="app", can_run=("ping",), check_interval=1.0, **values)
-    nursery.start_soon(SelfExamination(roster, TrioNodeClock(), [config], None, health).run)
+    nursery.start_soon(EligibilityCheck(roster, TrioNodeClock(), [config], None, health).run)
     seen = ""
     for number in range(len(results)):
         await trio.sleep(1.0 if number else 0.5)

@@ -2,7 +2,7 @@
 
 import sys
 
-from nefia.services.conntrackd import CONFIGURATION
+from nefia.services.conntrack.conntrackd import CONFIGURATION
 from tests.hosts import TOOLS, Host, needs
 
 CONFIGURE = """

@@ -9,11 +9,11 @@ from typing import NoReturn
 import pytest
 from structlog.testing import capture_logs
 
-from nefia.config.services import AddressConfig
-from nefia.services import dead_guard
-from nefia.services.guard import address
-from nefia.services.guard.children import guard_mark
-from nefia.services.guard.ipc import LOCK_NAME
+from nefia.config.schema.services import AddressConfig
+from nefia.guard.ipc import LOCK_NAME
+from nefia.guard.kinds.virtual_ip import service as address
+from nefia.guard.linux.processes import guard_mark
+from nefia.services.guard_client import fallback_fencing
 
 
 def test_without_a_netlink_socket_all_else_is_still_tried(
@@ -24,13 +24,13 @@ def test_without_a_netlink_socket_all_else_is_still_tried(
 
     killed: list[object] = []
     monkeypatch.setattr(address, "Netlink", no_socket)
-    monkeypatch.setattr(dead_guard, "kill_leftovers", lambda mark, group: killed.append(mark))
+    monkeypatch.setattr(fallback_fencing, "kill_leftovers", lambda mark, group: killed.append(mark))
     (tmp_path / LOCK_NAME).touch()
     floating = [
         AddressConfig(name=f"ip{host}", address=f"192.0.2.{host}/32", interface="lo")
         for host in (1, 2)
     ]
     with capture_logs() as logged:
-        dead_guard.fence_after(tmp_path, floating)
+        fallback_fencing.fence_after(tmp_path, floating)
     assert [each["event"] for each in logged] == ["fence_failed", "fence_failed"]
     assert killed == [guard_mark(tmp_path)]

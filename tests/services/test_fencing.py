@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.services import HookConfig
-from nefia.services.fencing import describe
-from nefia.services.guard import sandbox
-from nefia.services.guard.ipc import Means
-from nefia.services.guard_client import open_guard
+from nefia.config.schema.services import HookConfig
+from nefia.guard import sandbox
+from nefia.guard.ipc import Means
+from nefia.services.fencing_status import describe
+from nefia.services.guard_client.client import open_guard
 from tests.services.test_guard_client import CLOCK, TENURE, begin
 from tests.waiting import eventually
 

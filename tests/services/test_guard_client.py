@@ -20,11 +20,11 @@ from structlog.testing import capture_logs
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.services import CommandConfig, HookConfig, WireguardConfig
-from nefia.services import guard_client
-from nefia.services.guard.ipc import SOCKET_NAME, VERSION, GuardHello, encode
-from nefia.services.guard.kernel import boottime
-from nefia.services.guard_client import (
+from nefia.config.schema.services import CommandConfig, HookConfig, WireguardConfig
+from nefia.guard.ipc import SOCKET_NAME, VERSION, GuardHello, encode
+from nefia.guard.linux.syscalls import boottime
+from nefia.services.guard_client import client as guard_client
+from nefia.services.guard_client.client import (
     MAX_READS,
     RETRY_SECONDS,
     UNIT_ONLY,
@@ -33,9 +33,9 @@ from nefia.services.guard_client import (
 )
 from nefia.services.interface import Guard, Service, Tenure
 from tests import ROOT
+from tests.guard.guard_driver import guard as guard_process
+from tests.guard.guard_driver import hook, shell
 from tests.processes import lives, pid_in
-from tests.services.guard.guard_driver import guard as guard_process
-from tests.services.guard.guard_driver import hook, shell
 from tests.waiting import LIMIT_SECONDS, eventually, until
 
 LEASE_SECONDS = 60.0
@@ -99,7 +99,7 @@ def guard_of(state_dir: Path) -> int:
         with suppress(OSError, ValueError):
             pid = int(entry)
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            is_one = b"nefia.services.guard" in words and os.fsencode(state_dir) in words
+            is_one = b"nefia.guard" in words and os.fsencode(state_dir) in words
             if is_one and os.getsid(pid) == pid:
                 return pid
     raise AssertionError("no guard runs")

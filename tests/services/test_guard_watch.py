@@ -15,15 +15,15 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.services import guard_connection
-from nefia.services.guard.ipc import FromGuard, GuardHello
-from nefia.services.guard.kernel import boottime
-from nefia.services.guard_client import HEARING_SECONDS, UNIT_ONLY, open_guard
-from nefia.services.guard_connection import GuardConnection
+from nefia.guard.ipc import FromGuard, GuardHello
+from nefia.guard.linux.syscalls import boottime
+from nefia.services.guard_client import connection as guard_connection
+from nefia.services.guard_client.client import HEARING_SECONDS, UNIT_ONLY, open_guard
+from nefia.services.guard_client.connection import GuardConnection
+from tests.guard import guard_driver
+from tests.guard.guard_driver import hook
+from tests.guard.test_guard_loop import without
 from tests.processes import lives
-from tests.services.guard import guard_driver
-from tests.services.guard.guard_driver import hook
-from tests.services.guard.test_guard_loop import without
 from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
 from tests.waiting import eventually
 
@@ -120,9 +120,7 @@ async def test_the_number_that_it_says_may_be_a_strangers(
     monkeypatch.setenv(UNIT_ONLY, "unit")
     with ExitStack() as stack:
         says = f"lambda version, _, refused: ipc.GuardHello(version, {stranger.pid}, refused)"
-        without(
-            monkeypatch, f"from nefia.services.guard import ipc, loop; loop.GuardHello = {says}"
-        )
+        without(monkeypatch, f"from nefia.guard import ipc, loop; loop.GuardHello = {says}")
         unit = stack.enter_context(guard_driver.guard(tmp_path, listens=True))
         stack.callback(unit.kill)
         unit.connection.close()

@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.config.services import CommandConfig, WireguardConfig
-from nefia.services import health
-from nefia.services.check_client import Checks
-from nefia.services.fitness import why_unreadable
+from nefia.config.schema.services import CommandConfig, WireguardConfig
+from nefia.services.checks import health
+from nefia.services.checks.client import Checks
+from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.interface import Tenure
 from tests.hosts import Host, needs, needs_hosts
 from tests.processes import lives, pid_in
@@ -125,7 +125,7 @@ def test_who_lacks_a_program_could_not_serve() -> None:
 WATCH = """
 import trio
 from nefia.base.clock import TrioNodeClock
-from nefia.services.links import Links
+from nefia.services.checks.links import Links
 async def main():
     links = Links(TrioNodeClock())
     async with trio.open_nursery() as nursery:

@@ -16,8 +16,8 @@ from structlog.testing import capture_logs
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import parse_hub
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import parse_hub
 from nefia.services.interface import Tenure
 from nefia.services.tunnel import endpoints, forwarding
 from nefia.services.tunnel.admission import Register

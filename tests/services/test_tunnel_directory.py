@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import Conflict, NotFound
-from nefia.config.wg_quick import parse_hub
+from nefia.config.tunnel.wg_quick import parse_hub
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.directory import FilePeers, PeerDirectory
 from nefia.tls.tunnel_keys import public_key_of

@@ -11,8 +11,8 @@ from nefia.base.errors import ServiceFailed
 from nefia.services.tunnel import forwarding
 from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, Recorder
 from nefia.services.tunnel.hub import POLL_SECONDS
-from nefia.state import tunnels
 from nefia.state.commands import SetKeyDisabled
+from nefia.state.tunnels import peers as tunnels
 from tests.end_to_end.tunnels import write_tunnel
 from tests.services.test_tunnel import A, B, C, Kept, Wire, peer, simulated, started, watch
 from tests.services.test_tunnel import inner as inner

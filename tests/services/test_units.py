@@ -12,17 +12,17 @@ import pytest
 
 from nefia.base.errors import InvalidConfiguration, ServiceFailed
 from nefia.config import load
-from nefia.config.systemd import SystemdConfig
-from nefia.services import units
-from nefia.services.guard import systemd
-from nefia.services.guard.plan import Do
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard.kinds import systemd
+from nefia.guard.plan import Do
+from nefia.services import systemd_units
 
 
 @pytest.fixture(autouse=True)
 def _places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "etc").mkdir()
-    monkeypatch.setattr(units, "DROP_INS", tmp_path / "etc")
-    monkeypatch.setattr(units, "GATES", tmp_path / "gates")
+    monkeypatch.setattr(systemd_units, "DROP_INS", tmp_path / "etc")
+    monkeypatch.setattr(systemd_units, "GATES", tmp_path / "gates")
     monkeypatch.setattr(systemd, "GATES", tmp_path / "gates")
     monkeypatch.setattr(systemd._Unit, "_find_cgroup", lambda self: None)
 
@@ -63,7 +63,9 @@ def test_mistakes(tmp_path: Path, services: list[dict], said: str) -> None:
 
 @pytest.mark.skipif(shutil.which("flock") is None, reason="needs flock")
 def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
-    line = units.drop_in(tmp_path, "a.service").partition("ExecCondition=+")[2].splitlines()[0]
+    line = (
+        systemd_units.drop_in(tmp_path, "a.service").partition("ExecCondition=+")[2].splitlines()[0]
+    )
     condition = shlex.split(line.replace("$$", "$").replace("%n", "a.service"))
 
     def is_open() -> bool:
@@ -92,7 +94,7 @@ def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
 def test_the_operators_directory_keeps_its_mode(tmp_path: Path) -> None:
     directory = tmp_path / "etc/a.service.d"
     directory.mkdir(mode=0o700)
-    units.write_gates(tmp_path, ["a.service"])
+    systemd_units.write_gates(tmp_path, ["a.service"])
     assert directory.stat().st_mode & 0o777 == 0o700
 
 
@@ -100,21 +102,21 @@ async def test_a_unit_belongs_to_one_daemon(tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     for state_dir in (first, second):
         state_dir.mkdir()
-    assert units.write_gates(first, ["a.service"])
-    assert not units.write_gates(second, ["a.service"])
+    assert systemd_units.write_gates(first, ["a.service"])
+    assert not systemd_units.write_gates(second, ["a.service"])
     with pytest.raises(ServiceFailed, match=f"belongs to the nefia of {first}"):
-        await units.Units(second, set, set).prepare("a.service")
+        await systemd_units.Units(second, set, set).prepare("a.service")
     first.rmdir()
-    assert units.write_gates(second, ["a.service"])
+    assert systemd_units.write_gates(second, ["a.service"])
 
 
 def test_a_daemon_removes_only_its_own_drop_ins(tmp_path: Path) -> None:
     ours, theirs, etc = tmp_path / "ours", tmp_path / "theirs", tmp_path / "etc"
-    assert units.write_gates(ours, ["a.service", "b.service"]) == {"a.service", "b.service"}
-    assert units.write_gates(theirs, ["c.service"]) == {"c.service"}
-    assert not units.write_gates(ours, ["a.service", "b.service"])
+    assert systemd_units.write_gates(ours, ["a.service", "b.service"]) == {"a.service", "b.service"}
+    assert systemd_units.write_gates(theirs, ["c.service"]) == {"c.service"}
+    assert not systemd_units.write_gates(ours, ["a.service", "b.service"])
     (etc / "b.service.d/override.conf").touch()
-    assert units.write_gates(ours, []) == {"a.service", "b.service"}
+    assert systemd_units.write_gates(ours, []) == {"a.service", "b.service"}
     assert sorted(str(path.relative_to(etc)) for path in etc.rglob("*")) == [
         "b.service.d",
         "b.service.d/override.conf",
@@ -137,6 +139,6 @@ async def test_a_unit_without_a_working_gate_is_not_started(
     async def systemctl(*arguments: str) -> str:
         return shown
 
-    monkeypatch.setattr(units, "systemctl", systemctl)
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     with pytest.raises(ServiceFailed, match=said):
-        await units.Units(tmp_path, set, lambda: {"a.service"}).prepare("a.service")
+        await systemd_units.Units(tmp_path, set, lambda: {"a.service"}).prepare("a.service")

@@ -6,15 +6,15 @@ import sys
 from pathlib import Path
 
 from nefia.config import ServiceConfig
-from nefia.config.services import AddressConfig, CommandConfig, WireguardConfig
-from nefia.services.guard_client import is_gone
-from nefia.services.wiring import strays
+from nefia.config.schema.services import AddressConfig, CommandConfig, WireguardConfig
+from nefia.services.factory import strays
+from nefia.services.guard_client.client import is_gone
 from tests.hosts import Host, needs_hosts
 
 FOUND = """
 from pathlib import Path
-from nefia.config.services import WireguardConfig
-from nefia.services.wiring import strays
+from nefia.config.schema.services import WireguardConfig
+from nefia.services.factory import strays
 print(*strays([
     WireguardConfig(name="tunnel", config=Path("/etc/wireguard/wg0.conf")),
 ]), sep="\\n")

@@ -14,10 +14,10 @@ from unittest.mock import patch
 
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
-from nefia.state import wire
-from nefia.storage.memory import Disk
-from nefia.storage.snapshot_memory import is_sound
+from nefia.state import codec
 from tests.simulation.checkers import require
+from tests.storage.memory_snapshots import is_sound
+from tests.storage.memory_store import Disk
 
 
 def snapshot_index(disk: Disk) -> int:
@@ -103,7 +103,7 @@ def corrupt(disk: Disk, random: Random) -> str:
 @contextmanager
 def failing_allocations(fails: Callable[[], bool]) -> Iterator[None]:
     """Every decoder runs out of memory whenever `fails()` says so."""
-    untrusted = wire._untrusted
+    untrusted = codec._untrusted
 
     def starved(parse: Callable[[Any], Any], data: Any) -> Any:
         def allocate(data: Any) -> Any:
@@ -113,5 +113,5 @@ def failing_allocations(fails: Callable[[], bool]) -> Iterator[None]:
 
         return untrusted(allocate, data)
 
-    with patch.object(wire, "_untrusted", starved):
+    with patch.object(codec, "_untrusted", starved):
         yield

@@ -8,8 +8,8 @@ from attrs import define, evolve, field, frozen
 
 from nefia.raft.effects import Write
 from nefia.raft.entries import Damage, Entry, Forgotten, Gap, HardState, SnapshotMeta
-from nefia.raft.healing import noted
 from nefia.raft.log import Log
+from nefia.raft.repair import noted
 from tests.raft.disk import Disk
 
 SNAPSHOTS_KEPT = 2

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, TypeVar
 from zlib import crc32
 
 from nefia.base.errors import NefiaError
-from nefia.raft.bounds import ProtocolViolation
 from nefia.raft.core import Raft
 from nefia.raft.effects import (
     ConfigurationChanged,
@@ -22,8 +21,9 @@ from nefia.raft.effects import (
     Write,
 )
 from nefia.raft.entries import NOTHING, Entry, SnapshotMeta
+from nefia.raft.leader_preference import Ability, Fitness
 from nefia.raft.messages import Message
-from nefia.raft.preference import Ability, Fitness
+from nefia.raft.validation import ProtocolViolation
 from tests.simulation.core_disk import SimulatedDisk, StateSnapshot
 
 if TYPE_CHECKING:

@@ -19,12 +19,12 @@ from random import Random
 
 from attrs import asdict
 
-from nefia.raft.bounds import ProtocolViolation
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
 from nefia.raft.entries import Entry, HardState, Payload
 from nefia.raft.messages import AppendEntries, Message
 from nefia.raft.quorum import majority
+from nefia.raft.validation import ProtocolViolation
 from tests.simulation.checkers import Checkers, Violation
 from tests.simulation.core_network import Network
 from tests.simulation.core_node import SimulatedNode

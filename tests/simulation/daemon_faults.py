@@ -11,10 +11,10 @@ import trio
 
 from nefia.raft.entries import HardState
 from nefia.raft.quorum import majority
-from nefia.storage.memory import Disk
 from tests.node.cluster import Process
 from tests.simulation.copies import corrupt, without_copy
 from tests.simulation.daemon_world import Pair, World
+from tests.storage.memory_store import Disk
 
 BUSY_STEPS = 30
 """A crash comes up to so many scheduler rounds after something has begun to happen."""

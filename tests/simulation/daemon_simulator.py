@@ -258,7 +258,9 @@ def simulate(
     scenario = evolve(draw(seed, seconds), wall_jumps=wall_jumps)
     report = Report(seed)
     journal = Journal(seed, transcript=transcript)
-    survival = patch("nefia.storage.memory.SURVIVAL_PROBABILITY", 1 - scenario.lost_write_chance)
+    survival = patch(
+        "tests.storage.memory_store.SURVIVAL_PROBABILITY", 1 - scenario.lost_write_chance
+    )
     blocks = patch("nefia.net.transfer.BLOCK_BYTES", scenario.block_bytes)
     with journal.in_place(), survival, blocks:
         run_simulated(partial(of(scenario, report, journal).run), seed=seed)

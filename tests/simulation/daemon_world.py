@@ -13,12 +13,11 @@ from unittest.mock import patch
 import trio
 from attrs import evolve
 
-from nefia.admin.actions import SessionLifetimes
+from nefia.admin.actions.dispatcher import SessionLifetimes
 from nefia.admin.protocol import encode_error
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, OutcomeUnknown
-from nefia.node.membership import Membership
+from nefia.node.cluster.membership import Membership
 from nefia.raft.quorum import majority
-from nefia.storage.memory import Disk
 from tests.net.net_memory import MemoryNetwork
 from tests.node.cluster import SETTINGS, Cluster, PausableClock, Process
 from tests.node.service_stubs import ServiceCluster
@@ -27,6 +26,7 @@ from tests.simulation.daemon_checkers import Checkers
 from tests.simulation.daemon_journal import NODE, Journal
 from tests.simulation.daemon_scenario import Scenario
 from tests.simulation.history import Json, Recorder
+from tests.storage.memory_store import Disk
 
 Pair = tuple[str, str]
 

@@ -13,13 +13,13 @@ from typing import Any
 
 from attrs import evolve
 
-from nefia.raft.bounds import ProtocolViolation, why_no_place
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects
 from nefia.raft.entries import Payload
 from nefia.raft.messages import InstallSnapshot
-from nefia.state.wire import MESSAGES, Malformed
+from nefia.raft.validation import ProtocolViolation, why_no_place
+from nefia.state.codec import MESSAGES, Malformed
 from tests.simulation.checkers import Checkers, Violation
 from tests.simulation.core_disk import StateSnapshot
 from tests.simulation.core_node import SimulatedNode

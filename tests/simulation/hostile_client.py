@@ -13,9 +13,9 @@ from typing import Any
 
 import trio
 
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import Default, Parameter
-from nefia.admin.table import ACTIONS
-from nefia.state.replacing import encode_step
+from nefia.state.restore import encode_step
 from tests.fuzz.states import TEXTS
 from tests.simulation.checkers import require
 from tests.simulation.daemon_faults import Faults

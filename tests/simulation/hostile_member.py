@@ -15,7 +15,7 @@ from attrs import evolve
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.messages import AppendEntries, Message
-from nefia.state.wire import FEATURES
+from nefia.state.codec import FEATURES
 from tests.node.cluster import Process
 from tests.simulation.checkers import require
 from tests.simulation.daemon_checkers import Checkers

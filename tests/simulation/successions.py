@@ -19,16 +19,16 @@ from attrs import define, evolve, field
 from structlog.testing import capture_logs
 
 from nefia.base.clock import NodeClock
+from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
-from nefia.base.pledge import SECRET_BYTES
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import first_of_next_epoch
-from nefia.storage.memory import Disk
 from tests.node.cluster import Cluster
 from tests.node.proving_guard import ProvingGuard
 from tests.node.service_stubs import Lives, ServiceCluster
 from tests.node.simulated import run_simulated
+from tests.storage.memory_store import Disk
 
 SECONDS = 4.0
 IN_A_ROW = 0.6

@@ -43,9 +43,10 @@ def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatc
     All that is left out is what is told of wall clocks: the times that the history shows, and the
     warning that two of them differ.
     """
-    monkeypatch.setattr("nefia.node.peers.MAX_CLOCK_DIFFERENCE_MS", math.inf)
+    monkeypatch.setattr("nefia.node.cluster.peers.MAX_CLOCK_DIFFERENCE_MS", math.inf)
     monkeypatch.setattr(
-        "nefia.node.leading.RecordEvent", lambda **fields: RecordEvent(**fields | {"utc_ms": 0})
+        "nefia.node.leader_tasks.RecordEvent",
+        lambda **fields: RecordEvent(**fields | {"utc_ms": 0}),
     )
     seconds = 15.0
     seed = next(s for s in range(100) if dict(draw(s, seconds).faults).get("wall_jump", 99.0) < 5)

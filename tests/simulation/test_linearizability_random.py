@@ -18,7 +18,7 @@ from attrs import define, evolve, field
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from nefia.admin.actions import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error, parse_request
 from nefia.base.errors import NefiaError
 from nefia.node.node import Node

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from nefia.state.commands import BeginRestore, EndRestore, RestorePart
 from nefia.state.records import Session, Task, TaskState
-from nefia.state.replacing import Step
+from nefia.state.restore import Step
 
 BEGIN = BeginRestore("crafted", 1_000, 9, 9, 0, 0)
 END = EndRestore("crafted", 1, 9)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from nefia.state import wire
+from nefia.state import codec
 from nefia.state.commands import CancelTask, Change, ClaimOldestTasks, ReleaseClaim
 from tests.state.state_driver import Driver
 
@@ -42,4 +42,4 @@ def test_a_repeated_claim_keeps_its_task():
 
 def test_the_command_survives_the_log():
     change = Change(1, "r", oldest())
-    assert wire.decode_batch(wire.batch_of([wire.encode_change(change)])).changes == (change,)
+    assert codec.decode_batch(codec.batch_of([codec.encode_change(change)])).changes == (change,)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.state.cluster_clock import ClusterClock
+from nefia.state.cluster.clock import ClusterClock
 
 
 def test_a_leader_counts_on_with_its_own_clock() -> None:

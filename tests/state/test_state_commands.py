@@ -25,8 +25,8 @@ from nefia.state.commands import (
     UpdateSession,
     validate,
 )
+from nefia.state.deduplication import fingerprint
 from nefia.state.machine import Machine
-from nefia.state.requests import fingerprint
 from tests.state.state_driver import NEW_SESSION
 
 CLAIM = ClaimTasks("worker", "default", "", 30_000, 1)

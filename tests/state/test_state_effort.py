@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from nefia.state import queue, replacing
+from nefia.state import restore
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,
@@ -15,6 +15,7 @@ from nefia.state.commands import (
     RemoveTasks,
     SweepTasks,
 )
+from nefia.state.queue import tasks as queue
 from nefia.state.records import SweepOutcome
 from tests.state.crafted import BEGIN, TASK, part
 from tests.state.state_driver import DAY_MS, Driver
@@ -57,7 +58,7 @@ def test_results_and_errors_are_bounded_together(monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_restore_brings_no_more_than_a_state_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replacing, "MAX_RESTORED_BYTES", 1)
+    monkeypatch.setattr(restore, "MAX_RESTORED_BYTES", 1)
     driver = Driver()
     driver.do(BEGIN)
     driver.do(part(TASK))

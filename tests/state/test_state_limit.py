@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, InvalidArgument
 from nefia.state import commands as c
-from nefia.state import footprint, requests
+from nefia.state import deduplication, footprint
+from nefia.state.codec import RECORDS
 from nefia.state.machine import Machine
 from nefia.state.records import Refusal, StateLimit, TasksOutcome, TimeOutcome
-from nefia.state.replacing import steps
-from nefia.state.wire import RECORDS
+from nefia.state.restore import steps
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 
 MIB = 2**20
@@ -189,7 +189,7 @@ def test_a_deletion_is_remembered_beyond_the_reserve_for_work():
 
 
 def test_the_fixed_bound_on_request_ids_holds_back_no_deletion(monkeypatch):
-    monkeypatch.setattr(requests, "MAX_REQUESTS", 1)
+    monkeypatch.setattr(deduplication, "MAX_REQUESTS", 1)
     driver = limited()
     driver.push(request_id=new_id())
     assert driver.refused(push(), new_id()) == "overloaded"

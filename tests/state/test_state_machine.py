@@ -9,7 +9,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, LeaseLost, NotFound
-from nefia.state import commands, queue, tables
+from nefia.state import commands, tables
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,
@@ -24,8 +24,9 @@ from nefia.state.commands import (
     UpdateSession,
 )
 from nefia.state.machine import CommandFailed, Machine
+from nefia.state.queue import tasks as queue
+from nefia.state.queue.index import TaskIndex
 from nefia.state.records import KINDS, Counters, DisabledKey, PeerSighting, Refusal, TimeOutcome
-from nefia.state.task_index import TaskIndex
 from tests.hash_seeds import printed_under_hash_seeds
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 from tests.state.words import Words

@@ -20,7 +20,7 @@ from hypothesis.stateful import (
 )
 from msgspec.structs import replace
 
-from nefia.state import commands, queue, requests, sessions
+from nefia.state import commands, deduplication, sessions
 from nefia.state.commands import (
     AdvanceTime,
     ClaimTasks,
@@ -29,7 +29,8 @@ from nefia.state.commands import (
     PushTasks,
     SetRetention,
 )
-from nefia.state.queue import backoff_ms
+from nefia.state.queue import tasks as queue
+from nefia.state.queue.tasks import backoff_ms
 from nefia.state.records import Outcome, Refusal, SessionOutcome, Task, TasksOutcome, TaskState
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 
@@ -392,6 +393,6 @@ def test_behaviour() -> None:
 
 
 def test_behaviour_with_one_expiry_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (queue, requests, sessions):
+    for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", 1)
     run_state_machine_as_test(Hurried, settings=SETTINGS)

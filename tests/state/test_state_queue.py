@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import InvalidArgument, NotFound
-from nefia.state import queue
 from nefia.state.commands import (
     DEFAULT_MAX_ATTEMPTS,
     AckTask,
@@ -26,9 +25,10 @@ from nefia.state.commands import (
     SweepTasks,
 )
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.queue import BACKOFF_MS, backoff_ms
+from nefia.state.queue import tasks as queue
+from nefia.state.queue.index import NumberSet
+from nefia.state.queue.tasks import BACKOFF_MS, backoff_ms
 from nefia.state.records import SweepOutcome, Task, TasksOutcome, TaskState, TimeOutcome
-from nefia.state.task_index import NumberSet
 from tests.state.state_driver import DAY_MS, Driver
 
 LEASE_MS = 30_000

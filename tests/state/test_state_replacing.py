@@ -31,7 +31,7 @@ from nefia.state.commands import (
 from nefia.state.limits import MAX_RESTORED
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal, TasksOutcome, TimeOutcome
-from nefia.state.replacing import PATIENCE_MS, decode_step, encode_step, steps
+from nefia.state.restore import PATIENCE_MS, decode_step, encode_step, steps
 from tests.state.crafted import BEGIN, CRAFTED, SOUND
 
 LATER_MS = 60_000

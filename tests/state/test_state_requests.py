@@ -7,7 +7,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from nefia.state import requests
+from nefia.state import deduplication
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,
@@ -110,7 +110,7 @@ def test_a_claim_that_found_nothing_is_remembered_unless_it_waits() -> None:
 def test_beyond_the_limit_new_ids_are_overloaded_until_old_ones_are_forgotten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(requests, "MAX_REQUESTS", 2)
+    monkeypatch.setattr(deduplication, "MAX_REQUESTS", 2)
     driver = Driver()
     first = driver.do(PUSH, "r1")
     driver.do(PUSH, "r2")
@@ -128,7 +128,7 @@ def test_what_the_answers_take_is_bounded_alike_on_every_node(
     """Few that are large count like many that are small, also after a restart from a snapshot."""
     driver = Driver()
     session = driver.open(labels={"l": "x" * 1000})
-    monkeypatch.setattr(requests, "MAX_REQUESTS_BYTES", 3 * session.size_bytes - 100)
+    monkeypatch.setattr(deduplication, "MAX_REQUESTS_BYTES", 3 * session.size_bytes - 100)
     for number in range(3):
         driver.do(UpdateSession(session.id, f"/{number}", None), f"r{number}")
     for machine in (driver.restored(), driver.machine):
@@ -141,7 +141,7 @@ def test_what_the_answers_take_is_bounded_alike_on_every_node(
 
 
 def test_forgetting_is_bounded_and_an_overdue_id_is_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests, "MAX_EXPIRIES_PER_APPLY", 1)
+    monkeypatch.setattr(deduplication, "MAX_EXPIRIES_PER_APPLY", 1)
     driver = Driver()
     for number in range(3):
         driver.do(PUSH, f"r{number}")

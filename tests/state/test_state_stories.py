@@ -13,11 +13,12 @@ import msgspec
 import pytest
 from attrs import define, evolve, field
 
-from nefia.state import queue, requests, sessions, tables
+from nefia.state import deduplication, sessions, tables
+from nefia.state.codec import RECORDS
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
+from nefia.state.queue import tasks as queue
 from nefia.state.records import Counters, Happening, Outcome, Record, TaskState
-from nefia.state.wire import RECORDS
 from tests import ROOT
 from tests.state.story import QUEUES, told
 
@@ -74,7 +75,7 @@ class Seen:
 @pytest.mark.parametrize("expiries", [1, 1_000])
 def test_entries_may_be_cut_anywhere(expiries: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pushes that follow one another in an entry are put where they belong together."""
-    for module in (queue, requests, sessions):
+    for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", expiries)
     for seed in SEEDS:
         monkeypatch.setattr(tables, "MAX_UNCOUNTED_RECORDS", 10**seed)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from nefia.raft.timing import first_of_next_epoch
+from nefia.state.cluster.placement import DRAINED, YES
 from nefia.state.commands import AcquireTenure, PledgeTenure, ReleaseTenure, Remember
-from nefia.state.duty import DRAINED, YES
 from nefia.state.limits import MAX_MEMORIES
 from nefia.state.machine import Machine
 from nefia.state.records import Refusal

@@ -7,8 +7,8 @@ from attrs import frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nefia.state.queue.index import BITS, BLOCK_MASK, BLOCK_SHIFT, NumberSet
 from nefia.state.tables import BLOCK_SIZE, Numbered
-from nefia.state.task_index import BITS, BLOCK_MASK, BLOCK_SHIFT, NumberSet
 
 NUMBERS = st.one_of(st.integers(0, 3 * BLOCK_MASK), st.integers(0, 2**64))
 

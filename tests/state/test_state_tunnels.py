@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import astuple, replace
 
 from nefia.base.errors import DataDamaged, InvalidArgument
-from nefia.state import tunnels
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
@@ -23,7 +22,8 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import PeerSighting, Refusal, TunnelOutcome, TunnelPeer
-from nefia.state.replacing import decode_step, encode_step, steps
+from nefia.state.restore import decode_step, encode_step, steps
+from nefia.state.tunnels import peers as tunnels
 from tests.state.state_driver import Driver
 
 

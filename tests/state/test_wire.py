@@ -29,11 +29,11 @@ from nefia.raft.configuration import (
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
 from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.log import Log
+from nefia.state import codec
 from nefia.state import commands as c
-from nefia.state import wire
+from nefia.state.codec import MESSAGES, RECORDS, Codec, Malformed, decode_batch
 from nefia.state.commands import Batch, Change
 from nefia.state.records import Outcome, Record, TaskState
-from nefia.state.wire import MESSAGES, RECORDS, Codec, Malformed, decode_batch
 from tests import ROOT
 from tests.state import wire_records
 
@@ -125,7 +125,7 @@ BATCH_EXAMPLES = (*(Batch((change,)) for change in CHANGE_EXAMPLES), Batch(CHANG
 
 
 def encode_batch(batch: Batch) -> bytes:
-    return wire.batch_of([wire.encode_change(change) for change in batch.changes])
+    return codec.batch_of([codec.encode_change(change) for change in batch.changes])
 
 
 def render() -> dict[str, str]:
@@ -133,8 +133,8 @@ def render() -> dict[str, str]:
     encoded: dict[str, list[tuple[object, bytes]]] = {
         "messages.txt": [(value, MESSAGES.encode(value)) for value in MESSAGE_EXAMPLES],
         "batches.txt": [(value, encode_batch(value)) for value in BATCH_EXAMPLES],
-        "entries.txt": [(ENTRIES, wire.encode_entries(ENTRIES))],
-        "configurations.txt": [(TWO_MEMBERS, wire.encode_configuration(TWO_MEMBERS))],
+        "entries.txt": [(ENTRIES, codec.encode_entries(ENTRIES))],
+        "configurations.txt": [(TWO_MEMBERS, codec.encode_configuration(TWO_MEMBERS))],
         "records.txt": [(value, RECORDS.encode(value)) for value in wire_records.RECORDS],
     }
     return {
@@ -158,8 +158,8 @@ def test_encodings_are_as_recorded(name: str) -> None:
 def test_recorded_bytes_still_decode() -> None:
     assert tuple(map(MESSAGES.decode, recorded("messages.txt"))) == MESSAGE_EXAMPLES
     assert tuple(map(decode_batch, recorded("batches.txt"))) == BATCH_EXAMPLES
-    assert wire.decode_entries(recorded("entries.txt")[0]) == ENTRIES
-    assert wire.decode_configuration(recorded("configurations.txt")[0]) == TWO_MEMBERS
+    assert codec.decode_entries(recorded("entries.txt")[0]) == ENTRIES
+    assert codec.decode_configuration(recorded("configurations.txt")[0]) == TWO_MEMBERS
     assert tuple(map(RECORDS.decode, recorded("records.txt"))) == wire_records.RECORDS
     assert tuple(RECORDS.decode_all(list(recorded("records.txt")))) == wire_records.RECORDS
 
@@ -220,7 +220,7 @@ some_commands = st.one_of(
 
 @given(entries)
 def test_an_entry_survives(entry: Entry) -> None:
-    assert wire.decode_entries(wire.encode_entries([entry])) == (entry,)
+    assert codec.decode_entries(codec.encode_entries([entry])) == (entry,)
 
 
 some_changes = st.builds(Change, int64, st.text(), some_commands)
@@ -344,12 +344,12 @@ def test_nothing_is_converted(position: int, value: object) -> None:
 def test_garbage_is_malformed(data: bytes) -> None:
     with pytest.raises(Malformed) as caught:
         GREETINGS.decode(data)
-    assert len(str(caught.value)) < wire.MAX_REASON_CHARACTERS + 100
+    assert len(str(caught.value)) < codec.MAX_REASON_CHARACTERS + 100
 
 
 def test_more_than_the_limit_is_not_even_looked_at() -> None:
     with pytest.raises(Malformed, match="more than"):
-        GREETINGS.decode(b"\x08\x90" + bytes(wire.MAX_ENCODED_BYTES))
+        GREETINGS.decode(b"\x08\x90" + bytes(codec.MAX_ENCODED_BYTES))
 
 
 def packed_entry(*fields: object) -> bytes:
@@ -376,7 +376,7 @@ def packed_entry(*fields: object) -> bytes:
 )
 def test_what_is_no_entry_is_malformed(data: bytes) -> None:
     with pytest.raises(Malformed):
-        wire.decode_entries(b"\x91" + data)
+        codec.decode_entries(b"\x91" + data)
 
 
 def test_entries_with_a_gap_are_malformed() -> None:
@@ -428,7 +428,7 @@ def test_what_no_node_sends_is_refused_before_it_is_decoded(message: bytes) -> N
     tracemalloc.start()
     try:
         with pytest.raises(Malformed):
-            wire.decode_message(message)
+            codec.decode_message(message)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -455,7 +455,7 @@ def test_the_largest_messages_of_a_leader_decode() -> None:
         message = m.AppendEntries(
             **LINE, prev_log_index=0, prev_log_term=0, entries=first, commit_index=0, round=1
         )
-        assert wire.decode_message(MESSAGES.encode(message)) == message
+        assert codec.decode_message(MESSAGES.encode(message)) == message
 
 
 def test_an_unknown_command_is_malformed() -> None:
@@ -475,7 +475,7 @@ def test_bytes_from_before_a_field_was_added_decode() -> None:
 @pytest.mark.parametrize("text", ["\ud800", "a\udfff"])
 def test_a_lone_surrogate_cannot_be_encoded(text: str) -> None:
     with pytest.raises(UnicodeEncodeError):
-        wire.encode_change(Change(1, text, c.AdvanceTime()))
+        codec.encode_change(Change(1, text, c.AdvanceTime()))
 
 
 # Anything at all decodes to a value or is malformed.

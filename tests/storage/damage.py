@@ -24,11 +24,11 @@ import structlog
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Forgotten, Gap, HardState, SnapshotMeta
-from nefia.storage import log_files
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES
-from nefia.storage.state_files import IDENTITY_FILE, NAMES
-from nefia.storage.store import Identity, Stored
+from nefia.storage.interface import Identity, Stored
+from nefia.storage.wal import log_files
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
+from nefia.storage.wal.stable_store import IDENTITY_FILE, NAMES
 from tests.storage.logs import ALL_BYTES
 
 STATES = frozenset({IDENTITY_FILE, *[f"{DIRECTORY}/{name}" for name in NAMES]})

@@ -9,8 +9,8 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.storage.file_store import open_store
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.store import Stored
+from nefia.storage.interface import Stored
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 
 ALL_BYTES = 1 << 30
 CHILD_TIMEOUT_SECONDS = 30

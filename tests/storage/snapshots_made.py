@@ -5,8 +5,8 @@ from __future__ import annotations
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.entries import SnapshotMeta
 from nefia.state.records import Counters, Record, Task, TaskState
-from nefia.storage.snapshot_format import Described, Encoder, SnapshotInfo
-from nefia.storage.snapshots import SnapshotStore
+from nefia.storage.snapshot.format import Described, Encoder, SnapshotInfo
+from nefia.storage.snapshot.interface import SnapshotStore
 
 MEMBERS = Configuration((Member("node-1", "a:1", voter=True), Member("node-2", "b:1", voter=True)))
 

@@ -11,10 +11,10 @@ import pytest
 
 from nefia.raft.effects import Write
 from nefia.raft.entries import Forgotten, HardState
-from nefia.storage import log_files
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.log_reading import STATE_OLD
-from nefia.storage.store import Identity
+from nefia.storage.interface import Identity
+from nefia.storage.wal import log_files
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
+from nefia.storage.wal.reader import STATE_OLD
 from tests.storage.damage import (
     STATES,
     Case,

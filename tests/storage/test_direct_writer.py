@@ -24,13 +24,14 @@ from trio.testing import wait_all_tasks_blocked
 from nefia.base import errors
 from nefia.raft.effects import Write
 from nefia.raft.entries import Forgotten, HardState
-from nefia.storage import direct_writer, state_files
-from nefia.storage.direct_writer import DirectWriter, File, open_file
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.io_thread import Then
-from nefia.storage.log_files import LogFiles
-from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES
-from nefia.storage.state_files import State, StateFiles
+from nefia.storage.wal import direct_writer
+from nefia.storage.wal import stable_store as state_files
+from nefia.storage.wal.direct_writer import DirectWriter, File, open_file
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
+from nefia.storage.wal.log_files import LogFiles
+from nefia.storage.wal.stable_store import State, StateFiles
 from tests.storage.damage import small_segments
 from tests.storage.logs import ALL_BYTES, marked
 
@@ -183,7 +184,7 @@ def test_what_cannot_be_opened_leaves_nothing_open(monkeypatch: pytest.MonkeyPat
     def fail(*_: object) -> None:
         raise OSError(errno.EMFILE, "planted")
 
-    for call in ("os.eventfd", "mmap.mmap", "nefia.storage.direct_writer._last_error"):
+    for call in ("os.eventfd", "mmap.mmap", "nefia.storage.wal.direct_writer._last_error"):
         with monkeypatch.context() as patch:
             patch.setattr(call, fail)
             if "_last_error" in call:

@@ -27,13 +27,13 @@ from nefia.raft.entries import HardState, SnapshotMeta
 from nefia.storage import file_store, files
 from nefia.storage.file_store import CLOSE_TIMEOUT_SECONDS, FileStore, open_store
 from nefia.storage.files import disk_failed
+from nefia.storage.interface import Room
 from nefia.storage.io_thread import IoThread
 from nefia.storage.locking import DirectoryLock
-from nefia.storage.log_files import LogFiles
-from nefia.storage.log_reading import STATE_MISSING, LogReader
-from nefia.storage.pieces import Scanned
-from nefia.storage.state_files import NAMES, State, StateFiles
-from nefia.storage.store import Room
+from nefia.storage.wal.format import Scanned
+from nefia.storage.wal.log_files import LogFiles
+from nefia.storage.wal.reader import STATE_MISSING, LogReader
+from nefia.storage.wal.stable_store import NAMES, State, StateFiles
 from tests.storage.damage import files_in, small_segments
 from tests.storage.logs import (
     ALL_BYTES,

@@ -13,13 +13,14 @@ import pytest
 from nefia.base import errors
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Gap, HardState, SnapshotMeta
-from nefia.storage import files, log_files
-from nefia.storage.direct_writer import File, open_file
-from nefia.storage.log_files import LogFiles
-from nefia.storage.log_reading import LogReader
-from nefia.storage.pieces import SECTOR_BYTES, Scanned
-from nefia.storage.state_files import name_of
-from nefia.storage.store import Identity, Stored
+from nefia.storage import files
+from nefia.storage.interface import Identity, Stored
+from nefia.storage.wal import log_files
+from nefia.storage.wal.direct_writer import File, open_file
+from nefia.storage.wal.format import SECTOR_BYTES, Scanned
+from nefia.storage.wal.log_files import LogFiles
+from nefia.storage.wal.reader import LogReader
+from nefia.storage.wal.stable_store import name_of
 from tests.storage.damage import VOTERS, small_segments
 from tests.storage.logs import ALL_BYTES
 
@@ -151,8 +152,8 @@ def may_be(before: Stored, after: Stored, found: Stored) -> bool:
 
 def expected(before: Stored, write: Write) -> Stored:
     """By a store that nothing happens to."""
-    from nefia.storage.memory import Disk as MemoryDisk
-    from nefia.storage.memory import stored_on
+    from tests.storage.memory_store import Disk as MemoryDisk
+    from tests.storage.memory_store import stored_on
 
     disk = MemoryDisk()
     disk.hard_state, disk.base, disk.entries = before.hard_state, before.snapshot, [*before.tail]

@@ -12,7 +12,7 @@ from nefia.base import errors
 from nefia.base.clock import TrioNodeClock
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Gap, HardState
-from nefia.storage.memory import Disk, MemoryStore, open_memory
+from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
 ALL_BYTES = 1 << 30
 

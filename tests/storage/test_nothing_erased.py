@@ -22,14 +22,17 @@ from nefia.base.errors import (
 )
 from nefia.raft.effects import Write
 from nefia.raft.entries import NOTHING, Entry, HardState
-from nefia.state import wire
+from nefia.state import codec
 from nefia.state.records import Task
-from nefia.storage import files, set_aside, snapshot_files, snapshot_format, state_files
+from nefia.storage import files
 from nefia.storage.file_store import open_store
-from nefia.storage.recovery import act
-from nefia.storage.recovery.decide import from_json, to_json
-from nefia.storage.restoring import restore
-from nefia.storage.snapshots import MAX_SET_ASIDE
+from nefia.storage.recovery import execute as act
+from nefia.storage.recovery.plan import from_json, to_json
+from nefia.storage.snapshot import file_store as snapshot_files
+from nefia.storage.snapshot import format as snapshot_format
+from nefia.storage.snapshot.interface import MAX_SET_ASIDE
+from nefia.storage.startup import restore
+from nefia.storage.wal import set_aside, stable_store
 from tests.storage.recovery.test_recovery_act import config_of
 from tests.storage.snapshots_made import MEMBERS, described, make
 
@@ -40,7 +43,7 @@ ALONE = act.RecoveryRequest(lost=("node-2",))
 @pytest.fixture(autouse=True)
 def _small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "PART_BYTES", 64 * 1024)
-    monkeypatch.setattr("nefia.storage.log_files.SEGMENT_BYTES", 64 * 1024)
+    monkeypatch.setattr("nefia.storage.wal.log_files.SEGMENT_BYTES", 64 * 1024)
 
 
 async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:
@@ -85,19 +88,19 @@ def raising(error: BaseException):
 
 
 FAILURES = {
-    "memory for records": (wire.RECORDS, "_parse_all", MemoryError(), "out_of_resources"),
-    "memory for entries": (wire, "_structure_entries", MemoryError(), "out_of_resources"),
+    "memory for records": (codec.RECORDS, "_parse_all", MemoryError(), "out_of_resources"),
+    "memory for entries": (codec, "_structure_entries", MemoryError(), "out_of_resources"),
     "memory for metadata": (snapshot_format.INFOS, "_parse", MemoryError(), "out_of_resources"),
-    "memory for the state": (state_files._STATES, "_parse", MemoryError(), "out_of_resources"),
+    "memory for the state": (stable_store._STATES, "_parse", MemoryError(), "out_of_resources"),
     "memory of the kernel": (os, "preadv", OSError(errno.ENOMEM, "no"), "out_of_resources"),
     "descriptors": (files, "open_regular", OSError(errno.EMFILE, "no"), "out_of_resources"),
     "permissions": (files, "open_regular", OSError(errno.EACCES, "no"), "permission"),
     "all reads of segments": (os, "preadv", OSError(errno.EIO, "no"), "disk_failed"),
     "all reads of the state": (files, "read_regular", OSError(errno.EIO, "no"), "disk_failed"),
-    "a bug in records": (wire.RECORDS, "_parse_all", KeyError("bug"), "undecodable"),
-    "a bug in entries": (wire, "_structure_entries", KeyError("bug"), "undecodable"),
+    "a bug in records": (codec.RECORDS, "_parse_all", KeyError("bug"), "undecodable"),
+    "a bug in entries": (codec, "_structure_entries", KeyError("bug"), "undecodable"),
     "a bug in metadata": (snapshot_format.INFOS, "_parse", KeyError("bug"), "undecodable"),
-    "a bug in the state": (state_files._STATES, "_parse", KeyError("bug"), "undecodable"),
+    "a bug in the state": (stable_store._STATES, "_parse", KeyError("bug"), "undecodable"),
     "a bug in a check": (Task, "check", InvalidArgument("bug"), "undecodable"),
 }
 
@@ -221,7 +224,7 @@ async def test_entries_outlive_the_state_files(
     tmp_path: Path, snapshots: tuple[int, ...], starts_first: bool
 ) -> None:
     data_dir = await node(tmp_path, *snapshots)
-    for name in state_files.NAMES:
+    for name in stable_store.NAMES:
         flip(data_dir / "raft.db" / name)
     if starts_first:
         hard_state, _, last_index = await start(data_dir)
@@ -243,7 +246,7 @@ async def test_a_repair_that_fails_at_any_step_loses_nothing(
     if what == "entry":
         flip(segment, offset)
     else:
-        for name in state_files.NAMES:
+        for name in stable_store.NAMES:
             flip(data_dir / "raft.db" / name)
     real, left = getattr(os, call), 0
 
@@ -291,7 +294,7 @@ async def test_a_snapshot_that_recover_left_out_never_replaces_the_new_log(
 
 async def test_a_plan_and_an_export_change_no_file_of_a_corrupt_node(tmp_path: Path) -> None:
     data_dir, config = await node(tmp_path, 20), config_of(tmp_path, "node-1")
-    for name in state_files.NAMES:
+    for name in stable_store.NAMES:
         flip(data_dir / "raft.db" / name)
     (data_dir / "snapshots" / "2-20").rename(data_dir / "snapshots" / "damaged-2-20")
 
@@ -318,7 +321,7 @@ async def test_the_logs_that_are_set_aside_are_bounded(
     await store.close()
     kept = sorted(data_dir.glob("*-log-*"))
     assert [path.name for path in kept] == [f"discarded-log-{number}" for number in (3, 4, 5)]
-    assert [state_files.read(path).hard_state.term for path in kept] == [4, 5, 6]
+    assert [stable_store.read(path).hard_state.term for path in kept] == [4, 5, 6]
 
 
 async def test_recover_uses_a_discarded_snapshot_as_a_last_resort(tmp_path: Path) -> None:

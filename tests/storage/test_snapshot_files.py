@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import DataDamaged, DiskFailed, NewerFormat
-from nefia.storage import files, snapshot_files
-from nefia.storage.memory import Disk, open_memory
-from nefia.storage.snapshot_files import FileSnapshots
-from nefia.storage.snapshot_format import (
+from nefia.storage import files
+from nefia.storage.snapshot import file_store as snapshot_files
+from nefia.storage.snapshot.file_store import FileSnapshots
+from nefia.storage.snapshot.format import (
     MAX_CHUNK_BYTES,
     SNAPSHOT_FORMAT,
     Encoder,
@@ -31,7 +31,8 @@ from nefia.storage.snapshot_format import (
     read_records,
     seal_chunk,
 )
-from nefia.storage.snapshots import SnapshotStore, read_through
+from nefia.storage.snapshot.interface import SnapshotStore, read_through
+from tests.storage.memory_store import Disk, open_memory
 from tests.storage.snapshots_made import contents, described, make, state
 
 STEPS = (

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
 from nefia.state.records import Record
-from nefia.storage.snapshot_format import FORMAT_1_KINDS
-from nefia.storage.snapshot_saved import opened, verify
+from nefia.storage.snapshot.backup import opened, verify
+from nefia.storage.snapshot.format import FORMAT_1_KINDS
 from tests import ROOT
 from tests.state.state_driver import Driver
 from tests.state.words import Words

@@ -11,10 +11,10 @@ import pytest
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import DataDamaged, NotFound
 from nefia.storage.file_store import open_store
-from nefia.storage.memory import Disk, open_memory
-from nefia.storage.snapshot_format import SnapshotInfo
-from nefia.storage.snapshots import SnapshotStore
-from nefia.storage.store import LogStore
+from nefia.storage.interface import LogStore
+from nefia.storage.snapshot.format import SnapshotInfo
+from nefia.storage.snapshot.interface import SnapshotStore
+from tests.storage.memory_store import Disk, open_memory
 from tests.storage.snapshots_made import contents, described, make, state
 
 MANY = 3_000

@@ -25,11 +25,11 @@ from nefia.raft.entries import (
     SnapshotMeta,
 )
 from nefia.storage.file_store import FileStore, open_store
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.memory import Disk, MemoryStore, open_memory
-from nefia.storage.pieces import SECTOR_BYTES
-from nefia.storage.state_files import name_of
-from nefia.storage.store import LogStore, Stored
+from nefia.storage.interface import LogStore, Stored
+from nefia.storage.wal.format import SECTOR_BYTES
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
+from nefia.storage.wal.stable_store import name_of
+from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
 AnyStore: TypeAlias = FileStore | MemoryStore
 

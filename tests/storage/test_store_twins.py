@@ -10,8 +10,8 @@ import pytest
 
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, Gap, HardState, Healing
-from nefia.storage import log_files
-from nefia.storage.store import Stored
+from nefia.storage.interface import Stored
+from nefia.storage.wal import log_files
 from tests.storage.test_store_contract import (
     VOTERS,
     AnyStore,

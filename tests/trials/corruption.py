@@ -29,9 +29,9 @@ from nefia.admin.client import AdminClient
 from nefia.admin.why import explain
 from nefia.base.errors import NefiaError
 from nefia.raft.entries import Forgotten
-from nefia.storage import snapshot_saved
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.pieces import BLOCK_BYTES, SECTOR_BYTES
+from nefia.storage.snapshot import backup
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
@@ -254,7 +254,7 @@ def surviving(cluster: Cluster, last_index: int) -> set[int]:
     for daemon in cluster.daemons:
         for path in snapshots_of(daemon):
             with suppress(NefiaError):
-                held.update(range(1, snapshot_saved.verify(path).place.index + 1))
+                held.update(range(1, backup.verify(path).place.index + 1))
         runs = LogFiles(data_dir(daemon) / DIRECTORY)._runs
         for run in (runs.log, *runs.behind):
             held.update(range(run.first_index, run.last_index + 1))

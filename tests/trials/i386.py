@@ -54,7 +54,7 @@ def main() -> int:
         python.chmod(0o755)
         subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
         sys.executable = str(python)
-        files = [str(ROOT / f"tests/services/guard/test_{name}.py") for name in TESTS]
+        files = [str(ROOT / f"tests/guard/test_{name}.py") for name in TESTS]
         return pytest.main([*files, *sys.argv[1:]])
 
 

@@ -12,8 +12,8 @@ import struct
 import sys
 import time
 
-from nefia.services.guard.address_frames import ETH_ARP, ETH_IPV6, probe
-from nefia.services.guard.netlink import packed, unpacked
+from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, probe
+from nefia.guard.linux.netlink import packed, unpacked
 
 EVERY_PROTOCOL, TIMESTAMPS, FORCE_BUFFER = 3, 35, 33
 SOURCE = {ETH_ARP: slice(14, 18), 0x0800: slice(12, 16), ETH_IPV6: slice(8, 24)}

@@ -28,7 +28,7 @@ from pathlib import Path
 
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from nefia.services.guard import cgroups
+from nefia.guard.linux import cgroups
 from tests import ROOT
 from tests.end_to_end.documents import blocks
 from tests.end_to_end.nspawn import Machine
@@ -442,7 +442,7 @@ def reconfigure(site: Site, _count: int) -> None:
 
 
 def without_kill_timer(site: Site, _count: int) -> None:
-    with site.without(Patch("nefia/services/guard/loop.py", "self._kill_timer.set(when)", "pass")):
+    with site.without(Patch("nefia/guard/loop.py", "self._kill_timer.set(when)", "pass")):
         assert overlaps(site, frozen) == set(CGROUPS)
 
 
@@ -461,9 +461,7 @@ def without_cgroup_kill(site: Site, _count: int) -> None:
     no_fence = Patch(SYSTEMD, "            _fence_unit(unit),\n", "")
     with site.without(no_fence):
         assert not overlaps(site, daemon_frozen)
-    no_kill = Patch(
-        "nefia/services/guard/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass"
-    )
+    no_kill = Patch("nefia/guard/linux/cgroups.py", '_write(group / "cgroup.kill", b"1")', "pass")
     with site.without(no_fence, no_kill):
         assert "stubborn" in overlaps(site, daemon_frozen)
         for machine in site.machines:
@@ -477,13 +475,13 @@ def without_guard_unit(site: Site, _count: int) -> None:
 
 
 def without_gate(site: Site, _count: int) -> None:
-    with site.without(Patch("nefia/services/units.py", "exit 1; }", "exit 0; }")):
+    with site.without(Patch("nefia/services/systemd_units.py", "exit 1; }", "exit 0; }")):
         _, follower = site.settled()
         follower.run("systemctl", "start", "nginx")
         assert len(site.holders("nginx")) == 2
 
 
-SYSTEMD = "nefia/services/guard/systemd.py"
+SYSTEMD = "nefia/guard/kinds/systemd.py"
 TRIALS = {
     each.__name__: each
     for each in (

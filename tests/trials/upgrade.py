@@ -28,11 +28,11 @@ import trio
 import nefia
 from nefia.base.build import build_id
 from nefia.base.errors import EXIT_CODES
-from nefia.services.guard import ipc
-from nefia.state.wire import FEATURES
+from nefia.guard import ipc
+from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
 from nefia.storage.format3.migration import migrate_if_needed
-from nefia.storage.snapshot_saved import newest_in
+from nefia.storage.snapshot.backup import newest_in
 from tests.end_to_end.cluster import PATIENT, new_cluster
 from tests.releases import FIXTURES, RELEASES, data
 from tests.releases.crashing import crash_at

@@ -32,7 +32,7 @@ from nefia.base.errors import (
 )
 from nefia.base.linux import pidfd_open
 from nefia.base.system import own_program
-from nefia.cli.processes import Way
+from nefia.cli.processes import NodeClient
 from nefia.config import load
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
@@ -161,10 +161,10 @@ class DevNode:
     """What it has said of a port that it waits for."""
     _process: subprocess.Popen[bytes] | None = None
     _silent_until: float = 0.0
-    _way: Way = field(init=False)
+    _way: NodeClient = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._way = Way(self.id, str(self.directory / SOCKET_NAME), None)
+        self._way = NodeClient(self.id, str(self.directory / SOCKET_NAME), None)
 
     @property
     def pid(self) -> int:

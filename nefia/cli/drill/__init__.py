@@ -19,8 +19,8 @@ from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
 
 if TYPE_CHECKING:
-    from nefia.cli.drill.course import Drill
-    from nefia.cli.drill.judging import DrillReport
+    from nefia.cli.drill.runner import Drill
+    from nefia.cli.drill.verdict import DrillReport
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
@@ -65,8 +65,8 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> 
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
         raise InvalidArgument("--patience must be longer than nothing and at most 10m")
-    from nefia.cli.drill.course import DrillCourse, DrillKind, prepare
-    from nefia.cli.drill.judging import judge
+    from nefia.cli.drill.runner import DrillCourse, DrillKind, prepare
+    from nefia.cli.drill.verdict import judge
 
     path = str(setup.socket_path())
     with connect(path) as connection:

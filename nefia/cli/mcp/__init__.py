@@ -35,6 +35,6 @@ def serve(setup: Setup, read_only: bool, names: Literal["dotted", "underscore"])
             hint="install it again as nefia[mcp]: in its checkout, pipx install --force '.[mcp]' "
             "or uv tool install '.[mcp]'",
         )
-    from nefia.cli.mcp.toolbox import serve  # it takes a second to import
+    from nefia.cli.mcp.tools import serve  # it takes a second to import
 
     serve(setup, read_only=read_only, names=names)

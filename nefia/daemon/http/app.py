@@ -23,7 +23,7 @@ from starlette.routing import Route
 from nefia.admin.parameters import json_bytes
 from nefia.admin.why import Status, degradations, explain, services_down
 from nefia.base.errors import NefiaError, OutcomeUnknown
-from nefia.base.turns import Allowance
+from nefia.base.fairness import YieldBudget
 from nefia.daemon.http.metrics import Meters
 from nefia.state.limits import MAX_PAGE_QUEUES
 
@@ -79,7 +79,7 @@ def _judged(source: Source, judge: Callable[[dict[str, Any]], list[str]]) -> End
 
 
 def _metrics(source: Source, meters: Meters) -> Endpoint:
-    scrapes = Allowance(0)  # with a page of queues, one takes tens of milliseconds
+    scrapes = YieldBudget(0)  # with a page of queues, one takes tens of milliseconds
 
     async def metrics(_: Request) -> Response:
         status, members = None, ()

@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from nefia import __version__
-from nefia.node.replica import Replica
+from nefia.node.replication.replica import Replica
 from nefia.raft.effects import Notice, Role, RoleChanged
 
 PROBE_SECONDS = 0.1

@@ -16,8 +16,8 @@ from msgspec import Meta, Struct
 
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, TooLarge
 from nefia.base.text import nesting
-from nefia.config.reactor import DEFAULT_SEVERITY, SEVERITIES
-from nefia.config.reactor_files import Hosts, is_among
+from nefia.config.parsing.reactor_files import Hosts, is_among
+from nefia.config.schema.reactor import DEFAULT_SEVERITY, SEVERITIES
 
 MAX_EVENT_BYTES = 64 * 1024
 MAX_ID_CHARACTERS = 128

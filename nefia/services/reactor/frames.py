@@ -13,7 +13,7 @@ import trio
 from trio.abc import Stream
 
 from nefia.base.clock import NodeClock
-from nefia.base.turns import Allowance
+from nefia.base.fairness import YieldBudget
 
 FRAMES_PER_EVENT = 8
 """How many frames may come in place of one event, without being slowed down."""
@@ -98,7 +98,7 @@ class PacedStream(Stream):
     `turns` are those of all connections. A message in too many frames breaks the connection.
     """
 
-    def __init__(self, stream: Stream, clock: NodeClock, pace: Pace, turns: Allowance) -> None:
+    def __init__(self, stream: Stream, clock: NodeClock, pace: Pace, turns: YieldBudget) -> None:
         self._stream = stream
         self._clock = clock
         self._pace = pace

@@ -17,12 +17,12 @@ from trio.abc import Stream
 from trio_websocket import ConnectionClosed, WebSocketConnection, wrap_server_stream
 from wsproto.utilities import ProtocolError
 
-from nefia.base.clock import News, NodeClock, sleep
+from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import Permission, first_of
-from nefia.base.streams import Doorway
-from nefia.base.turns import Allowance
-from nefia.config.reactor import ReactorConfig
-from nefia.config.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
+from nefia.base.fairness import YieldBudget
+from nefia.base.streams import HandshakeLimiter
+from nefia.config.parsing.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
+from nefia.config.schema.reactor import ReactorConfig
 from nefia.services.reactor.events import MAX_EVENT_BYTES, SERVICE_RESTART, refused
 from nefia.services.reactor.frames import FRAME_COST_BYTES, FRAMES_PER_EVENT, Pace, PacedStream
 
@@ -81,13 +81,13 @@ class Listener:
         self._answer = answer
         self._sockets = sockets
         self._streams: set[Stream] = set()
-        self._doorway = Doorway()
-        self._turns = Allowance(ROUND_BYTES)
+        self._doorway = HandshakeLimiter()
+        self._turns = YieldBudget(ROUND_BYTES)
         self._beacons: set[Beacon] = set()
         self._connected: Counter[str] = Counter()
         """By IP address."""
         self._farewell: str | None = None
-        self._news = News(clock)
+        self._news = LogThrottle(clock)
 
     @property
     def connections(self) -> int:

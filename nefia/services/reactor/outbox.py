@@ -17,7 +17,7 @@ import msgspec
 import structlog
 import trio
 
-from nefia.base.clock import News, NodeClock, sleep
+from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.node.node import Node
 from nefia.services.reactor.events import AGAIN
@@ -63,7 +63,7 @@ class Outbox:
         self._perform = perform
         self._targets: set[str] = set()
         self._more_targets = trio.Event()
-        self._news = News(clock)
+        self._news = LogThrottle(clock)
 
     def serve(self, targets: Iterable[str]) -> None:
         """These too, from now on. Those of before may still have tasks."""

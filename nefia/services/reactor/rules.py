@@ -22,7 +22,7 @@ from attrs import frozen
 from msgspec import Raw, Struct
 
 from nefia.base.errors import InvalidArgument, NotFound
-from nefia.config.reactor import (
+from nefia.config.schema.reactor import (
     SEVERITIES,
     ActionConfig,
     Condition,

@@ -16,10 +16,12 @@ from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed, TooLar
 from nefia.base.streams import Network
 from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
-from nefia.config.reactor import AlertConfig, ExecConfig, ReactorConfig
-from nefia.config.reactor_files import Hosts
+from nefia.config.parsing.reactor_files import Hosts
+from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
+from nefia.services.reactor.actions import Alerts, Commands, Secrets, read_secrets
+from nefia.services.reactor.cluster_events import OwnEvents
 from nefia.services.reactor.events import (
     HostEvent,
     acknowledged,
@@ -31,8 +33,6 @@ from nefia.services.reactor.events import (
 )
 from nefia.services.reactor.listener import Gate, Listener, open_gate
 from nefia.services.reactor.outbox import Outbox
-from nefia.services.reactor.own_events import OwnEvents
-from nefia.services.reactor.performing import Alerts, Commands, Secrets, read_secrets
 from nefia.services.reactor.rules import Order, Rules
 from nefia.state.commands import NewTask, PushTasks
 from nefia.state.records import Refusal, Task, TasksOutcome

@@ -8,11 +8,11 @@ from ipaddress import ip_interface
 
 from attrs import evolve, field, frozen
 
-from nefia.config.wg_quick import Hub, HubPeer, network_text
+from nefia.config.tunnel.wg_quick import Hub, HubPeer, network_text
 from nefia.services.tunnel.overrides import Overrides
 from nefia.services.tunnel.routes import routes_of
 from nefia.state.records import PeerState, TunnelPeer
-from nefia.state.tunnel_terms import MAX_LIVE_NETWORKS, is_endpoint, overlap
+from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
 
 @frozen

@@ -20,9 +20,9 @@ import trio
 from attrs import evolve, field, frozen
 
 from nefia.base.text import format_second, parse_address
-from nefia.config.wg_quick import Hub, HubPeer
+from nefia.config.tunnel.wg_quick import Hub, HubPeer
 from nefia.services.tunnel.execute import Execute, execute
-from nefia.state.tunnel_terms import is_endpoint
+from nefia.state.tunnels.validation import is_endpoint
 
 OVERHEAD_BYTES = 80
 """IPv6, UDP and WireGuard add this much to a packet."""

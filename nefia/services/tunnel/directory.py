@@ -1,5 +1,6 @@
 """From what an operator asks of a tunnel's peers to a command, by what only the leader knows: the
-tunnel's file and the networks around it. The rest is settled when it is applied (`state.tunnels`).
+tunnel's file and the networks around it. The rest is settled when it is applied
+(`state.tunnels.peers`).
 
 For a thread: there may be thousands of peers, and names to look up.
 """
@@ -22,14 +23,21 @@ from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
 from nefia.base.text import parse_address
-from nefia.config.peer_names import as_name
-from nefia.config.wg_quick import Hub, HubPeer, name_for
+from nefia.config.tunnel.peer_names import as_name
+from nefia.config.tunnel.wg_quick import Hub, HubPeer, name_for
 from nefia.raft.configuration import Member
 from nefia.services.tunnel.admission import Register
 from nefia.services.tunnel.overrides import Overrides
 from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RemoveTunnelPeerV3
 from nefia.state.records import PeerState, TunnelPeer
-from nefia.state.tunnel_terms import MAX_ALLOWED_IPS, Span, is_key, is_routable, overlap, span_of
+from nefia.state.tunnels.validation import (
+    MAX_ALLOWED_IPS,
+    Span,
+    is_key,
+    is_routable,
+    overlap,
+    span_of,
+)
 
 IP_SECONDS = 2.0
 FILE, CLUSTER = "file", "cluster"

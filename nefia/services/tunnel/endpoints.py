@@ -15,7 +15,7 @@ from typing import Protocol
 from nefia.base.errors import NefiaError, TooLarge
 from nefia.services.tunnel.device import PeerFigures
 from nefia.state.records import PeerSighting
-from nefia.state.tunnel_terms import is_endpoint
+from nefia.state.tunnels.validation import is_endpoint
 
 CONNECTED_SECONDS = 180
 """A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from nefia.config.wg_quick import Hub
-from nefia.state.tunnel_terms import is_host
+from nefia.config.tunnel.wg_quick import Hub
+from nefia.state.tunnels.validation import is_host
 
 SYSCTLS = Path("/proc/sys/net")
 

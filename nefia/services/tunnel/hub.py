@@ -17,9 +17,9 @@ from attrs import evolve
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.keys import listed
-from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import Hub, HubPeer, read_hub, without_keys
+from nefia.config.schema.keys import listed
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import Hub, HubPeer, read_hub, without_keys
 from nefia.services.interface import GuardedService, Tenure
 from nefia.services.tunnel import quarantine
 from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
@@ -28,9 +28,9 @@ from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, Recorder, last_en
 from nefia.services.tunnel.execute import Execute, execute
 from nefia.services.tunnel.forwarding import forwarding_trouble
 from nefia.services.tunnel.overrides import Overrides
+from nefia.services.tunnel.replicated_state import SharedState
 from nefia.services.tunnel.resolver import Resolver
 from nefia.services.tunnel.routes import Routes, routes_of
-from nefia.services.tunnel.shared import SharedState
 
 POLL_SECONDS = 3.0
 HEED_SECONDS = 0.2

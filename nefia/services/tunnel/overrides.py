@@ -12,7 +12,7 @@ from typing import Any
 
 from attrs import evolve, field, frozen
 
-from nefia.config.wg_quick import HubPeer, name_for, network_text
+from nefia.config.tunnel.wg_quick import HubPeer, name_for, network_text
 from nefia.services.tunnel.device import PeerFigures
 
 

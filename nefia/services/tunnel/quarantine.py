@@ -11,9 +11,9 @@ from __future__ import annotations
 import struct
 from functools import cache
 
-from nefia.services.guard import nftables as nft
-from nefia.services.guard.netlink import NETLINK_NETFILTER, Netlink, attribute
-from nefia.services.guard.nftables import REGISTER, Table, batch, nest, number, table_name
+from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import NETLINK_NETFILTER, Netlink, attribute
+from nefia.guard.linux.nftables import REGISTER, Table, batch, nest, number, table_name
 
 _CHAIN = "starting"
 _PREROUTING, _AFTER_TRACKING = 0, -199

@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable
 
 import structlog
 
-from nefia.config.wg_quick import Hub, HubPeer, network_text
+from nefia.config.tunnel.wg_quick import Hub, HubPeer, network_text
 from nefia.services.tunnel.execute import Execute
-from nefia.state.tunnel_terms import is_host, span_of
+from nefia.state.tunnels.validation import is_host, span_of
 
 _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}
 """By whether it is IPv6: the option of ip, the default route, and the length of an address."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from shlex import join, quote
 
-from nefia.config.services import WireguardConfig
-from nefia.config.wg_quick import Hub, is_name_server
-from nefia.services.guard.ipc import HubFacts
-from nefia.services.guard.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import Hub, is_name_server
+from nefia.guard.ipc import HubFacts
+from nefia.guard.kinds.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
 
 _FUNCTIONS = r"""
 shopt -s extglob

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias, Union
 
+from nefia.state.commands.cluster import *  # noqa: F403
 from nefia.state.commands.command import Command as Command
 from nefia.state.commands.command import CommandPart
 from nefia.state.commands.command import validate as validate
-from nefia.state.commands.for_cluster import *  # noqa: F403
-from nefia.state.commands.for_sessions import *  # noqa: F403
-from nefia.state.commands.for_tasks import *  # noqa: F403
-from nefia.state.commands.for_tunnels import *  # noqa: F403
+from nefia.state.commands.sessions import *  # noqa: F403
+from nefia.state.commands.tasks import *  # noqa: F403
+from nefia.state.commands.tunnels import *  # noqa: F403
 
 
 def _kinds_below(kind: type[Command]) -> list[type[Command]]:

@@ -21,16 +21,16 @@ from lmdb.verify import VerifyError, verify
 
 from nefia.base.errors import DataDamaged, DiskFailed, OldFormat
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
-from nefia.state import wire
+from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.format3 import journal
-from nefia.storage.store import Identity
+from nefia.storage.interface import Identity
 
 FORMAT = 3
 CHECKSUM_BYTES = 16
 INDEX_BYTES = 8
 
-_META: wire.Codec[object] = wire.Codec({1: Identity, 2: HardState, 3: SnapshotMeta})
+_META: codec.Codec[object] = codec.Codec({1: Identity, 2: HardState, 3: SnapshotMeta})
 _LIST_OF_ONE = b"\x91"
 """Put before an encoded entry, it makes the msgpack list that `wire.decode_entries` reads."""
 _META_PAGE = struct.Struct("=40xI92xQQ")
@@ -70,7 +70,7 @@ def opened(path: Path, journal_path: Path) -> Iterator[OldLog]:
                 yield _log_of(path, journal_path, values, records)
     except _CORRUPTION as error:
         raise _corrupt(path, str(error)) from error
-    except wire.Malformed as error:
+    except codec.Malformed as error:
         raise files.undecodable(f"A record of {path}", error) from error
     except lmdb.MemoryError as error:
         raise MemoryError(str(error)) from error
@@ -122,11 +122,11 @@ def _entries(path: Path, records: Iterator[tuple[int, bytes]], first_index: int)
     for due, (index, record) in enumerate(records, first_index):
         if index != due:
             raise _corrupt(path, f"entry {due} is missing")
-        [entry] = wire.decode_entries(
+        [entry] = codec.decode_entries(
             _LIST_OF_ONE + _unseal(path, index.to_bytes(INDEX_BYTES), record, f"entry {index}")
         )
         if isinstance(entry.payload, bytes):
-            entry = evolve(entry, payload=wire.FORMAT3_BATCH_BYTE + entry.payload[1:])
+            entry = evolve(entry, payload=codec.FORMAT3_BATCH_BYTE + entry.payload[1:])
         yield entry
 
 

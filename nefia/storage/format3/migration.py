@@ -24,9 +24,10 @@ import structlog
 from nefia.base import errors
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
-from nefia.storage import files, log_files
-from nefia.storage.log_files import LogFiles
-from nefia.storage.state_files import IDENTITY_FILE
+from nefia.storage import files
+from nefia.storage.wal import log_files
+from nefia.storage.wal.log_files import LogFiles
+from nefia.storage.wal.stable_store import IDENTITY_FILE
 
 DATABASE_FILE = log_files.DIRECTORY
 JOURNAL_FILE = "raft.journal"

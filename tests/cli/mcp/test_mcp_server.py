@@ -23,7 +23,7 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.cli.mcp.models import NOTICE
-from nefia.cli.mcp.toolbox import TOOLS, Door, Server, ToolNames, Tools, build
+from nefia.cli.mcp.tools import TOOLS, DaemonGateway, Server, ToolNames, Tools, build
 from tests.admin.statuses import BOTH, status
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
@@ -274,7 +274,7 @@ class TestReadOnly:
     @pytest.mark.parametrize("name", ["init", "add_peer", "remove_peer"])
     async def test_the_door_is_closed_even_to_a_tool_that_is_there(self, name: str) -> None:
         admin = FakeAdmin({name: {"changed": True, "cluster_id": "c1"}})
-        tool = getattr(Tools(Door(admin, read_only=True)), name)
+        tool = getattr(Tools(DaemonGateway(admin, read_only=True)), name)
         with pytest.raises(Permission, match="only reads"):
             await tool(**ARGUMENTS.get(name, {}))
         assert admin.asked == []

@@ -16,8 +16,8 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error, parse_request
 from nefia.base.errors import AddressUnavailable, NefiaError, NoLeader, ShuttingDown
 from nefia.daemon import ports
-from nefia.daemon.http import app, serving
-from nefia.daemon.http.serving import HttpListener
+from nefia.daemon.http import app, server
+from nefia.daemon.http.server import HttpListener
 from tests.admin.statuses import BOTH, NONE, status
 from tests.daemon.http.asking import get
 from tests.daemon.http.test_http_pure import LEADER, MEMBERS, QUEUE, VPN
@@ -194,7 +194,7 @@ async def test_silent_connections_keep_nobody_from_being_answered() -> None:
     """They once had all places for 15 s, and a load balancer dropped the leader."""
     async with listening(Canned(WELL)) as port:
         silent = [
-            await trio.open_tcp_stream("127.0.0.1", port) for _ in range(serving.MAX_CONNECTIONS)
+            await trio.open_tcp_stream("127.0.0.1", port) for _ in range(server.MAX_CONNECTIONS)
         ]
         await silent[-1].send_all(b"GET /lea")  # the beginning of a request is none
         with trio.fail_after(5):
@@ -206,7 +206,7 @@ async def test_silent_connections_keep_nobody_from_being_answered() -> None:
 
 
 async def test_who_waits_for_an_answer_keeps_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "MAX_CONNECTIONS", 1)
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     asked, go_on = trio.Event(), trio.Event()
     canned = Canned(WELL)
 
@@ -229,7 +229,7 @@ async def test_who_waits_for_an_answer_keeps_its_place(monkeypatch: pytest.Monke
 
 
 async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(server, "IDLE_SECONDS", 0.1)
     async with listening(Canned(WELL)) as port, await connect(port) as stream:
         with trio.fail_after(5):
             assert await stream.receive_some() == b""

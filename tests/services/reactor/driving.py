@@ -15,7 +15,13 @@ from trio_websocket import WebSocketConnection
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import TcpNetwork
-from nefia.config.reactor import ActionConfig, EnqueueConfig, MatchConfig, ReactorConfig, RuleConfig
+from nefia.config.schema.reactor import (
+    ActionConfig,
+    EnqueueConfig,
+    MatchConfig,
+    ReactorConfig,
+    RuleConfig,
+)
 from nefia.net.handshake import View
 from nefia.node.node import Node
 from nefia.services.interface import Tenure

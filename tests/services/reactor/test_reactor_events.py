@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nefia.base.errors import Conflict, InvalidArgument, NoQuorum, OutcomeUnknown, TooLarge
-from nefia.config.reactor import SEVERITIES
+from nefia.config.schema.reactor import SEVERITIES
 from nefia.services.reactor.events import (
     MAX_CLOSE_REASON_BYTES,
     MAX_EVENT_BYTES,

@@ -10,7 +10,7 @@ from trio.testing import MockClock, memory_stream_pair
 from wsproto.frame_protocol import FrameProtocol, Opcode
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.turns import Allowance
+from nefia.base.fairness import YieldBudget
 from nefia.services.reactor.frames import (
     BURST_SECONDS,
     MAX_FRAMES_PER_MESSAGE,
@@ -46,7 +46,7 @@ def test_they_are_counted_wherever_the_bytes_are_cut(seed: int) -> None:
 async def test_who_sends_nothing_but_frames_is_slowed_down(autojump_clock: MockClock) -> None:
     mine, theirs = memory_stream_pair()
     clock = TrioNodeClock()
-    paced = PacedStream(theirs, clock, Pace(100, clock.now()), Allowance(1 << 20))
+    paced = PacedStream(theirs, clock, Pace(100, clock.now()), YieldBudget(1 << 20))
     await mine.send_all(REQUEST + bytes([Opcode.TEXT]) + EMPTY[1:] + 499 * EMPTY)
     await paced.receive_some()
     assert trio.current_time() == pytest.approx(500 / 100 - BURST_SECONDS)

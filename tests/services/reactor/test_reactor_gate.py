@@ -16,7 +16,7 @@ from trio_websocket import ConnectionClosed, ConnectionRejected
 
 from nefia.base.errors import InvalidConfiguration, ServiceFailed, TLSFailed
 from nefia.base.streams import TcpNetwork
-from nefia.config.reactor_files import (
+from nefia.config.parsing.reactor_files import (
     ALL_HOSTS,
     MAX_TOKENS,
     read_headers,

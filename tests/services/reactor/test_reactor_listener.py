@@ -139,7 +139,7 @@ async def test_an_unknown_outcome_is_no_acknowledgement(loses: bool) -> None:
 
 
 async def test_what_a_rule_cannot_make_a_task_of_is_refused() -> None:
-    from nefia.config.reactor import EnqueueConfig, parse_template
+    from nefia.config.schema.reactor import EnqueueConfig, parse_template
 
     config = reactor_config(rule(EnqueueConfig(host=parse_template("${data.name}"))))
     async with started(config) as stage, connected(stage.url) as beacon:

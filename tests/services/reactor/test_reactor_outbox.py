@@ -13,8 +13,9 @@ from trio.testing import MockClock
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidArgument, NefiaError, NoQuorum, NotLeader, OutcomeUnknown
-from nefia.config.reactor import AlertConfig, ExecConfig
+from nefia.config.schema.reactor import AlertConfig, ExecConfig
 from nefia.node.node import Node
+from nefia.services.reactor.actions import ActionFailed
 from nefia.services.reactor.events import parse_event
 from nefia.services.reactor.outbox import (
     LEASE_SECONDS,
@@ -23,7 +24,6 @@ from nefia.services.reactor.outbox import (
     Outbox,
     retry_after_ms,
 )
-from nefia.services.reactor.performing import ActionFailed
 from nefia.services.reactor.rules import OUTBOX_QUEUE, Order, Rules
 from nefia.state.commands import AckTask, CancelTask, FailTask, PushTasks
 from nefia.state.records import Task, TaskState

@@ -18,10 +18,10 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidArgument
-from nefia.config.reactor import AlertConfig, ExecConfig, parse_template
-from nefia.services.reactor import performing
+from nefia.config.schema.reactor import AlertConfig, ExecConfig, parse_template
+from nefia.services.reactor import actions
+from nefia.services.reactor.actions import ActionFailed, Alerts, Commands, Secrets
 from nefia.services.reactor.events import parse_event
-from nefia.services.reactor.performing import ActionFailed, Alerts, Commands, Secrets
 from tests.end_to_end.documents import program
 from tests.processes import lives
 from tests.services.reactor.driving import EVENT
@@ -78,7 +78,7 @@ class TestCommands:
 
     async def test_only_the_end_of_its_output_is_kept(self) -> None:
         said = await run(shell("yes | head -c 1000000; echo end"))
-        assert len(said) == performing.MAX_OUTPUT_BYTES
+        assert len(said) == actions.MAX_OUTPUT_BYTES
         assert said.endswith("y\nend\n")
 
     async def test_its_time_is_limited_and_nothing_is_left(self, tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ class TestCommands:
     async def test_what_it_leaves_behind_ends_with_it(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(performing, "OUTPUT_SECONDS", 0.05)
+        monkeypatch.setattr(actions, "OUTPUT_SECONDS", 0.05)
         pid = tmp_path / "pid"
         assert await run(shell(f"sleep 60 & echo $! > {pid}; echo done")) == "done\n"
         await eventually(lambda: not lives(int(pid.read_text())))

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.base.errors import InvalidArgument, NotFound
-from nefia.config.keys import Scalar
-from nefia.config.reactor import (
+from nefia.config.schema.keys import Scalar
+from nefia.config.schema.reactor import (
     SEVERITIES,
     AlertConfig,
     EnqueueConfig,

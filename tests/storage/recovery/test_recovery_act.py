@@ -34,12 +34,12 @@ from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.timing import epoch_of
 from nefia.state.records import Counters
 from nefia.storage.file_store import FileStore, open_store
-from nefia.storage.log_files import DIRECTORY, LogFiles
-from nefia.storage.recovery import act
-from nefia.storage.recovery.decide import Ticket, to_json
-from nefia.storage.restoring import restore
-from nefia.storage.snapshot_files import DATA_FILE
-from nefia.storage.snapshot_format import Described, Encoder
+from nefia.storage.recovery import execute as act
+from nefia.storage.recovery.plan import Ticket, to_json
+from nefia.storage.snapshot.file_store import DATA_FILE
+from nefia.storage.snapshot.format import Described, Encoder
+from nefia.storage.startup import restore
+from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 
 KILLED = 9
 STEPS = ("storage/files.py", "storage/direct_writer.py")

@@ -12,7 +12,7 @@ from nefia.base.errors import InvalidArgument, NefiaError, NotMember, OtherClust
 from nefia.raft.configuration import RECOVERED, Configuration, Member
 from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import EPOCH_SHIFT, first_of_next_epoch
-from nefia.storage.recovery.decide import (
+from nefia.storage.recovery.plan import (
     RecoveryPlan,
     Summary,
     Ticket,

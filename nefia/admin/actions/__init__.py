@@ -1,0 +1,1 @@
+"""The actions of the admin API: their parameters and their handlers."""

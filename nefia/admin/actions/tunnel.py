@@ -1,0 +1,313 @@
+"""The admin actions on the peers of tunnels."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Any, TypeVar
+
+import structlog
+import trio
+from attrs import evolve
+
+from nefia.base.caller import client_who_asks, who_asks
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
+from nefia.base.text import format_address, format_instant, format_second
+from nefia.config.schema.keys import listed
+from nefia.node.node import Node
+from nefia.node.replication.proposals import Promise
+from nefia.services.tenure import Leadership
+from nefia.services.tunnel.directory import FilePeers, KnownPeer, PeerDirectory, networks_around
+from nefia.services.tunnel.hub import Tunnel
+from nefia.state.commands import (
+    AddTunnelPeer,
+    AddTunnelPeerV3,
+    Command,
+    RemoveTunnelPeer,
+    SetKeyDisabled,
+)
+from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome
+from nefia.state.tables import page_of
+
+TUNNEL = "tunnel"
+"""The kind of the events in the history."""
+LEFT_OUT = "left_out"
+"""Shown as the state of an active peer that the hub cannot serve."""
+THREAD_SECONDS = 10.0
+MAX_THREADS = 2
+IMPORTED_AT_ONCE = 100
+"""Peers in one entry of the log. Every node applies it without a pause."""
+NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
+
+_UNHEARD = {"endpoint": None, "latest_handshake": None, "received_bytes": 0, "sent_bytes": 0}
+
+T = TypeVar("T")
+
+_log = structlog.get_logger()
+
+
+class TunnelActions:
+    """`params` are those of `tunnel_table`. All raise NefiaError.
+
+    Each may look at all peers: hundreds at once would hold up heartbeats. So there is one of each
+    kind at a time, and no removal waits for additions.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._threads = trio.CapacityLimiter(MAX_THREADS)
+        self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
+        self._directory: PeerDirectory | None = None
+        """The last one. The pages of a list and the parts of an import share its indexes."""
+
+    async def add(self, params: Any, request_id: str) -> dict[str, Any]:
+        if params.expires_ms == 0:
+            raise InvalidArgument('"expires" must be more than 0', hint="leave it out for no end")
+        async with self._adding:
+            tunnel, directory = await self._find_as_leader(params.service)
+            members = self._node.replica.raft.log.configuration.members
+            asked = self._addition(directory, params, params.expires_ms or 0)
+
+            def complete() -> AddTunnelPeer:
+                interface = tunnel.config.interface
+                around = networks_around(interface, members) if asked.allowed_ips else {}
+                return directory.addition(asked, params.preshared_key, around)
+
+            command = await self._aside(complete)
+            what = "changed" if asked.public_key in directory.records else "added"
+            if directory.only_in_file(asked.public_key):
+                what = ""  # an import lets nobody in, and would be all that the history holds
+            return await self._change(tunnel, directory, command, request_id, what)
+
+    def _addition(self, directory: PeerDirectory, peer: Any, lifetime_ms: int = 0) -> AddTunnelPeer:
+        """A peer that needs feature level 3 is refused for that reason until it is in force."""
+        needs_it = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
+        has_it = self._node.replica.feature_level >= AddTunnelPeerV3.level
+        return (AddTunnelPeerV3 if has_it or needs_it else AddTunnelPeer)(
+            service=directory.service,
+            name=peer.name,
+            public_key=peer.public_key,
+            allowed_ips=peer.allowed_ips,
+            endpoint=peer.endpoint,
+            keepalive_seconds=peer.keepalive,
+            lifetime_ms=lifetime_ms,
+        )
+
+    async def import_peers(self, params: Any) -> dict[str, Any]:
+        """Keys that the cluster has are passed over, so a repetition is safe."""
+        async with self._adding:
+            tunnel, directory = await self._find_as_leader(params.service)
+            members = self._node.replica.raft.log.configuration.members
+            if self._node.replica.feature_level < AddTunnelPeerV3.level:
+                for peer in params.peers:  # as the last release imports them
+                    peer.keepalive *= bool(peer.endpoint)
+            asked = [(self._addition(directory, p), p.preshared_key) for p in params.peers]
+            refused: dict[str, str] = {}
+
+            def complete() -> list[AddTunnelPeer]:
+                around, commands = networks_around(tunnel.config.interface, members), []
+                for command, preshared_key in asked:
+                    try:
+                        if command.public_key not in directory.records:
+                            commands.append(directory.addition(command, preshared_key, around))
+                    except (Conflict, InvalidArgument, TooLarge) as error:
+                        refused[command.public_key] = error.message
+                return commands
+
+            commands = await self._aside(complete)
+            names: list[str] = []
+            try:
+                for first in range(0, len(commands), IMPORTED_AT_ONCE):
+                    part = commands[first : first + IMPORTED_AT_ONCE]
+                    names += await self._commit_all(part, refused)
+            except NefiaError as error:
+                error.changed = "unknown" if names else error.changed
+                raise
+            if names:
+                detail = (
+                    f"{len(names)} peers are imported into {directory.service}: {listed(names)}"
+                )
+                await self._record(detail)
+            in_effect = await tunnel.align() if params.wait else False
+        return {"imported": len(names), "refused": refused, "in_effect": in_effect}
+
+    async def _commit_all(
+        self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
+    ) -> list[str]:
+        """Commit them together. Returns the names of those that were added."""
+        replica, client = self._node.replica, client_who_asks()
+        promises = []
+        for command in commands:
+            if command.level > replica.feature_level:
+                refused[command.public_key] = NEEDS_UPGRADE
+                continue
+            promise: Promise[Outcome] = Promise()
+            replica.propose(command, "", promise.settle, client)
+            promises.append((command, promise))
+        replica.proceed()
+        names = []
+        for command, promise in promises:
+            if isinstance(outcome := await promise.wait(), Refusal):
+                refused[command.public_key] = outcome.message
+            else:
+                names.append(command.name)
+        return names
+
+    async def remove(self, params: Any, request_id: str) -> dict[str, Any]:
+        async with self._removing:
+            tunnel, directory = await self._find_as_leader(params.service)
+            level = self._node.replica.feature_level
+            command = await self._aside(
+                lambda: directory.removal(params.name, force=params.force, level=level)
+            )
+            known = directory.records.get(command.public_key)
+            if known is not None and known.is_removed:
+                request_id = ""  # it changes nothing, and may be of another that had this name
+            return await self._change(tunnel, directory, command, request_id, "removed")
+
+    async def set_disabled(
+        self, params: Any, request_id: str, *, is_disabled: bool
+    ) -> dict[str, Any]:
+        async with self._removing:
+            tunnel, directory = await self._find_as_leader(params.service)
+            peer = await self._aside(lambda: directory.find(params.name))
+            if peer is None:
+                raise NotFound(
+                    f"{directory.service} has no such peer", hint="see nefia tunnel list"
+                )
+            if peer.state is PeerState.REMOVED:
+                hint = "add it again, with a new key"
+                raise Conflict(f"{peer.name} was removed for good", hint=hint)
+            key = peer.public_key
+            await self._commit(SetKeyDisabled(key, is_disabled), request_id)
+            in_effect = await tunnel.align() and not tunnel.leaves_out(key)
+            after = evolve(directory, register=tunnel.shared.register())
+            changed = (key in directory.register.disabled) != (key in after.register.disabled)
+            if changed:
+                what = "disabled" if is_disabled else "enabled"
+                await self._record(f"{peer.name} of {directory.service} is {what}")
+            peer = await self._aside(lambda: after.find(key)) or peer
+            return {"peer": self._view(tunnel, peer), "changed": changed, "in_effect": in_effect}
+
+    async def page(self, params: Any) -> dict[str, Any]:
+        async with self._listing:
+            tunnel, directory = await self._find(params.service)
+            peers, hub = await self._aside(lambda: (directory.peers, _hub(tunnel, directory)))
+        following = islice(
+            peers, bisect_right(peers, params.cursor, key=attrgetter("cursor")), None
+        )
+        wanted = (p for p in following if params.removed or p.state is not PeerState.REMOVED)
+        page, more = page_of(wanted, params.limit)
+        return {
+            "peers": [self._view(tunnel, each) for each in page],
+            "cursor": page[-1].cursor if more else None,
+            "hub": hub | {"up": tunnel.is_up},
+        }
+
+    async def _change(
+        self,
+        tunnel: Tunnel,
+        directory: PeerDirectory,
+        command: AddTunnelPeer | RemoveTunnelPeer,
+        request_id: str,
+        what: str,
+    ) -> dict[str, Any]:
+        """`what` the history says that the peer is; "" for nothing."""
+        before = tunnel.shared.register().peers
+        outcome = await self._commit(command, request_id)
+        assert isinstance(outcome, TunnelOutcome)
+        peer, after = outcome.peer, tunnel.shared.register()
+        in_effect = await tunnel.align() and not tunnel.leaves_out(peer.public_key)
+        place = peer.service, peer.public_key
+        if what and before.get(place) != after.peers.get(place):  # not of a repetition
+            networks = ", ".join(command.allowed_ips or peer.allowed_ips)
+            await self._record(f"{peer.name} of {peer.service} is {what}: {networks}")
+        view = self._view(tunnel, evolve(directory, register=after).of_record(peer))
+        return {"peer": view, "changed": outcome.changed, "in_effect": in_effect}
+
+    async def _commit(self, command: Command, request_id: str) -> Outcome:
+        outcome = await self._node.replica.change(command, request_id, client_who_asks())
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
+        return outcome
+
+    async def _record(self, detail: str) -> None:
+        _log.info("tunnel_changed", what=detail, by=who_asks("this node"))
+        await self._node.chronicle.record(TUNNEL, self._node.replica.raft.node_id, detail)
+
+    async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        await self._node.replica.read()
+        return await self._find(name)
+
+    async def _find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
+        services, node_id = self._node.services, self._node.replica.raft.node_id
+        supervised = services.supervisor.all if isinstance(services, Leadership) else []
+        tunnels = {s.name: s.service for s in supervised if isinstance(s.service, Tunnel)}
+        if not tunnels:
+            hint = "list a service of the kind wireguard in nefia.yaml, or run nefia tunnel init"
+            raise NotFound(f"{node_id} has no tunnel", hint=hint)
+        if not name and len(tunnels) == 1:
+            [name] = tunnels
+        if name not in tunnels:
+            hint = "name one of them, with --service"
+            raise InvalidArgument(f"the tunnels are {', '.join(tunnels)}", hint=hint)
+        tunnel, last = tunnels[name], self._directory
+        file = FilePeers(await tunnel.file(), tunnel.overrides)
+        if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
+            file = last.file
+        register = tunnel.shared.register()
+        if (
+            last is None
+            or last.file is not file
+            or (last.service, last.register) != (name, register)
+        ):
+            last = self._directory = PeerDirectory(name, file, register)
+        return tunnel, last
+
+    async def _aside(self, work: Callable[[], T]) -> T:
+        with trio.move_on_after(THREAD_SECONDS):
+            return await trio.to_thread.run_sync(
+                work, abandon_on_cancel=True, limiter=self._threads
+            )
+        raise Overloaded("this machine is too busy, or the members' names are not found in time")
+
+    def _view(self, tunnel: Tunnel, peer: KnownPeer) -> dict[str, Any]:
+        expires_ms = peer.expires_ms and peer.expires_ms + self._node.wall_offset_ms()
+        return {
+            "name": peer.name,
+            "public_key": peer.public_key,
+            "allowed_ips": peer.allowed_ips,
+            "state": LEFT_OUT if tunnel.leaves_out(peer.public_key) else peer.state.value,
+            "source": peer.source,
+            "has_preshared_key": peer.has_preshared_key,
+            "expires_at": format_instant(expires_ms) if expires_ms else None,
+            **self._heard(tunnel, peer.public_key),
+        }
+
+    def _heard(self, tunnel: Tunnel, key: str) -> Mapping[str, Any]:
+        """What this hub has heard of a peer, or else an earlier one."""
+        figures = tunnel.figures.get(key) if tunnel.is_up else None
+        heard = figures.to_json() if figures else _UNHEARD
+        sightings = self._node.replica.applier.machine.tunnels.sightings.records
+        last = sightings.get((tunnel.config.name, key))
+        if heard["latest_handshake"] or last is None:
+            return heard
+        return heard | {
+            "endpoint": last.endpoint,
+            "latest_handshake": format_second(last.handshake),
+        }
+
+
+def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:
+    """What a client has to know of it."""
+    source, port = tunnel.config.source, directory.hub.listen_port
+    floating = format_address(source, port) if source and port else None
+    return {
+        "service": directory.service,
+        "public_key": directory.public_key,
+        "endpoint": tunnel.config.endpoint or floating,
+        "networks": [*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
+        "mtu": directory.hub.mtu or tunnel.client_mtu,
+    }

@@ -1,0 +1,1 @@
+"""Reads and writes nefia.yaml and the files that it names."""

@@ -1,0 +1,119 @@
+"""nefia.yaml written by the program: TLS entered into one, and a new node's made from a member's.
+
+Text in, text out. ruamel.yaml keeps comments, quotes and the order of keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from io import StringIO
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from nefia.config.schema.keys import PATH, Items, Variants, settings_of
+from nefia.config.schema.top_level import KINDS
+
+if TYPE_CHECKING:
+    from ruamel.yaml import YAML
+
+OF_ALL = (
+    "session_ttl_minutes",
+    "session_idle_timeout_minutes",
+    "session_gc_interval_minutes",
+    "task_retention",
+    "state_limit",
+    "services",
+)
+"""What all nodes should have alike, besides `cluster.raft`."""
+LONG_LINE = 4096
+
+
+def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = None) -> str:
+    """`text` with `values` in its section `cluster:`, in place of those that are there."""
+    yaml, document = _load(text)
+    if state_dir is not None:
+        document.insert(0, "state_dir", str(state_dir))
+    cluster = document.get("cluster")
+    if not cluster:
+        document.insert(0, "cluster", dict(values))
+        return _dump(yaml, document)
+    for key, value in values.items():
+        if key in cluster:
+            cluster[key] = value
+        else:  # not at the end: what stands behind the last key is a comment on what follows
+            cluster.insert(len(cluster) - 1, key, value)
+    return _dump(yaml, document)
+
+
+def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
+    """`text` with more services behind those that it has."""
+    yaml, document = _load(text)
+    if not document.get("services"):
+        document["services"] = []
+    document["services"].extend(map(dict, services))
+    # ruamel.yaml drops the comments of a file that has nothing else.
+    comments = f"{text.rstrip()}\n\n" if text.strip() and says_nothing(text.encode()) else ""
+    return comments + _dump(yaml, document)
+
+
+def says_nothing(content: bytes) -> bool:
+    """Whether there are only comments in it, as in the file that a package brings."""
+    return all(line.startswith(b"#") for line in content.splitlines() if line.strip())
+
+
+def shared_part(text: str, directory: Path) -> tuple[str, list[Path]]:
+    """What another node needs of a member's nefia.yaml, and the files that its services name.
+
+    `directory` is the file's own: paths are absolute in what comes out.
+    """
+    yaml, document = _load(text)
+    raft = document.get("cluster", {}).get("raft")
+    for key in [*document]:
+        if key not in OF_ALL:
+            del document[key]
+    files: list[Path] = []
+    for service in document.get("services") or []:
+        for section, key in _paths_in(service, KINDS[service["kind"]]):
+            files.append(directory / section[key])
+            section[key] = str(files[-1])
+    if raft:
+        document.insert(0, "cluster", {"raft": raft})
+    return _dump(yaml, document) if document else "", [*dict.fromkeys(files)]
+
+
+def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
+    """Mapping and key of each path in a section of the class `of`, or in its lists."""
+    for key, setting in settings_of(of).items():
+        if not section.get(key):
+            continue
+        match setting.kind:
+            case Items(inner):
+                for item in section[key]:
+                    yield from _paths_in(item, inner)
+            case Variants(by, classes):
+                for item in section[key]:
+                    yield from _paths_in(item, classes[item[by]])
+            case kind if kind.description == PATH.description:
+                yield section, key
+
+
+def _load(text: str) -> tuple[YAML, Any]:
+    """A parser that writes lists as `text` has them, and its document."""
+    from ruamel.yaml import YAML
+    from ruamel.yaml.comments import CommentedMap
+    from ruamel.yaml.util import load_yaml_guess_indent
+
+    yaml = YAML()
+    yaml.preserve_quotes = True
+    yaml.width = LONG_LINE
+    _, indent, offset = load_yaml_guess_indent(text)
+    if offset is None:  # There is no list to go by.
+        indent, offset = 4, 2
+    yaml.indent(mapping=2, sequence=indent, offset=offset)
+    return yaml, yaml.load(text) or CommentedMap()
+
+
+def _dump(yaml: YAML, document: Any) -> str:
+    written = StringIO()
+    yaml.dump(document, written)
+    return written.getvalue()

@@ -1,0 +1,1 @@
+"""The keys of nefia.yaml and the frozen values that they become."""

@@ -1,0 +1,47 @@
+"""`kind: systemd` in nefia.yaml: a unit of the machine that only the leader runs."""
+
+from __future__ import annotations
+
+import re
+
+from attrs import field, frozen
+
+from nefia.base.text import InvalidValue
+from nefia.config.schema.keys import Kind, Scalar, described, shown
+from nefia.config.schema.services import ServiceBase, kind_of
+
+MAX_UNIT_CHARACTERS = 200
+"""systemd allows 255, and the name is also part of the name of the unit that fences it."""
+
+# systemd.unit(5), "Description".
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9:_.\\-]*(@[A-Za-z0-9:_.\\-]+)?")
+_OTHER_TYPES = re.compile(r".*\.(socket|target|timer|path|mount|automount|swap|device|slice|scope)")
+_OWN = re.compile(r"nefia(-guard|-fence-.*)?\.service")
+
+
+def _unit(raw: Scalar) -> str:
+    """The full name: as for systemctl, `nginx` means `nginx.service`."""
+    if not isinstance(raw, str) or len(raw) > MAX_UNIT_CHARACTERS or not _NAME.fullmatch(raw):
+        raise InvalidValue(f'{shown(raw)} is not a unit\'s name; write one such as "nginx.service"')
+    if _OTHER_TYPES.fullmatch(raw):
+        raise InvalidValue(f"{shown(raw)} is not a service unit; write the .service that it starts")
+    name = raw.removesuffix(".service") + ".service"
+    if name.endswith("@.service"):
+        raise InvalidValue(
+            f'{shown(raw)} is a template; write an instance, such as "app@a.service"'
+        )
+    if _OWN.fullmatch(name):
+        raise InvalidValue(f"{shown(raw)} is nefia's own unit; write the one that it should run")
+    return name
+
+
+@frozen(kw_only=True)
+class SystemdConfig(ServiceBase):
+    """A service unit of systemd. It can start only on the leader, and is killed with the lease."""
+
+    kind: str = kind_of("systemd")
+    unit: str = field(
+        metadata=described(
+            Kind("unit name", _unit), None, "The service unit, such as `nginx.service`."
+        )
+    )

@@ -1,0 +1,1 @@
+"""A tunnel's file, in the format of wg-quick."""

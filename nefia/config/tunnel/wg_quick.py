@@ -1,0 +1,338 @@
+"""A tunnel's file, in the format of wg-quick(8) and wg(8).
+
+Messages name a line by its number and never quote it, since it may hold a secret key.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from pathlib import Path
+from typing import TypeAlias
+
+from attrs import define, field, frozen
+
+from nefia.base.encodings import decode_text
+from nefia.config.tunnel.peer_names import name_in
+
+MAX_FILE_BYTES = 8 * 1024 * 1024
+MAX_PEERS = 10_000
+MAX_LINES = 500_000
+"""Blank lines do not count."""
+MAX_HOOK_BYTES = 40 * 1024
+"""All hooks together. They are part of one message to the guard."""
+MAX_PARSED_FILES = 4
+"""The last files parsed are kept, so that a new hub does not wait for its many peers."""
+
+Interface: TypeAlias = IPv4Interface | IPv6Interface
+
+FILE_NAME = re.compile(r"(?P<interface>[a-zA-Z0-9_=+.-]{1,15})\.conf")
+"""Fifteen is the kernel's limit for the name of an interface."""
+
+_HOOKS = ("preup", "postup", "predown", "postdown")
+_OWN = ("privatekey", "listenport", "fwmark", "address", "dns", "mtu", "table", "saveconfig")
+_PEER = ("publickey", "presharedkey", "allowedips", "endpoint", "persistentkeepalive")
+_KNOWN = {"[interface]": (*_OWN, *_HOOKS), "[peer]": _PEER}
+_AMNEZIA = re.compile(r"jc|jmin|jmax|[shi][1-5]")
+_KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+"""Base64 of 32 bytes."""
+_NO_KEY = "has a {name} that is no key of 44 characters of base64"
+_FORMS = {
+    "privatekey": (_KEY, _NO_KEY),
+    "presharedkey": (_KEY, _NO_KEY),
+    "mtu": (re.compile(r"[0-9]{0,5}"), "has an MTU that is not a number"),
+    "table": (re.compile(r"[\w.-]{0,64}", re.ASCII), "has a Table that is no name or number"),
+    "fwmark": (
+        re.compile(r"(?i)|off|[0-9]{1,10}|0x[0-9a-f]{1,8}"),
+        "has a FwMark that is no number",
+    ),
+}
+_ENDPOINT = re.compile(r".+:[A-Za-z0-9-]+")
+_WORD = re.compile("[a-z][a-z0-9]{0,19}")
+"""Anything else may be a secret key on a line of its own."""
+_LINE = re.compile(r"\S[^\n]*")
+_DISABLED = "#[disabled]"
+"""PiVPN puts this before each line of a disabled peer."""
+_OLD_ADDRESSES = re.compile(
+    rf"(?:{re.escape(_DISABLED)})?[#\s]*allowedips\s*=([^#]*)", re.IGNORECASE
+)
+_END_OF_PEER = re.compile(
+    r"[#\s]*(?:end[\s_]|\[peer\]|publickey\s*=|allowedips\s*=)", re.IGNORECASE
+)
+
+
+@frozen(kw_only=True)
+class HubPeer:
+    """One [Peer]. Keys are base64; `endpoint` and `keepalive` as wg takes them. "" is none."""
+
+    public_key: str
+    name: str
+    allowed_ips: tuple[Interface, ...] = ()
+    preshared_key: str = field(default="", repr=False)
+    endpoint: str = ""
+    keepalive: str = ""
+
+    @cached_property
+    def networks(self) -> frozenset[str]:
+        """`allowed_ips`, as wg and ip show them."""
+        return frozenset(map(network_text, self.allowed_ips))
+
+    @property
+    def mistake(self) -> str:
+        """For which wg would refuse it and all that come with it; "" if it has none."""
+        if not _KEY.fullmatch(self.public_key):
+            return "no PublicKey of 44 characters of base64"
+        if not re.fullmatch("[0-9]{0,5}", self.keepalive) or int(self.keepalive or 0) > 65535:
+            return "a PersistentKeepalive that is not from 0 to 65535"
+        if self.endpoint and not _ENDPOINT.fullmatch(self.endpoint):
+            return "an Endpoint that is not host:port"
+        return ""
+
+
+def network_text(ip: Interface) -> str:
+    """By libc, which writes IPv4 within IPv6 otherwise than Python."""
+    family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
+    return f"{socket.inet_ntop(family, ip.network.network_address.packed)}/{ip.network.prefixlen}"
+
+
+@frozen(kw_only=True)
+class Hub:
+    """The file of a tunnel. Hooks are lines of bash in which `%i` is the interface."""
+
+    private_key: str = field(default="", repr=False)
+    listen_port: int | None = None
+    fwmark: str = ""
+    addresses: tuple[Interface, ...] = ()
+    mtu: int | None = None
+    table: str = "auto"
+    dns: tuple[str, ...] = ()
+    """Name servers and search domains."""
+    saves_config: bool = False
+    pre_up: tuple[str, ...] = field(default=(), repr=False)
+    post_up: tuple[str, ...] = field(default=(), repr=False)
+    pre_down: tuple[str, ...] = field(default=(), repr=False)
+    post_down: tuple[str, ...] = field(default=(), repr=False)
+    peers: tuple[HubPeer, ...] = ()
+    reserved: tuple[Interface, ...] = ()
+    """The addresses of peers that are commented out. They may come back."""
+
+    @property
+    def hooks(self) -> tuple[str, ...]:
+        return (*self.pre_up, *self.post_up, *self.pre_down, *self.post_down)
+
+    def faulty_peers(self) -> Iterator[str]:
+        """A sentence about the file for each."""
+        return (f"has a peer, {p.name}, with {p.mistake}" for p in self.peers if p.mistake)
+
+
+def read_hub(path: Path) -> Hub:
+    """Raises OSError, and ValueError with a sentence."""
+    with path.open("rb") as file:
+        content = file.read(MAX_FILE_BYTES + 1)
+    if len(content) > MAX_FILE_BYTES:
+        raise ValueError(f"is longer than {MAX_FILE_BYTES} bytes")
+    # Comments may be in any encoding, since wg ignores them.
+    return parse_hub(decode_text(content, "replace"))
+
+
+@lru_cache(maxsize=MAX_PARSED_FILES)
+def parse_hub(text: str) -> Hub:
+    """Raises ValueError with a sentence."""
+    reader = _Reader()
+    for number, line, follows_blank in _lines(text):
+        try:
+            reader.read(line, follows_blank)
+        except ValueError as error:
+            raise ValueError(f"{error} (line {number})") from None
+    own = reader.own
+    hooks = {name: tuple(filter(None, own.values[name])) for name in _HOOKS}
+    if sum([len(hook.encode()) for each in hooks.values() for hook in each]) > MAX_HOOK_BYTES:
+        raise ValueError(f"has more than {MAX_HOOK_BYTES} bytes of hooks; move them into a script")
+    return Hub(
+        private_key=own.last("privatekey"),
+        listen_port=int(own.last("listenport") or 0) or None,
+        fwmark=own.last("fwmark"),
+        addresses=tuple(own.networks),
+        mtu=int(own.last("mtu") or 0) or None,
+        table=own.last("table") or "auto",
+        dns=tuple(_words(" ".join(own.values["dns"]))),
+        saves_config=own.last("saveconfig").lower() == "true",
+        pre_up=hooks["preup"],
+        post_up=hooks["postup"],
+        pre_down=hooks["predown"],
+        post_down=hooks["postdown"],
+        peers=tuple(map(_peer, reader.peers)),
+        reserved=tuple(reader.reserved),
+    )
+
+
+def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
+    """Each line that is not blank: its number, its text, and whether a blank one is above it."""
+    number, position = 1, 0
+    for count, found in enumerate(_LINE.finditer(text)):
+        if count == MAX_LINES:
+            raise ValueError(f"has more than {MAX_LINES} lines")
+        skipped = text.count("\n", position, found.start())
+        number, position = number + skipped, found.end()
+        yield number, found[0].rstrip(), skipped > 1
+
+
+@define
+class _Section:
+    values: defaultdict[str, list[str]] = field(factory=lambda: defaultdict(list))
+    networks: list[Interface] = field(factory=list)
+    """Those of Address, or of AllowedIPs."""
+    comments_on_top: list[str] = field(factory=list)
+    """Behind the section's title, and below it."""
+    comments_within: list[str] = field(factory=list)
+    comments_above: list[str] = field(factory=list)
+
+    def add_comments(self, comments: list[str]) -> None:
+        (self.comments_within if self.values else self.comments_on_top).extend(comments)
+
+    def last(self, name: str) -> str:
+        """As wg reads a value: the last one counts, and spaces do not."""
+        return "".join(next(reversed(self.values[name]), "").split())
+
+
+class _Reader:
+    """Takes a file line by line. Keys are case-insensitive, and `#` begins a comment anywhere but
+    in a hook, as in wireguard-tools since 2026."""
+
+    def __init__(self) -> None:
+        self.own = self._section = _Section()
+        self.peers: list[_Section] = []
+        self.reserved: list[Interface] = []
+        self._title = ""
+        self._comments: list[str] = []
+        """Those since the last setting. The next line decides which section they belong to."""
+        self._is_trailing = False
+        """True until a blank line follows the last setting."""
+
+    def read(self, line: str, follows_blank: bool) -> None:
+        """Raises ValueError with a sentence."""
+        if "\0" in line:
+            raise ValueError("is not a text file: it has a zero byte")
+        text, sign, comment = line.partition("#")
+        if follows_blank and self._is_trailing:
+            self._keep_comments()
+        if not text:
+            self._is_trailing &= not follows_blank
+            self._comment(line)
+            return
+        if text.startswith("["):
+            self._begin("".join(text.lower().split()))
+        else:
+            self._keep_comments()
+            self._setting(text, line)
+        if sign:
+            self._section.add_comments([comment])
+        self._is_trailing = True
+
+    def _keep_comments(self) -> None:
+        self._section.add_comments(self._comments)
+        self._comments = []
+
+    def _comment(self, line: str) -> None:
+        if old := _OLD_ADDRESSES.match(line):
+            with suppress(ValueError):
+                networks = map(ip_interface, _words(old[1]))
+                self.reserved += [ip for ip in networks if ip.network.num_addresses == 1]
+        if line.startswith(_DISABLED) or _END_OF_PEER.match(line):
+            if self._section.values:  # otherwise they stand right below a [Peer], and name it
+                self._comments = []
+        else:
+            self._comments.append(line)
+
+    def _begin(self, title: str) -> None:
+        if title not in _KNOWN:
+            raise ValueError("has a section that is neither [Interface] nor [Peer]")
+        self._title = title
+        self._section = self.own if title == "[interface]" else _Section()
+        if self._section is not self.own:
+            if len(self.peers) == MAX_PEERS:
+                raise ValueError(f"has too many peers; {MAX_PEERS} are the most")
+            self.peers.append(self._section)
+        self._section.comments_above, self._comments = self._comments, []
+
+    def _setting(self, text: str, line: str) -> None:
+        name, _, value = text.partition("=")
+        name = name.strip().lower()
+        if name not in _KNOWN.get(self._title, ()):
+            raise ValueError(_unknown(name, self._title))
+        value = (line.partition("=")[2] if name in _HOOKS else value).strip()
+        self._section.values[name].append(value)
+        if name in _FORMS:
+            form, sentence = _FORMS[name]
+            if not form.fullmatch(self._section.last(name)):
+                raise ValueError(sentence.format(name=name))
+        elif name == "listenport":
+            _require_port(value)
+        elif name in ("address", "allowedips"):
+            self._section.networks += map(_network, _words(value))
+
+
+def _unknown(name: str, title: str) -> str:
+    if _AMNEZIA.fullmatch(name):
+        return f'has "{name}", a setting of AmneziaWG, which WireGuard does not know'
+    what = f'"{name}"' if _WORD.fullmatch(name) else "a line"
+    if home := next((each for each, names in _KNOWN.items() if name in names), None):
+        return f"has {what} outside {home.title()}, where it belongs"
+    where = f"in {title}" if title else "before any section"
+    return f"has {what} {where}, which neither wg nor wg-quick knows"
+
+
+def _words(value: str) -> list[str]:
+    return value.replace(",", " ").split()
+
+
+def _network(word: str) -> Interface:
+    with suppress(ValueError):
+        if "%" not in word:
+            return ip_interface(word)
+    raise ValueError(f'has "{_shown(word)}", which is no IP address or network')
+
+
+def _require_port(value: str) -> None:
+    if not re.fullmatch("[0-9]{1,5}", value) or not 1 <= int(value) <= 65535:
+        raise ValueError(f'has "{_shown(value)}" for a ListenPort; write one from 1 to 65535')
+
+
+def _shown(value: str) -> str:
+    """No more of a value than is safe, should it be a key in the wrong line."""
+    return value if re.fullmatch(r"[0-9A-Fa-f:./]{1,43}|[ -~]{0,20}", value) else "..."
+
+
+def is_name_server(word: str) -> bool:
+    """wg-quick takes all other words of `DNS` for search domains."""
+    return ":" in word or not word.strip("0123456789.")
+
+
+def without_keys(text: str) -> str:
+    return _KEY.sub("(key)", text)
+
+
+def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
+    """Of a peer that nobody has named: by its first address, or else its key."""
+    mark = str(allowed_ips[0].ip)[-32:] if allowed_ips else public_key[:8]
+    return "peer-" + re.sub("[^A-Za-z0-9.]+", "-", mark)
+
+
+def _peer(section: _Section) -> HubPeer:
+    public_key, allowed_ips = section.last("publickey"), tuple(section.networks)
+    keepalive = section.last("persistentkeepalive")
+    at_title = [*section.comments_on_top, *reversed(section.comments_above)]
+    name = name_in(at_title) or name_in(section.comments_within)
+    return HubPeer(
+        public_key=public_key,
+        name=name or name_for(public_key, allowed_ips),
+        allowed_ips=allowed_ips,
+        preshared_key=section.last("presharedkey"),
+        endpoint=section.last("endpoint"),
+        keepalive="" if keepalive.lower() in ("off", "0") else keepalive,
+    )

@@ -1,0 +1,1 @@
+"""Checks that the settings agree with each other and with this machine."""

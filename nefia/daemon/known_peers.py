@@ -1,0 +1,81 @@
+"""Whom this node has been in a cluster with, kept beside its data.
+
+Should the data be lost, or emptied, the node asks them before it founds another cluster, also where
+nobody has written `peers` into its nefia.yaml, as on the first node of a cluster.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from nefia.base.errors import Permission
+from nefia.config import Config, PeerConfig
+from nefia.node.replication.replica import Replica
+from nefia.raft.configuration import REMOVED
+from nefia.raft.effects import ConfigurationChanged, Notice
+from nefia.tls.keystore import write_file
+
+FILE_NAME = "members.json"
+"""The name is the version: another format needs another name, such as `members.2.json`."""
+FILE_MODE = 0o600
+MAX_COMPANIONS = 16
+
+_log = structlog.get_logger("nefia.daemon")
+
+
+def known_peers(config: Config) -> tuple[PeerConfig, ...]:
+    """The configured ones, and those whom the node has known besides."""
+    known = _read(config.state_dir / FILE_NAME)
+    peers = {node_id: PeerConfig(id=node_id, address=known[node_id]) for node_id in known}
+    return tuple((peers | {peer.id: peer for peer in config.cluster.peers}).values())
+
+
+class KnownPeers:
+    """Of a running node; `run` keeps the file."""
+
+    def __init__(self, state_dir: Path, replica: Replica) -> None:
+        self._path = state_dir / FILE_NAME
+        self._own_id = replica.raft.node_id
+        self._known = _read(self._path)
+        self._changed = trio.Event()
+        replica.notice_observers.append(self._heed)
+
+    async def run(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            content = json.dumps(self._known).encode()
+            write = partial(write_file, self._path, content, FILE_MODE)
+            try:
+                await trio.to_thread.run_sync(write, abandon_on_cancel=True)
+            except Permission as error:
+                _log.warning("members_not_kept", reason=error.message)
+
+    def _heed(self, notice: Notice) -> None:
+        """Who was removed is forgotten. Who is just not there may be so because this node is in a
+        new cluster, after its data were lost."""
+        if not (isinstance(notice, ConfigurationChanged) and notice.committed):
+            return
+        members = notice.configuration.members
+        known = self._known | {each.id: each.address for each in members if each.id != self._own_id}
+        if notice.configuration.note.kind == REMOVED:
+            known.pop(notice.configuration.note.node_id, None)
+        if known != self._known:
+            self._known = dict([*known.items()][-MAX_COMPANIONS:])
+            self._changed.set()
+
+
+def _read(path: Path) -> dict[str, str]:
+    """By their ids, where they were dialled; none from a file that is not there or not ours."""
+    try:
+        known = json.loads(path.read_bytes())
+        return {str(node_id): str(address) for node_id, address in known.items()}
+    except (OSError, ValueError, AttributeError) as error:
+        if not isinstance(error, FileNotFoundError):
+            _log.warning("members_forgotten", path=str(path), reason=str(error))
+        return {}

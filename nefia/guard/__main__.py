@@ -1,0 +1,208 @@
+"""How a guard begins: alone with its state directory, locked into memory, and after a clean-up.
+
+    python -m nefia.guard --state-dir DIR [--connection FD] [--services FD]
+
+A daemon that starts its own guard gives it one end of a socket pair as `--connection`. Without
+that the guard listens at `<state-dir>/guard.sock`, as a unit of systemd's. `--services` has the
+services of nefia.yaml as JSON: their leftovers are removed before any daemon has come.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import gc
+import getopt
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
+from nefia.base.system import notify_manager
+from nefia.config import ServiceConfig
+from nefia.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, Means, Section
+from nefia.guard.kinds import systemd
+from nefia.guard.kinds.factory import from_section
+from nefia.guard.linux import cgroups
+from nefia.guard.linux.processes import (
+    Children,
+    exiting,
+    guard_mark,
+    kill_leftovers,
+    recorded_cgroup,
+)
+from nefia.guard.linux.syscalls import become_subreaper, become_urgent, lock_memory, try_timers
+from nefia.guard.logger import GuardLog
+from nefia.guard.loop import GuardLoop
+
+LOOK_SECONDS = 0.01
+EXIT_SECONDS = 2.0
+"""How long processes are awaited that exit, since they may be what an earlier guard has left."""
+MAX_DAEMONS_WAITING = 8
+"""Connections that are not accepted yet."""
+MAX_SERVICES_BYTES = 1024 * 1024
+_NOT_FOR_CHILDREN = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
+
+
+class NotAlone(Exception):
+    """What an earlier guard has left does not go."""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Returns the exit code."""
+    try:
+        options, rest = getopt.getopt(
+            list(arguments), "", ["state-dir=", "connection=", "services="]
+        )
+        given = dict(options)
+        state_dir = Path(given["--state-dir"])
+        connection = _connection(given.get("--connection"))
+        services = _services(given.get("--services"))
+        assert not rest
+    except (getopt.GetoptError, KeyError, ValueError, AssertionError):
+        sys.stderr.write(__doc__)
+        return EXIT_USAGE
+    notify = os.environ.get("NOTIFY_SOCKET", "")
+    log = GuardLog(os.environ)
+    try:
+        lock = _prepare(state_dir, log, connection)
+        try_timers()
+        children, no_cgroup = _children(guard_mark(state_dir), lock, log)
+    except (NotAlone, OSError) as error:
+        log.warning("guard_ends", reason=str(error))
+        return EXIT_FAILED
+    _settle_in(log)
+    listener = None if connection else _listen(state_dir / SOCKET_NAME)
+    means = Means(no_cgroup, systemd.own_unit())
+    guard = GuardLoop(children, means, log, listener=listener, connection=connection)
+    guard.clean(services)
+    log.info("guard_ready", pid=os.getpid())
+    if listener is not None:
+        notify_manager(notify, "READY=1")
+    guard.run()
+    os.close(lock)
+    return 0
+
+
+def _connection(fd: str | None) -> socket.socket | None:
+    if fd is None:
+        return None
+    # A service that holds it would keep the daemon from noticing that the guard has gone.
+    os.set_inheritable(int(fd), False)
+    return socket.socket(fileno=int(fd))
+
+
+def _services(fd: str | None) -> list[ServiceConfig]:
+    if fd is None:
+        return []
+    with open(int(fd), "rb") as file:
+        sections = msgspec.json.decode(file.read(MAX_SERVICES_BYTES), type=list[Section])
+    return [from_section(section) for section in sections]
+
+
+def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -> int:
+    """Returns the lock, which is held for life. Raises NotAlone and OSError."""
+    for name in _NOT_FOR_CHILDREN:
+        os.environ.pop(name, None)
+    for number in (signal.SIGHUP, signal.SIGINT):
+        signal.signal(number, signal.SIG_IGN)
+    lock = os.open(state_dir / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+
+    def is_alone() -> bool:
+        with suppress(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return True
+        return False
+
+    _wait_until(is_alone, "another guard of this directory still runs", log, connection)
+    mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
+    # A cgroup counts the processes that exit too.
+    awaits_exits_until = time.monotonic() + (0 if group else EXIT_SECONDS)
+
+    def is_swept() -> bool:
+        left = kill_leftovers(mark, group)
+        return not left and (time.monotonic() >= awaits_exits_until or not exiting())
+
+    # On a busy machine some process or other exits all the time: that is worth no warning.
+    trouble = "processes that an earlier guard left do not end"
+    _wait_until(is_swept, trouble, log, connection, quiet_seconds=EXIT_SECONDS)
+    if group is not None:
+        cgroups.remove(group)
+    become_subreaper()
+    return lock
+
+
+def _children(mark: str, lock: int, log: GuardLog) -> tuple[Children, str]:
+    """With cgroups if it can have them; the text says why not. Raises OSError."""
+    os.ftruncate(lock, 0)
+    try:
+        groups = cgroups.ServiceGroups(mark)
+    except OSError as error:
+        log.info("no_cgroup", reason=str(error))
+        return Children(mark), str(error)
+    with suppress(OSError):  # With a full disk, the next guard searches /proc.
+        os.write(lock, os.fsencode(groups.directory))  # See `recorded_cgroup`.
+    return Children(mark, groups), ""
+
+
+def _wait_until(
+    condition: Callable[[], bool],
+    trouble: str,
+    log: GuardLog,
+    connection: socket.socket | None,
+    *,
+    quiet_seconds: float = 0,
+) -> None:
+    """Raises NotAlone if it takes too long, or if who waits for this guard has gone."""
+    began, has_warned = time.monotonic(), False
+    while not condition():
+        waited = time.monotonic() - began
+        if waited >= quiet_seconds and not has_warned:
+            log.warning("guard_waits", reason=trouble)
+            has_warned = True
+        if waited >= PATIENCE_SECONDS:
+            raise NotAlone(trouble)
+        if has_warned and connection and _has_ended(connection):
+            raise NotAlone(f"{trouble}, and the daemon has gone meanwhile")
+        time.sleep(LOOK_SECONDS)
+
+
+def _has_ended(connection: socket.socket) -> bool:
+    with suppress(BlockingIOError):
+        return not connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    return False
+
+
+def _listen(path: Path) -> socket.socket:
+    """Who holds the lock owns the path: what stands there is a dead guard's."""
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    before = os.umask(0o177)
+    try:
+        listener.bind(str(path))
+    finally:
+        os.umask(before)
+    listener.listen(MAX_DAEMONS_WAITING)
+    listener.setblocking(False)
+    return listener
+
+
+def _settle_in(log: GuardLog) -> None:
+    """What needs privileges: without them the guard works too, but not as surely."""
+    gc.collect()
+    gc.freeze()
+    for what, act in (("memory_not_locked", lock_memory), ("not_urgent", become_urgent)):
+        try:
+            act()
+        except OSError as error:
+            log.warning(what, reason=str(error))
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,106 @@
+"""From a service's section to what it is to the guard: one plan for each external kind."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+from attrs import evolve, fields
+
+from nefia.config import ServiceConfig
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.top_level import KINDS
+from nefia.guard import REASON
+from nefia.guard.ipc import Account, GuardMessageMalformed, HubFacts, Section, Start
+from nefia.guard.kinds import systemd, wireguard
+from nefia.guard.kinds.virtual_ip import service as address
+from nefia.guard.plan import Plan, Run
+
+
+def to_section(config: ServiceConfig) -> Section:
+    """Without the keys that have their defaults, so that all services fit into one message."""
+    section: Section = msgspec.to_builtins(config, enc_hook=str)
+    for each in fields(type(config)):
+        if each.name != "kind" and getattr(config, each.name) == each.default:
+            del section[each.name]
+    return section
+
+
+def from_section(section: Section) -> ServiceConfig:
+    """Raises GuardMessageMalformed."""
+    try:
+        config: ServiceConfig = msgspec.convert(
+            section, type=KINDS[section["kind"]], dec_hook=_decoded
+        )
+    except (KeyError, TypeError, msgspec.ValidationError) as error:
+        raise GuardMessageMalformed(f"not a service of this version: {error}") from None
+    return config
+
+
+def _decoded(kind: type, value: Any) -> Any:
+    """What JSON has no word for is a path."""
+    return kind(value)
+
+
+def plan_of(
+    config: ServiceConfig,
+    hub: HubFacts | None = None,
+    account: Account | None = None,
+    *,
+    environment: Mapping[str, str] | None = None,
+    triggers: Sequence[str] = (),
+) -> Plan:
+    """For the arguments see `Start`. Reads no file: the guard never waits for a disk.
+
+    Raises OSError where the plan cannot be made.
+    """
+    match config:
+        case CommandConfig():
+            return Plan(main=config.run, account=account)
+        case HookConfig():
+            start, after = _runs(config.on_promote), _runs(config.on_demote)
+            return Plan(start=start, after=after, account=account)
+        case WireguardConfig():
+            return wireguard.plan_of(config, hub or HubFacts())
+        case AddressConfig():
+            return address.plan_of(config)
+        case SystemdConfig():
+            return systemd.plan_of(config, {**(environment or {}), **dict(config.env)}, triggers)
+        case ReactorConfig():
+            raise AssertionError("the daemon's own kind never comes here")
+
+
+def cleaning_of(config: ServiceConfig) -> Plan:
+    """As `plan_of`, but for its leftovers alone, for which nothing else has to be known."""
+    if isinstance(config, AddressConfig):
+        return address.removal_of(config)
+    if isinstance(config, WireguardConfig):
+        return wireguard.removal_of(config)
+    if isinstance(config, SystemdConfig):
+        return systemd.removal_of(config)
+    return plan_of(config)
+
+
+def with_env(plan: Plan, config: ServiceConfig) -> Plan:
+    """The plan with the service's `env`. A unit gets that itself, not its systemctl."""
+    return plan if isinstance(config, SystemdConfig) else evolve(plan, environment=dict(config.env))
+
+
+def demotion_of(start: Start) -> tuple[str, Plan]:
+    """The name of a hook that a dead guard has started, and its clean-up as leftovers.
+
+    Raises GuardMessageMalformed.
+    """
+    config = from_section(start.service)
+    if not isinstance(config, HookConfig):
+        raise GuardMessageMalformed(f"{config.name} is no hook")
+    environment = {**start.environment, REASON: "its guard has died", **dict(config.env)}
+    plan = Plan(leftovers=_runs(config.on_demote), account=start.account, environment=environment)
+    return config.name, plan
+
+
+def _runs(argv: tuple[str, ...]) -> tuple[Run, ...]:
+    return (Run(argv),) if argv else ()

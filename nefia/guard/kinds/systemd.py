@@ -1,0 +1,164 @@
+"""A service unit of systemd, tied to the lease.
+
+The unit's processes belong to systemd, so three things tie them to the guard:
+
+* The **start gate**. The guard holds a lock on `/run/nefia-units/UNIT` while the unit may run. A
+  drop-in (`services.systemd_units`) tests that lock before every start, whoever asks for the start.
+* `cgroup.kill` on the unit's cgroup, by which the guard ends it without the help of systemd.
+* The **fence unit**, a transient unit that waits for the same lock. However it ends, systemd then
+  stops and kills the unit. So the guard's death kills the unit, and so does a start that passed the
+  gate just before it closed.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.guard import GATES, SYSTEM_PATH
+from nefia.guard.linux import cgroups
+from nefia.guard.plan import Do, Plan, Run
+
+
+def own_unit() -> str:
+    """The unit whose main process this is; empty if there is none."""
+    if os.environ.get("SYSTEMD_EXEC_PID") == str(os.getpid()):  # systemd.exec(5)
+        with suppress(OSError):
+            parts = reversed(cgroups.path_of(os.getpid()).parts)
+            return next((part for part in parts if part.endswith(".service")), "")
+    return ""
+
+
+def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Sequence[str]) -> Plan:
+    """`environment` is for the unit's processes. `triggers`: see `Start`."""
+    unit = _Unit(config.unit)
+    return Plan(
+        start=(
+            Do(f"open the start gate of {unit.name}", lambda: unit.open_gate(environment)),
+            _fence_unit(unit),
+            # Starts that the gate has refused count towards the start limit too.
+            _systemctl("reset-failed", unit.name, *triggers, may_fail=True),
+            _systemctl("start", *triggers, unit.name),
+        ),
+        stop=(
+            Do(f"close the start gate of {unit.name}", unit.close_gate),
+            _systemctl("stop", unit.name),
+        ),
+        fence=unit.fence,
+        after=(*_removal(unit), _systemctl("reset-failed", unit.name, may_fail=True)),
+        is_present=unit.is_present,
+    )
+
+
+def removal_of(config: SystemdConfig) -> Plan:
+    """Stops the unit, whoever has started it."""
+    unit = _Unit(config.unit)
+    return Plan(leftovers=_removal(unit), fence=unit.fence, is_present=unit.is_present)
+
+
+def _removal(unit: _Unit) -> tuple[Run, Do]:
+    """systemctl returns when both units are inactive, so that no job is pending."""
+    return (
+        _systemctl("stop", unit.fence_unit, unit.name, may_fail=True),
+        Do(f"remove the files of {unit.name}", unit.remove_files),
+    )
+
+
+def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
+    argv: tuple[str, ...] = ("systemctl", "--no-ask-password", verb, *units)
+    if may_fail:  # It would complain of each unit that is inactive and so not loaded.
+        argv = ("env", "SYSTEMD_LOG_LEVEL=crit", *argv)
+    return Run(argv, may_fail=may_fail, what=f"systemctl {verb} {' '.join(units)}")
+
+
+def _fence_unit(unit: _Unit) -> Run:
+    """ExecStopPost= runs in new processes, so it works even if the waiting process was stopped."""
+    name = unit.name.replace("\\", "\\\\")
+    # Globs find its slice. A script could not: systemd 252 garbles "$" and ";" at a daemon-reload.
+    pattern = unit.name.replace("\\", "?")
+    switches = " ".join(f"/sys/fs/cgroup/{'*.slice/' * n}{pattern}/cgroup.kill" for n in (1, 2))
+    properties = [
+        f"Description=nefia, kills {unit.name} when the lease ends",
+        "DefaultDependencies=no",  # At a shutdown the leader hands over first.
+        "KillSignal=SIGKILL",
+        "StandardOutput=null",
+        f"Environment=PATH={SYSTEM_PATH}",
+        # The short way first: on a busy machine each systemctl takes a large part of the budget.
+        f"ExecStopPost=-sh -c 'echo 1 | tee {switches} 2> /dev/null'",
+        f"ExecStopPost=-systemctl stop --no-block {name}",
+        f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
+    ]
+    if guard := own_unit():
+        properties += [f"BindsTo={guard}", f"Before={guard}"]
+    options = ("--quiet", "--collect", "--no-ask-password", f"--unit={unit.fence_unit}")
+    argv = ("systemd-run", *options, *(f"--property={each}" for each in properties))
+    waits = ("flock", "--shared", str(unit.gate), "true")
+    return Run((*argv, *waits), what=f"systemd-run {unit.fence_unit}")
+
+
+class _Unit:
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.fence_unit = f"nefia-fence-{name.replace('@', ':')}"
+        self.gate = GATES / name
+        self._environment_file = GATES / f"{name}.env"
+        self._lock: int | None = None
+        self._cgroup: Path | None = None
+
+    def open_gate(self, environment: Mapping[str, str]) -> None:
+        GATES.mkdir(mode=0o700, exist_ok=True)
+        lines = (f'{name}="{_escaped(value)}"\n' for name, value in environment.items())
+        self._environment_file.write_text("".join(lines), encoding="utf-8")
+        # The file gets its name once it is locked: a test of the gate locks it for a moment too.
+        unnamed = GATES / f"{self.name}.new"
+        self._lock = os.open(unnamed, os.O_RDONLY | os.O_CREAT, 0o600)
+        fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        unnamed.replace(self.gate)
+
+    def close_gate(self) -> None:
+        """The lock stays, so that the fence unit leaves time for a graceful stop."""
+        self.gate.unlink(missing_ok=True)
+
+    def fence(self) -> None:
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            fcntl.flock(lock, fcntl.LOCK_UN)  # A command that was just forked shares it.
+            os.close(lock)
+        if group := self._find_cgroup():
+            cgroups.kill(group)
+
+    def is_present(self) -> bool:
+        group = self._find_cgroup()
+        return group is not None and cgroups.is_populated(group)
+
+    def remove_files(self) -> None:
+        self.close_gate()
+        self._environment_file.unlink(missing_ok=True)
+
+    def _find_cgroup(self) -> Path | None:
+        """None while systemd has made none. Without cgroup v2 only the fence unit kills it."""
+        if self._cgroup is None:
+            with suppress(OSError):
+                self._cgroup = _find_below(cgroups.directory_of(1).parent, self.name)
+        return self._cgroup
+
+
+def _find_below(slice_: Path, unit: str) -> Path | None:
+    """systemd puts "_" before a name that could be taken for a file of the kernel's."""
+    with suppress(FileNotFoundError):
+        for name in os.listdir(slice_):
+            if name in (unit, f"_{unit}"):
+                return slice_ / name
+            if name.endswith(".slice") and (found := _find_below(slice_ / name, unit)):
+                return found
+    return None
+
+
+def _escaped(value: str) -> str:
+    """For double quotes in an EnvironmentFile=: systemd.exec(5)."""
+    return re.sub(r'([\\"`$])', r"\\\1", value)

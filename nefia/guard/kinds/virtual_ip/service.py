@@ -1,0 +1,426 @@
+"""An address service: virtual IPs and their routes, which the kernel takes back by itself.
+
+Three mechanisms end them, each for when the one before fails:
+
+1. The guard removes them, whatever their interface is called by then.
+2. nftables drops their packets at the end of the lease (`address_lease`).
+3. They expire a few seconds later, even if a firewall reload has flushed that table.
+
+While the lease holds, the guard renews their lifetime, and puts back what others have removed.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+from binascii import crc32
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import cycle, islice, takewhile
+from typing import Any, ClassVar
+
+from nefia.config.schema.services import MAIN_TABLE, AddressConfig, RouteConfig
+from nefia.guard.ipc import MAX_LEASE_SECONDS
+from nefia.guard.kinds.virtual_ip.address_table import (
+    AddressTable,
+    configured,
+    is_leased,
+    is_link_local,
+)
+from nefia.guard.kinds.virtual_ip.announcements import announce
+from nefia.guard.kinds.virtual_ip.lease import AddressLease, remove_tables
+from nefia.guard.kinds.virtual_ip.records import Record, abandoned, in_use
+from nefia.guard.linux.netlink import (
+    IPV4_BYTES,
+    NETLINK_ROUTE,
+    Address,
+    Netlink,
+    Route,
+    add_address,
+    add_route,
+    delete_address,
+    delete_route,
+    packed,
+    promote_secondaries,
+)
+from nefia.guard.linux.syscalls import boottime
+from nefia.guard.plan import Do, Plan
+
+ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
+"""Since the start, besides the first announcement, which is part of it: a frame may be lost, and a
+switch may not forward yet. Each goes out with the lease's next renewal."""
+REFRESH_SECONDS = 1.0
+"""How often lifetimes are renewed, and missing routes put back."""
+IPV6_PER_REFRESH = 200
+"""With more, a round of renewals takes longer: for each one, the kernel goes through them all."""
+AT_ONCE = 100
+"""Addresses that are added or removed in one step, so that the guard hears of its lease between."""
+LOOK_SECONDS = 0.25
+"""How often the guard looks for missing addresses."""
+PATIENCE_SECONDS = 2.0
+"""An address or route that cannot be put back for so long is a failure of the service."""
+
+_ON_LINK_METRICS = range(1025, 65536)
+"""Behind the metrics that the kernel gives to a node's own IPv6 routes."""
+
+
+def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
+    """Raises OSError without a netlink socket. `now` is in seconds."""
+    service = _Service(config, now)
+    what = _named(config)
+    parts = range(0, len(config.all_addresses), AT_ONCE)
+    return Plan(
+        leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
+        start=(
+            Do("let nftables hold the lease", service.make_lease, may_fail=True),
+            Do(f"find the interface for {what}", service.place),
+            *(Do(f"add {what}", partial(service.add, first)) for first in parts),
+            Do("add the routes", service.add_routes),
+            Do(f"announce {what}", service.announce, may_fail=True),
+        ),
+        stop=tuple(Do(f"remove {what}", partial(service.remove, AT_ONCE)) for _ in parts),
+        fence=service.remove,
+        after=(Do("remove the lease from nftables", service.release),),
+        is_present=service.is_present,
+        renew=service.renew,
+        status=service.status,
+    )
+
+
+def removal_of(config: AddressConfig) -> Plan:
+    """Removes what an earlier guard has added. Raises OSError without a netlink socket.
+
+    A copy that somebody else has added is left to the daemon, which also reports it.
+    """
+    added = _Added(config)
+    return Plan(
+        leftovers=(
+            Do("remove what earlier guards have recorded", remove_abandoned),
+            Do(f"remove {_named(config)}", added.remove_all),
+        ),
+        fence=added.remove,
+        is_present=added.is_present,
+    )
+
+
+def remove_abandoned() -> None:
+    """Remove what dead guards have added, whatever their configuration was."""
+    lease_keys = set()
+    for config, lease_key in abandoned():
+        with suppress(OSError):  # One record must not block all services; its addresses expire.
+            _Added(config).remove()
+        lease_keys.add(lease_key)
+    for lease_key in lease_keys:  # Last, since other services' addresses were silenced by it too.
+        remove_tables(lease_key)
+
+
+def _named(config: AddressConfig) -> str:
+    first, *more = config.all_addresses
+    return f"{first} and {len(more)} more" if more else first
+
+
+class _Added:
+    """What a service of this configuration adds to the kernel, and how to remove it."""
+
+    def __init__(self, config: AddressConfig) -> None:
+        self._config = config
+        self._netlink = Netlink(NETLINK_ROUTE)
+        self._addresses = configured(config)
+        self._ips = [each.ip for each in self._addresses]
+        zone = f"_{config.interface}" if is_link_local(self._ips[0]) else ""
+        self._key = config.ip + zone
+        """Names the service on this machine, where the service's own name may not be unique."""
+
+    def remove(self) -> None:
+        table = self._table()
+        try:
+            table.remove(self._netlink, self._present(table))
+        finally:
+            self._remove_routes()
+
+    def _remove_routes(self) -> None:
+        for route in reversed([*self._routes()]):
+            self._netlink.request_gone(delete_route(route))
+
+    def remove_all(self) -> None:
+        if not self._is_anothers():
+            self.remove()
+            remove_tables(self._key)
+
+    def is_present(self) -> bool:
+        return bool(self._present(self._table())) and not self._is_anothers()
+
+    def _is_anothers(self) -> bool:
+        """Whether a living guard has it: that of a leader on the same machine as this standby."""
+        return not in_use().isdisjoint((self._key, *self._config.ips))
+
+    def _table(self) -> AddressTable:
+        return AddressTable(self._netlink.dump_addresses())
+
+    def _present(self, table: AddressTable) -> list[Address]:
+        return [*filter(is_leased, self._copies(table))]
+
+    def _copies(self, table: AddressTable) -> list[Address]:
+        return [*table.copies(self._ips, self._addresses[0].link or self._named_link())]
+
+    def _named_link(self) -> int | None:
+        name = self._config.interface
+        return self._netlink.find_link(name) if name else None
+
+    def _routes(self) -> Iterator[Route]:
+        """The routes to the IPv6 addresses' own networks, and then the configured ones.
+
+        The kernel would share the first kind with the node's own address, and let it expire. The
+        metric differs between services, so that each can remove its own.
+        """
+        metric = _ON_LINK_METRICS[crc32(self._key.encode()) % len(_ON_LINK_METRICS)]
+        yield from {
+            Route(each.network, each.prefix, metric, MAIN_TABLE, link=each.link)
+            for each in self._addresses
+            if len(each.ip) != IPV4_BYTES and each.prefix < 8 * len(each.ip)
+        }
+        # A gateway may only be reachable by a route without one.
+        yield from map(self._route, sorted(self._config.routes, key=lambda each: bool(each.via)))
+
+    def _route(self, route: RouteConfig) -> Route:
+        to, prefix = route.network.split("/")
+        via, source = (packed(each) if each else b"" for each in (route.via, route.src))
+        link = self._addresses[0].link
+        if via and not is_link_local(via):
+            link = next((each.link for each in self._addresses if each.covers(via)), 0)
+        # For IPv6, 0 would mean 1024, and share the traffic with the node's own route.
+        metric = route.metric or int(":" in to)
+        return Route(packed(to), int(prefix), metric, route.table, via, source, link)
+
+
+class _Service(_Added):
+    """One address service in one tenure."""
+
+    _seen: ClassVar[tuple[float, AddressTable] | None] = None
+    """The last look at the machine's addresses, which all services share."""
+
+    def __init__(self, config: AddressConfig, now: Callable[[], float]) -> None:
+        super().__init__(config)
+        self._now = now
+        self._record = Record(self._key)
+        self._lease: AddressLease | None = None
+        self._lease_end = -math.inf
+        self._is_up = False
+        self._has_routes = False
+        self._in_kernel: list[Address] = []
+        self._without_route: set[bytes] = set()
+        ipv6_count = sum(len(ip) != IPV4_BYTES for ip in self._ips)
+        self._period = max(math.ceil(ipv6_count / IPV6_PER_REFRESH), 1) * REFRESH_SECONDS
+        self._longest_lease = 0.0
+        self._turns: Iterator[Address] = iter(())
+        self._refreshed_until = math.inf
+        """The addresses take turns at being renewed, at an even pace. This far they have come."""
+        self._routes_at = self._looked_at = -math.inf
+        self._announce_at: list[float] = []
+        """The next one is last."""
+        self._trouble: tuple[float, str] | None = None
+        """Since when putting something back fails, and why it failed last."""
+
+    # Starting.
+
+    def clear(self) -> None:
+        remove_abandoned()
+        table = self._table()
+        table.remove(self._netlink, self._copies(table))
+
+    def make_lease(self) -> None:
+        with suppress(OSError):  # A kernel without netfilter; the status says so.
+            self._lease = AddressLease.shared(self._key)
+        with suppress(OSError):  # A full /run is no reason to stay down.
+            self._record.write(self._config, self._lease.key if self._lease else self._key)
+        if self._lease is not None:
+            self._lease.join(self._key, self._ips, self._lease_end)
+
+    def place(self) -> None:
+        table, link = self._table(), self._named_link()
+        if self._config.interface and link is None:
+            raise OSError(f"there is no interface {self._config.interface}")
+        self._addresses = [
+            Address(each.ip, each.prefix, link or table.link_for(each)) for each in self._addresses
+        ]
+        self._without_route = {each.ip for each in self._addresses if _needs_no_route(each, table)}
+        for index in {each.link for each in self._addresses if len(each.ip) == IPV4_BYTES}:
+            self._netlink.request(promote_secondaries(index))
+        self._turns = cycle(self._addresses)
+        self._refreshed_until = self._now()
+
+    def add(self, first: int) -> None:
+        part = self._addresses[first : first + AT_ONCE]
+        self._in_kernel += part
+        self._add(part)
+
+    def add_routes(self) -> None:
+        self._is_up = self._has_routes = True
+        with suppress(_SourceNotReady):  # The next renewal tries again.
+            self._add_routes()
+        self._announce_soon()
+
+    def announce(self) -> None:
+        by_link: dict[int, list[bytes]] = {}
+        for each in self._addresses:
+            by_link.setdefault(each.link, []).append(each.ip)
+        for link, ips in by_link.items():
+            announce(link, ips, self._has_lease)
+
+    # Running.
+
+    def renew(self, end: float) -> None:
+        self._lease_end = end
+        self._longest_lease = max(self._longest_lease, end - self._now())
+        if self._lease is not None:
+            self._lease.renew(end)
+        if not (self._is_up and self._has_lease()):
+            return
+        now = self._now()
+        try:
+            self._keep_up(now)
+        except OSError as error:
+            self._trouble = (self._trouble[0] if self._trouble else now, str(error))
+        if self._announce_at and now >= self._announce_at[-1]:
+            later = [at for at in self._announce_at if at > now]
+            self._announce_at = later or [now + self._config.announce_interval]
+            with suppress(OSError):  # The next announcement may get through.
+                self.announce()
+
+    def status(self) -> dict[str, Any]:
+        status: dict[str, Any] = {
+            "lease_in_kernel": self._lease is not None and self._lease.is_held,
+            "lifetime_s": self._lifetime,
+        }
+        if self._trouble and self._now() >= self._trouble[0] + PATIENCE_SECONDS:
+            status["failure"] = self._trouble[1]
+        return status
+
+    @property
+    def _lifetime(self) -> int:
+        """An address outlives the lease by a second, even just before its next renewal.
+
+        With a lifetime beyond the longest lease, `is_leased` would take it for the node's own.
+        """
+        return min(math.ceil(self._longest_lease + self._period) + 1, int(MAX_LEASE_SECONDS))
+
+    def _keep_up(self, now: float) -> None:
+        missing: list[Address] = []
+        if self._trouble or now >= self._looked_at + LOOK_SECONDS:
+            self._looked_at = now
+            missing = self._missing(self._recent_table(now))[:AT_ONCE]
+        pace = self._period / len(self._addresses)
+        self._refreshed_until = max(self._refreshed_until, now - self._period - pace)
+        count = int((now - self._refreshed_until) / pace)
+        self._refreshed_until += count * pace
+        # A renewal also creates an address that is missing, so each needs a valid lease.
+        due = [*missing, *islice(self._turns, min(count, len(self._addresses)))]
+        self._add(takewhile(lambda _: self._has_lease(), due))
+        if missing:
+            _Service._seen = None
+            self._announce_soon()
+        if missing or self._trouble or now >= self._routes_at + REFRESH_SECONDS:
+            self._add_routes()
+        self._trouble = None
+
+    def _recent_table(self, now: float) -> AddressTable:
+        if _Service._seen is None or now >= _Service._seen[0] + LOOK_SECONDS / 2:
+            _Service._seen = (now, self._table())
+        return _Service._seen[1]
+
+    def _missing(self, table: AddressTable) -> list[Address]:
+        """The addresses that are gone, or had to be removed so that they can be added again.
+
+        When a network manager reconfigures the interface, the node's own IPv4 address may come back
+        last. A virtual IP is the primary then, and the source of the node's connections.
+        """
+        present = {*self._present(table)}
+        for own in (each for each in table.own if each.is_secondary):
+            siblings = {each for each in present if _share_network(each, own)}
+            if not all(each.is_secondary for each in siblings):
+                table.remove(self._netlink, siblings)
+                present -= siblings
+        places = {(each.ip, each.link) for each in present}
+        return [each for each in self._addresses if (each.ip, each.link) not in places]
+
+    def _add(self, addresses: Iterable[Address]) -> None:
+        lifetime = self._lifetime
+        for ip, prefix, link, *_ in addresses:
+            address = Address(ip, prefix, link, lifetime)
+            request = add_address(address, prefix_route=ip not in self._without_route)
+            try:
+                self._netlink.request(request)
+            except OSError as error:
+                raise OSError(f"the kernel refuses {address}: {error.strerror}") from None
+
+    def _add_routes(self) -> None:
+        for route in self._routes():
+            try:
+                self._netlink.request(add_route(route))
+            except FileExistsError:
+                pass
+            except OSError as error:
+                is_early = error.errno == errno.EINVAL and route.source in self._ips
+                kind = _SourceNotReady if is_early and len(route.source) != IPV4_BYTES else OSError
+                raise kind(f"the kernel refuses the route to {route}: {error.strerror}") from None
+        self._routes_at = self._now()
+
+    def _announce_soon(self) -> None:
+        now = self._looked_at = self._now()
+        self._announce_at = [now + after for after in reversed(ANNOUNCED_AFTER_SECONDS)]
+
+    def _has_lease(self) -> bool:
+        return self._now() < self._lease_end
+
+    # Ending.
+
+    def remove(self, most: int | None = None) -> None:
+        """Remove the addresses, or the last `most` of them, and the routes.
+
+        They are known by the index of their interface. To list the machine's addresses for each
+        service would take longer than the stop budget.
+        """
+        self._is_up = False
+        try:
+            for address in self._in_kernel[::-1][:most]:
+                self._netlink.request_gone(delete_address(address, exact=True))
+                self._in_kernel.pop()
+        finally:
+            if self._has_routes:
+                self._remove_routes()
+                self._has_routes = False
+
+    def is_present(self) -> bool:
+        return self._has_routes or bool(self._in_kernel)
+
+    def release(self) -> None:
+        """Only once the addresses are gone: until then, the lease may be what keeps them silent."""
+        if not self.is_present():
+            if self._lease is not None:
+                self._lease.leave(self._key)
+            self._record.delete()
+
+    def _present(self, table: AddressTable) -> list[Address]:
+        """Every copy counts here, since somebody may have made one of ours permanent."""
+        return self._copies(table)
+
+
+class _SourceNotReady(OSError):
+    """A new IPv6 address is tentative for a moment, and no route can have it as its source."""
+
+
+def _share_network(one: Address, other: Address) -> bool:
+    return one.link == other.link and one.prefix == other.prefix and one.covers(other.ip)
+
+
+def _needs_no_route(address: Address, table: AddressTable) -> bool:
+    """Whether the kernel is to add no route for the address's network.
+
+    For IPv6, `_routes` has one instead. Within a larger network of the node's own, an IPv4 route
+    would make the virtual IP the source of the node's connections.
+    """
+    return len(address.ip) != IPV4_BYTES or any(
+        own.link == address.link and own.prefix < address.prefix and own.covers(address.ip)
+        for own in table.own
+    )

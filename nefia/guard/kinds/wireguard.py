@@ -1,0 +1,291 @@
+"""The guard's part of a WireGuard tunnel: its link, its lease in the kernel, and its hooks.
+
+    guard    start    the lease, the link, PreUp
+    daemon            key, port, addresses, peers and routes (`services.tunnel.device`)
+    guard    finish   DNS, PostUp
+
+The link and the hooks are a script that the daemon composes (`services.tunnel.script`). The guard
+keeps it in a file that only root can read, so that no hook shows in a command line, and so that a
+later guard can run the right PostDown whatever has become of the tunnel's file. /run is in memory:
+the guard does not wait for a disk there.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from nefia.config.schema.services import WireguardConfig
+from nefia.guard.ipc import HubFacts
+from nefia.guard.kinds.wireguard_lease import KernelLease, remove_lease
+from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, delete_link
+from nefia.guard.plan import Do, Plan, Run, Step
+
+CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
+"""The stages of the script."""
+RECORDS = Path("/run/nefia-tunnels")
+THREAD_STACK_BYTES = 256 * 1024
+"""All of the guard's memory is locked, and so a stack of the usual 8 MiB would be."""
+_AWAIT_DELETION = 'while ip link show dev "$0" >/dev/null 2>&1; do sleep 0.01; done'
+
+
+def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
+    """Raises OSError without a netlink socket."""
+    tunnel = _Tunnel(config, hub)
+
+    def stage(name: str, *, may_fail: bool = False) -> tuple[Run, ...]:
+        return (tunnel.record.run(name, may_fail=may_fail),) if name in hub.stages else ()
+
+    return Plan(
+        leftovers=_Leftovers(config),
+        start=(
+            # A kernel without nftables can do without the lease, but cannot pin the source.
+            Do("let nftables hold the lease", tunnel.make_lease, may_fail=config.source is None),
+            Do(f"write {tunnel.record.script}", lambda: tunnel.record.write(hub.script)),
+            *stage(CREATE),
+            Do(f"find the link {config.interface}", tunnel.find_link),
+        ),
+        finish=(*stage(POST_UP), Do("follow the port that PostUp set", tunnel.follow_port)),
+        # The fence deletes the link. By then, addresses have been removed without waiting for it.
+        stop=(*stage(PRE_DOWN, may_fail=True), Do("silence the tunnel", tunnel.silence)),
+        fence=tunnel.fence,
+        after=(
+            *stage(POST_DOWN, may_fail=True),
+            Do("remove the lease from nftables", tunnel.remove_lease, may_fail=True),
+            Do(f"remove {tunnel.record.script}", tunnel.record.remove, may_fail=True),
+        ),
+        is_present=tunnel.link.is_present,
+        renew=tunnel.renew,
+        status=tunnel.status,
+    )
+
+
+def removal_of(config: WireguardConfig) -> Plan:
+    """Takes down what an earlier guard has left. Raises OSError without a netlink socket."""
+    link = _Link(config.interface)
+    return Plan(leftovers=_Leftovers(config), fence=link.delete, is_present=link.is_present)
+
+
+def abandoned(services: Iterable[object]) -> Iterator[WireguardConfig]:
+    """The tunnels that a dead guard has left, and that are not among `services` any more."""
+    known = {each.interface for each in services if isinstance(each, WireguardConfig)}
+    with suppress(OSError):  # Without the right to read the directory there are none.
+        for script in RECORDS.glob(f"{_prefix()}*.sh"):
+            interface = script.stem.removeprefix(_prefix())
+            if interface not in known and not _is_locked(script):
+                yield WireguardConfig(name=f"link {interface}", config=Path(f"{interface}.conf"))
+
+
+def _is_locked(path: Path) -> bool:
+    with suppress(BlockingIOError), path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return False
+    return True
+
+
+def _prefix() -> str:
+    """Nodes in several network namespaces may share /run."""
+    return f"{os.stat('/proc/self/ns/net').st_ino}-"
+
+
+class _Record:
+    """The files about a tunnel, from its start until its PostDown has run.
+
+    The guard locks the script, so that another guard on this machine leaves the tunnel alone.
+    """
+
+    def __init__(self, interface: str) -> None:
+        self._interface = interface
+        self._lock: int | None = None
+        self.script = RECORDS / f"{_prefix()}{interface}.sh"
+        self.index = Path(f"{self.script}.index")
+        self.port = Path(f"{self.script}.port")
+
+    def write(self, script: str) -> None:
+        RECORDS.mkdir(mode=0o700, exist_ok=True)
+        self.remove()
+        self._lock = os.open(self.script, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        self.script.write_text(script, encoding="utf-8")
+
+    def run(self, stage: str, *, may_fail: bool) -> Run:
+        what = f"{stage} of {self._interface}"
+        return Run(("bash", str(self.script), stage), may_fail=may_fail, what=what)
+
+    def remove(self) -> None:
+        for path in (self.script.with_suffix(".pre-down"), self.port, self.index, self.script):
+            path.unlink(missing_ok=True)
+        self._unlock()
+
+    def _unlock(self) -> None:
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def __del__(self) -> None:
+        # A clean-up that takes too long is dropped before its last step.
+        self._unlock()
+
+
+def _number_in(path: Path) -> int | None:
+    with suppress(FileNotFoundError, ValueError):
+        return int(path.read_bytes())
+    return None
+
+
+class _Link:
+    """A tunnel's link. Once its `index` is known, it is found even if it has been renamed."""
+
+    def __init__(self, name: str, index: int | None = None) -> None:
+        self.index = index
+        self._name = name
+        self._netlink = Netlink(NETLINK_ROUTE)
+        self._deletion: threading.Thread | None = None
+
+    def find(self) -> int | None:
+        return self._netlink.find_link(self._name)
+
+    def present_name(self) -> str | None:
+        if self.index is not None:
+            with suppress(OSError):
+                return socket.if_indextoname(self.index)
+        return None if self.find() is None else self._name
+
+    def is_present(self) -> bool:
+        return self.present_name() is not None
+
+    def delete(self) -> None:
+        """Begin to delete it, and return at once.
+
+        The link is silent and out of sight within moments. But the kernel then takes some 20 ms
+        to free each peer before the call returns, so a thread makes the call.
+        """
+        name = self.present_name()
+        if name is None or (self._deletion and self._deletion.is_alive()):
+            return
+        self._deletion = threading.Thread(target=_delete, args=(name,), daemon=True)
+        usual = threading.stack_size(THREAD_STACK_BYTES)
+        try:
+            self._deletion.start()
+        except RuntimeError as error:
+            raise OSError(f"no thread to delete {name}: {error}") from None
+        finally:
+            threading.stack_size(usual)
+
+
+def _delete(name: str) -> None:
+    # A link that is still there afterwards is fenced again.
+    with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
+        netlink.request_gone(delete_link(name))
+
+
+def _fail(error: OSError) -> None:
+    raise error
+
+
+class _Leftovers:
+    """The steps that remove what is left of a tunnel. They depend on what is there when they are
+    due, which may be long after the plan was made."""
+
+    def __init__(self, config: WireguardConfig) -> None:
+        self._config = config
+
+    def __iter__(self) -> Iterator[Step]:
+        try:
+            return iter([*self._steps()])
+        except OSError as error:  # It fails this service, and not the guard.
+            return iter([Do(f"look for {self._config.interface}", partial(_fail, error))])
+
+    def _steps(self) -> Iterator[Step]:
+        interface = self._config.interface
+        record = _Record(interface)
+        has_record = os.path.exists(record.script)
+        link = _Link(interface, _number_in(record.index) if has_record else None)
+        name = link.present_name()
+        if name is not None:
+            if has_record:
+                yield record.run(PRE_DOWN, may_fail=True)
+            else:  # somebody has run wg-quick up, and its PostDown is due
+                yield Run(("wg-quick", "down", str(self._config.config)), may_fail=True)
+            yield Do(f"remove the link {name}", link.delete)
+            yield Run(("bash", "-c", _AWAIT_DELETION, name), what=f"wait until {name} is gone")
+        if has_record:
+            # Under another name it is tried only once: one that hangs would block every start.
+            last_try = record.script.with_suffix(".last")
+            yield Do(f"rename {record.script}", partial(os.rename, record.script, last_try))
+            yield Run(("bash", str(last_try), POST_DOWN), may_fail=True)
+            yield Do(f"remove {last_try}", last_try.unlink, may_fail=True)
+            yield Do(f"remove {record.script}", record.remove, may_fail=True)
+
+        def remove_lease_if_silent() -> None:
+            if not link.is_present():
+                remove_lease(interface)
+
+        yield Do("remove the lease from nftables", remove_lease_if_silent, may_fail=True)
+
+
+class _Tunnel:
+    """What is held ready of one tunnel."""
+
+    def __init__(self, config: WireguardConfig, hub: HubFacts) -> None:
+        self.link = _Link(config.interface)
+        self.record = _Record(config.interface)
+        self._port = hub.listen_port
+        self._lease = _kernel_lease(config, hub)
+
+    def find_link(self) -> None:
+        self.link.index = self.link.find()
+        if self.link.index is None:
+            raise OSError("it is not there")
+        self.record.index.write_text(str(self.link.index))
+
+    def silence(self) -> None:
+        if self._lease is not None:
+            self._lease.silence()
+
+    def fence(self) -> None:
+        self.silence()
+        self.link.delete()
+
+    def renew(self, end: float) -> None:
+        if self._lease is not None:
+            self._lease.renew(end)
+
+    def make_lease(self) -> None:
+        if self._port is None:
+            raise OSError("the file has no ListenPort")
+        if self._lease is None:
+            raise OSError("the kernel has no nftables")
+        self._lease.make()
+
+    def follow_port(self) -> None:
+        """A hook may have run `wg set %i listen-port`, and the lease has to cover that port."""
+        port = _number_in(self.record.port)
+        if port and self._lease is not None and self._lease.is_wanted and port != self._lease.port:
+            self._lease.move_to(port)
+
+    def remove_lease(self) -> None:
+        """Only once the link is gone: until then nothing else may keep it silent."""
+        if self._lease is not None and not self.link.is_present():
+            self._lease.remove()
+
+    def status(self) -> dict[str, Any]:
+        lease = self._lease
+        lacks = {"lacks_nat": True} if lease is not None and lease.lacks_nat else {}
+        return {"lease_in_kernel": lease is not None and lease.is_held, **lacks}
+
+
+def _kernel_lease(config: WireguardConfig, hub: HubFacts) -> KernelLease | None:
+    if hub.listen_port is None:
+        return None
+    try:
+        return KernelLease(config.interface, hub.listen_port, config.source)
+    except OSError:
+        return None

@@ -1,0 +1,474 @@
+"""The guard's descendants: begun, found however they detached, and ended.
+
+Each service runs in a cgroup of its own (`cgroups`). /proc is searched for the processes that are
+in none: all of them where the guard can have no cgroups, otherwise those that have moved
+themselves out, as `su` does through pam_systemd.
+
+The guard is child subreaper: what outlives its parent becomes the guard's own child, so all that
+its services ever begin stays below it. In /proc, which service a process belongs to shows by its
+parent, by its session, or by what it was found to be before; for an orphan that was never seen, by
+a variable in its environment.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from attrs import define, field, frozen
+
+from nefia.base.system import signal_name
+from nefia.guard import INHERITED
+from nefia.guard.ipc import LOCK_NAME, Account
+from nefia.guard.linux import cgroups
+from nefia.guard.linux.cgroups import ServiceGroups
+from nefia.guard.linux.syscalls import Tether, boottime, die_with
+from nefia.guard.plan import Spawn
+
+MARK = "NEFIA_SERVICE_RUN"
+"""In the environment of every command: `<guard>/<run>`, `<guard>` as of `guard_mark`."""
+MAX_KILL_PASSES = 8
+"""Who forks faster than it is killed is met again at the next census."""
+MAX_OUTPUT_BYTES = 4096
+"""What is kept of a command's last output."""
+MAX_READ_BYTES = 64 * 1024
+MAX_SESSIONS = 1024
+"""Remembered before it is looked which of them still have a process."""
+CLOSED = -1
+"""In place of a descriptor, whose number is soon another's."""
+EXIT_TOO_LATE = 75
+EXIT_NOT_RUN = 127
+
+_MAX_STAT_BYTES = 4096
+_PROC = Path("/proc")
+_LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
+_PF_EXITING = 0x4  # linux/sched.h
+_RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGCHLD)
+
+
+@frozen
+class _Process:
+    """As /proc/PID/stat has it. `started` tells two processes of one number apart.
+
+    `has_ended`: only its parent has not noticed yet. `hangs`: it waits where no signal reaches it.
+    `exits`: it runs nothing of its own any more, but may still hold what it had open.
+    """
+
+    pid: int
+    parent: int
+    group: int
+    session: int
+    started: int
+    has_ended: bool
+    hangs: bool
+    exits: bool
+
+
+@define(eq=False)
+class Child:
+    """A command. `output` and `execed` are pipes: what it prints, and one that ends when its
+    program runs; or `CLOSED`. `tail` is the last of what it has printed."""
+
+    pid: int
+    spawn: Spawn
+    output: int
+    execed: int
+    tail: bytearray = field(factory=bytearray)
+
+    def read_output(self) -> bytes | None:
+        """What is there now; None if nothing is, empty at its end."""
+        data = _read(self.output, MAX_READ_BYTES)
+        self.tail += data or b""
+        del self.tail[:-MAX_OUTPUT_BYTES]
+        return data
+
+    def has_executed(self) -> bool | None:
+        """Whether its program runs; None while that is open."""
+        data = _read(self.execed, 1)
+        return None if data is None else not data
+
+    def account(self, code: int) -> str:
+        """How it has ended, in a clause. `code` as `os.waitstatus_to_exitcode` has it."""
+        how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
+        said = self.tail.decode(errors="replace").strip()
+        return f"{how}: {said}" if said else how
+
+
+class Children:
+    """`mark` is this guard's, from `guard_mark`. `groups` is None if it can have no cgroups."""
+
+    def __init__(self, mark: str, groups: ServiceGroups | None = None) -> None:
+        self._mark = mark
+        self._groups = groups
+        self._pid = os.getpid()
+        self.by_pid: dict[int, Child] = {}
+        self._known: dict[tuple[int, int], int] = {}
+        """The run of each process found so far, by its number and start."""
+        self._sessions: dict[int, int] = {}
+        """The run of each command begun, by its session, which has its number."""
+        self._tethers: dict[int, Tether] = {}
+        """Of each command begun, by its group, until the first `begin` that finds that empty."""
+        self._targets: dict[_Process, int | None] | None = None
+        """Whom `send` and `kill` find, and their runs; None if they have to look."""
+
+    def begin(self, spawn: Spawn) -> Child:
+        """Fork, and execute unless it is too late. Raises OSError without a process."""
+        for group in self._tethers.keys() - self.by_pid.keys():
+            if _is_empty(group):
+                self._tethers.pop(group).close()
+        cgroup = self._groups.make(spawn.run, spawn.service) if self._groups else None
+        output_read, output_write = os.pipe()
+        exec_read, exec_write = os.pipe()
+        tether = Tether()
+        environment = {
+            **_environment_for(spawn.account),
+            **spawn.environment,
+            MARK: f"{self._mark}/{spawn.run}",
+        }
+        # Until the child has reset its handlers, they would report its signals as the guard's.
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _RESET_SIGNALS)
+        try:
+            pid = os.fork()
+            if pid == 0:
+                _execute(
+                    spawn,
+                    environment,
+                    self._pid,
+                    tether,
+                    cgroup=cgroup,
+                    output=output_write,
+                    execed=exec_write,
+                )
+        except OSError:
+            tether.close()
+            os.close(output_read)
+            os.close(exec_read)
+            raise
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+            os.close(output_write)
+            os.close(exec_write)
+        os.set_blocking(output_read, False)
+        os.set_blocking(exec_read, False)
+        child = Child(pid, spawn, output_read, exec_read)
+        self.look_anew()
+        self.by_pid[pid] = child
+        self._tethers[pid] = tether
+        self._sessions[pid] = spawn.run
+        if len(self._sessions) > MAX_SESSIONS:
+            self._attributed()
+        return child
+
+    def reap(self) -> Iterator[tuple[Child | None, int]]:
+        """Children that have ended, and their codes as `os.waitstatus_to_exitcode` has them."""
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return
+            if pid == 0:
+                return
+            yield self.by_pid.pop(pid, None), os.waitstatus_to_exitcode(status)
+
+    def look_anew(self) -> None:
+        """Before each burst of signals. They share one look: one for each service would take
+        longer than the stop budget."""
+        self._targets = None
+
+    def send(self, number: signal.Signals, run: int) -> None:
+        """To all processes of a run, once."""
+        outside = {process.pid for process in self._of_run(run)}
+        for pid in outside.union(self._groups.members(run) if self._groups else ()):
+            _signal(pid, number)
+
+    def kill(self, run: int) -> None:
+        # /proc comes first here and below: a new command moves from there into its cgroup.
+        for pid in _with_groups(self._of_run(run)):
+            _signal(pid, signal.SIGKILL)
+        if self._groups:
+            self._groups.kill(run)
+
+    def kill_all(self) -> None:
+        # What they belong to does not matter here, and to find it out might take long.
+        killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
+        for pid in killed:
+            _signal(pid, signal.SIGKILL)
+        if self._groups:
+            self._groups.kill_all()
+        for _ in range(MAX_KILL_PASSES):
+            new = _with_groups(list(self._descendants())) - killed
+            if not new:
+                break
+            for pid in new:
+                _signal(pid, signal.SIGKILL)
+            killed |= new
+        self._targets = {}
+
+    def census(self) -> tuple[frozenset[int], bool]:
+        """The runs that have a process, and whether there is one of none."""
+        runs = set(self._attributed().values())
+        if self._groups:
+            runs |= self._groups.populated(keep={each.spawn.run for each in self.by_pid.values()})
+        # /proc misses who is forked while it is read: that nobody is left, only the kernel knows.
+        strangers = None in runs if runs else has_children()
+        return frozenset(run for run in runs if run is not None), strangers
+
+    def _of_run(self, run: int) -> list[_Process]:
+        if self._targets is None:
+            self._targets = self._attributed()
+        return [process for process, of in self._targets.items() if of == run]
+
+    def _descendants(self) -> Iterator[_Process]:
+        """All that live outside of the services' cgroups, parents before their children."""
+        children_of = _children_of if _LISTS_CHILDREN else _children_by_scan()
+        seen = {self._pid}
+        parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
+        while parents:
+            for process in children_of(parents.pop()):
+                # Reaped since it was listed, it has no parent and no group, or is a stranger.
+                if process.parent in seen and process.pid not in seen:
+                    seen.add(process.pid)
+                    if self._groups and self._groups.holds(process.pid):
+                        continue
+                    if not process.has_ended:
+                        parents.append(process.pid)
+                    yield process
+
+    def _attributed(self) -> dict[_Process, int | None]:
+        """The run of every descendant that lives."""
+        found: dict[_Process, int | None] = {}
+        runs: dict[int, int | None] = {}
+        for process in self._descendants():
+            run = runs.get(process.parent)
+            if run is None:
+                run = self._run_of(process)
+            runs[process.pid] = run
+            if not process.has_ended:
+                found[process] = run
+        self._known = {
+            (process.pid, process.started): run for process, run in found.items() if run is not None
+        }
+        sessions = {process.session for process in found} | self.by_pid.keys()
+        self._sessions = {each: run for each, run in self._sessions.items() if each in sessions}
+        return found
+
+    def _run_of(self, process: _Process) -> int | None:
+        child = self.by_pid.get(process.pid)
+        if child is not None:
+            return child.spawn.run
+        known = self._known.get((process.pid, process.started), self._sessions.get(process.session))
+        return self._run_in_environment(process) if known is None else known
+
+    def _run_in_environment(self, process: _Process) -> int | None:
+        # To read it waits for the lock of its memory, which a process that hangs may hold.
+        guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
+        return int(run) if guard == self._mark and run.isdecimal() else None
+
+
+def guard_mark(state_dir: Path) -> str:
+    """Names the state directory, whatever its path is: processes of other guards are theirs."""
+    status = state_dir.stat()
+    return f"{status.st_dev:x}:{status.st_ino:x}"
+
+
+def recorded_cgroup(state_dir: Path) -> Path | None:
+    """The cgroup of the last guard's services, which it has written into the lock file. The next
+    guard may run in another cgroup. None if it had none. Raises OSError."""
+    group = Path(os.fsdecode((state_dir / LOCK_NAME).read_bytes()))
+    return group if group.name == cgroups.name_for(guard_mark(state_dir)) else None
+
+
+def marked(mark: str, *, skips_hung: bool = False) -> list[int]:
+    """Processes that a guard of this mark has left, wherever they are now.
+
+    To read the environment of a process that hangs in the kernel may take for ever.
+    """
+    pids = (p.pid for p in _processes() if not (p.has_ended or (skips_hung and p.hangs)))
+    own = os.getpid()
+    return [pid for pid in pids if pid != own and mark_of(pid).rpartition("/")[0] == mark]
+
+
+def kill_leftovers(mark: str, group: Path | None) -> bool:
+    """Kill the processes that a dead guard has left; returns whether there were any.
+
+    `group`: see `recorded_cgroup`. Raises OSError.
+    """
+    if group is not None and cgroups.is_populated(group):
+        cgroups.kill(group)
+        return True
+    left = marked(mark, skips_hung=group is not None)
+    for pid in left:
+        _signal(pid, signal.SIGKILL)
+    return bool(left)
+
+
+def still_runs(pid: int) -> bool:
+    """Not so from before it closes its files."""
+    return any(not process.exits for process in _read_processes([str(pid)]))
+
+
+def exiting() -> list[int]:
+    """Processes of whoever on their way out: they have lost their environment, and so their mark,
+    but not yet their files and locks."""
+    return [process.pid for process in _processes() if process.exits and not process.has_ended]
+
+
+def mark_of(pid: int) -> str:
+    """Empty if it has none, or is not ours to read."""
+    try:
+        environment = (_PROC / str(pid) / "environ").read_bytes()
+    except OSError:
+        return ""
+    prefix = f"{MARK}=".encode()
+    for entry in environment.split(b"\0"):
+        if entry.startswith(prefix):
+            return entry.removeprefix(prefix).decode(errors="replace")
+    return ""
+
+
+def has_children() -> bool:
+    """Without any child, a subreaper has no descendants at all."""
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
+
+
+def _children_of(pid: int) -> Iterable[_Process]:
+    """Of all its threads. While it reaps one, the next may be missed (proc_tid_children(5))."""
+    names = []
+    with suppress(OSError):
+        for thread in os.listdir(f"{_PROC}/{pid}/task"):
+            with suppress(OSError), open(f"{_PROC}/{pid}/task/{thread}/children", "rb") as file:
+                names += file.read().decode().split()
+    return _read_processes(names)
+
+
+def _children_by_scan() -> Callable[[int], Iterable[_Process]]:
+    """It takes some 30 ms of the stop budget for each thousand processes of the machine."""
+    below: dict[int, list[_Process]] = {}
+    for process in _processes() if has_children() else ():
+        below.setdefault(process.parent, []).append(process)
+    return lambda pid: below.get(pid, ())
+
+
+def _processes() -> Iterator[_Process]:
+    return _read_processes(os.listdir(_PROC))
+
+
+def _read_processes(names: Iterable[str]) -> Iterator[_Process]:
+    for name in names:
+        if name.isdecimal():
+            with suppress(OSError):
+                text = _stat_of(name)
+                # The name, in parentheses, may hold anything.
+                fields = text[text.rindex(b")") + 2 :].split()
+                state, threads = fields[0], int(fields[17])
+                yield _Process(
+                    pid=int(name),
+                    parent=int(fields[1]),
+                    group=int(fields[2]),
+                    session=int(fields[3]),
+                    started=int(fields[19]),
+                    # A first thread that has ended is a zombie too, while others may go on.
+                    has_ended=state in b"ZX" and threads <= 1,
+                    hangs=state == b"D",
+                    exits=bool(int(fields[6]) & _PF_EXITING),
+                )
+
+
+def _stat_of(pid: str) -> bytes:
+    """Without pathlib and file objects, which cost more than the kernel does. Raises OSError."""
+    fd = os.open(f"{_PROC}/{pid}/stat", os.O_RDONLY)
+    try:
+        return os.read(fd, _MAX_STAT_BYTES)
+    finally:
+        os.close(fd)
+
+
+def _read(fd: int, count: int) -> bytes | None:
+    try:
+        return os.read(fd, count)
+    except BlockingIOError:
+        return None
+
+
+def _with_groups(processes: Collection[_Process]) -> set[int]:
+    """Their numbers and their groups' as kill(2) takes them, which ends a group with whatever it is
+    forking. Not the guard's own, which a child has until `setsid`."""
+    # To kill(2), 0 and -1 are no groups: they are the guard itself, and the whole machine.
+    groups = {process.group for process in processes if process.group > 1} - {os.getpgrp()}
+    return {process.pid for process in processes} | {-group for group in groups}
+
+
+def _is_empty(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    return False
+
+
+def _signal(pid: int, number: signal.Signals) -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
+
+
+def _environment_for(account: Account | None) -> Mapping[str, str]:
+    """Without an account, the guard's: what brings a tunnel up may be told something there."""
+    if account is None:
+        return os.environ
+    inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
+    return inherited | {"HOME": account.home, "USER": account.name, "LOGNAME": account.name}
+
+
+def _become(account: Account) -> None:
+    """For good, as it is a child's. Only root can be another; others are whom they should be."""
+    if os.geteuid() == 0:
+        os.setgroups(())
+        os.setresgid(account.gid, account.gid, account.gid)
+        os.setresuid(account.uid, account.uid, account.uid)
+
+
+def _execute(
+    spawn: Spawn,
+    environment: Mapping[str, str],
+    parent: int,
+    tether: Tether,
+    *,
+    cgroup: Path | None,
+    output: int,
+    execed: int,
+) -> NoReturn:
+    """In the child. What cannot be run says so where its output would be."""
+    try:
+        os.setsid()
+        tether.tie()
+        if cgroup is not None:
+            with suppress(OSError):  # Then it is found in /proc.
+                cgroups.join(cgroup)
+        if spawn.account is not None:
+            os.fchown(output, spawn.account.uid, -1)  # so that it may open /dev/stdout
+            _become(spawn.account)
+        die_with(parent)  # which a change of the user would undo
+        for number in _RESET_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        os.dup2(os.open(os.devnull, os.O_RDWR), 0)
+        os.dup2(output, 1)
+        os.dup2(output, 2)
+        if boottime() >= spawn.not_after:
+            os.write(execed, b"!")
+            os.write(2, b"the lease has ended")
+            os._exit(EXIT_TOO_LATE)
+        os.execvpe(spawn.argv[0], spawn.argv, environment)
+    except (OSError, ValueError) as error:
+        os.write(execed, b"!")
+        os.write(2, f"cannot run {spawn.argv[0]}: {error}".encode(errors="replace"))
+    finally:
+        os._exit(EXIT_NOT_RUN)

@@ -1,0 +1,515 @@
+"""The guard's process: one thread, one loop, which performs what the machine decides.
+
+Nothing here waits, but the loop for its next event: not for the daemon, a command, the log, a disk.
+Whatever goes wrong that nobody has thought of, all services are ended by force before it exits.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, assert_never
+
+from nefia.base.commitment import SECRET_BYTES
+from nefia.base.errors import NefiaError
+from nefia.config import ServiceConfig
+from nefia.guard import sandbox
+from nefia.guard.fence_notifier import FenceNotifier, has_ended, process_behind
+from nefia.guard.ipc import (
+    MAX_MESSAGE_BYTES,
+    VERSION,
+    Answered,
+    Ask,
+    Begin,
+    Configure,
+    End,
+    Fence,
+    Finish,
+    FromGuard,
+    GuardHello,
+    GuardMessageMalformed,
+    Means,
+    Recipients,
+    Renew,
+    Start,
+    Statuses,
+    Stop,
+    ToGuard,
+    decode_to_guard,
+    encode,
+)
+from nefia.guard.kinds import wireguard
+from nefia.guard.kinds.factory import cleaning_of, demotion_of, from_section, plan_of, with_env
+from nefia.guard.lifecycle import StartOrder
+from nefia.guard.linux.processes import CLOSED, Child, Children
+from nefia.guard.linux.syscalls import BootTimer, KillTimer, boottime
+from nefia.guard.logger import GuardLog
+from nefia.guard.plan import (
+    Act,
+    Census,
+    Effect,
+    FenceOff,
+    Kill,
+    KillAll,
+    LogEvent,
+    Look,
+    Plan,
+    Prove,
+    RenewPlan,
+    SetKillTimer,
+    Spawn,
+    Tell,
+    Terminate,
+)
+from nefia.guard.state_machine import TenureMachine
+
+MAX_ROUNDS = 64
+"""Inputs that may follow from effects before other events have their turn."""
+MAX_SETTLE_SECONDS = 0.02
+"""The same limit in time: adding a thousand addresses must not keep a renewal waiting."""
+MAX_SIGNALS_AT_ONCE = 4096
+MAX_LINES_AT_ONCE = 50
+"""Of a command's output that are logged, the last of what has come; to log takes time."""
+SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
+MAX_RECEIVED_AT_ONCE = 32
+"""Messages taken before timers and processes have their turn."""
+MAX_WAITING = 1024
+"""Messages for a daemon that does not read them; it is cut off then."""
+
+
+class GuardLoop:
+    """`listener` is where daemons come to; without one, `connection` is the only daemon that ever
+    comes, and the guard goes once it has gone and all is clean."""
+
+    def __init__(
+        self,
+        children: Children,
+        means: Means,
+        log: GuardLog,
+        *,
+        listener: socket.socket | None,
+        connection: socket.socket | None,
+    ) -> None:
+        self._log = log
+        self._children = children
+        self._means = means
+        self._kill_timer = KillTimer()
+        self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
+        self._herald = FenceNotifier(log)
+        self._peer: Peer | None = None
+        self._process: int | None = None
+        """A pidfd of the daemon that came last, until it has ended."""
+        self._listener = listener
+        self._epoll = select.epoll()
+        self._handlers: dict[int, Callable[[], None]] = {}
+        self._timer = BootTimer()
+        self._watch(self._timer.fd, self._timer.clear)
+        self._signals = _signal_pipe()
+        self._watch(self._signals, self._heed_signals)
+        if listener is not None:
+            self._watch(listener.fileno(), self._accept)
+        self._first_connection = connection
+
+    def clean(self, services: Sequence[ServiceConfig]) -> None:
+        """Before anything else: remove what an earlier guard left."""
+        self._clean(0, services)
+
+    def run(self) -> None:
+        """Until it is told to end, or its only daemon has gone, and nothing is left."""
+        try:
+            if self._first_connection is not None:
+                self._welcome(self._first_connection)
+            while True:
+                # Once a turn: a slow census is due again when it is done, and would starve events.
+                if (now := boottime()) >= self._machine.deadline:
+                    self._machine.tick(now)
+                is_settled = self._settle()
+                if self._machine.may_go:
+                    return
+                self._timer.set(self._machine.deadline)
+                for fd, _ in self._epoll.poll(None if is_settled else 0):
+                    # A handler may have closed what another event is about.
+                    if handler := self._handlers.get(fd):
+                        handler()
+        except BaseException:
+            self._end_by_force()
+            raise
+
+    def _end_by_force(self) -> None:
+        self._children.kill_all()
+        for plan in self._machine.plans:
+            self._fence(plan)
+
+    # Events.
+
+    def _watch(self, fd: int, handler: Callable[[], None], events: int = select.EPOLLIN) -> None:
+        self._handlers[fd] = handler
+        self._epoll.register(fd, events)
+
+    def _heed_signals(self) -> None:
+        with suppress(BlockingIOError):
+            if signal.SIGTERM in os.read(self._signals, MAX_SIGNALS_AT_ONCE):
+                self._machine.shut_down(boottime(), "the guard was told to end")
+        self._reap()
+
+    def _reap(self) -> None:
+        for child, code in self._children.reap():
+            if child is None:
+                self._machine.reaped(boottime())
+            else:
+                self._ended(child, code)
+
+    def _accept(self) -> None:
+        assert self._listener is not None
+        if self._peer is not None:
+            self._hear()  # the end of the one before, if it has come
+        try:
+            connection, _ = self._listener.accept()
+        except OSError as error:
+            self._log.warning("no_connection", reason=str(error))
+            return
+        self._welcome(connection)
+
+    def _welcome(self, connection: socket.socket) -> None:
+        refused = self._machine.connect(boottime())
+        peer, hello = Peer(connection), GuardHello(VERSION, os.getpid(), refused)
+        if refused:
+            self._log.warning("daemon_refused", reason=refused)
+            with suppress(PeerGone):
+                peer.send(hello)
+            peer.close()
+        else:
+            self._peer = peer
+            self._watch(peer.fd, self._hear)
+            self._forget_process()
+            self._process = process_behind(connection)
+            if self._process is not None:
+                self._watch(self._process, self._daemon_ended)
+            self._say(hello)
+
+    def _daemon_ended(self) -> None:
+        assert self._process is not None
+        if not has_ended(self._process):
+            return  # the event was of the daemon before, whose pidfd had this number
+        self._forget_process()
+        if self._peer is not None:
+            self._hear()  # what it has said last, and the end of its connection
+        self._machine.daemon_ended(boottime())
+
+    def _forget_process(self) -> None:
+        if self._process is not None:
+            self._close(self._process)
+            self._process = None
+
+    def _hear(self) -> None:
+        assert self._peer is not None
+        try:
+            self._peer.send_waiting()
+            for message in self._peer.receive():
+                if self._peer is not None:  # cut off by an answer that did not go
+                    self._heed(message)
+        except (PeerGone, GuardMessageMalformed) as error:
+            self._cut_off(str(error))
+        else:
+            self._watch_peer()
+
+    def _watch_peer(self) -> None:
+        if self._peer is not None:
+            wants = select.EPOLLOUT if self._peer.wants_to_send else 0
+            self._epoll.modify(self._peer.fd, select.EPOLLIN | wants)
+
+    def _cut_off(self, reason: str) -> None:
+        if self._peer is None:
+            return
+        self._log.warning("daemon_gone", reason=reason)
+        del self._handlers[self._peer.fd]
+        self._epoll.unregister(self._peer.fd)
+        self._peer.close()
+        self._peer = None
+        now = boottime()
+        self._machine.disconnect(now)
+        if self._listener is None:
+            self._machine.shut_down(now, "the daemon has gone")
+
+    def _heed(self, message: ToGuard) -> None:
+        """Raises GuardMessageMalformed."""
+        machine, now = self._machine, boottime()
+        match message:
+            case Renew(lease_end):
+                machine.renew(now, lease_end)
+            case Configure(seq, services, unfinished):
+                self._clean(seq, [from_section(section) for section in services], unfinished)
+            case Recipients(addresses):
+                self._herald.know(addresses)
+            case Begin(seq, term, lease_end, stop_budget):
+                machine.begin(now, seq, term=term, lease_end=lease_end, stop_budget=stop_budget)
+            case End(seq, reason):
+                machine.end(now, seq, reason)
+            case Start():
+                self._start(message)
+            case Finish(seq, name):
+                machine.finish(now, seq, name)
+            case Stop(seq, name, reason):
+                machine.stop(now, seq, name, reason)
+            case Fence(name):
+                machine.fence(now, name)
+            case Ask(only):
+                plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
+                shown = {name: self._status(plan) for name, plan in plans.items()}
+                self._say(Statuses(shown, self._means))
+            case _:
+                assert_never(message)
+        self._settle()
+
+    def _start(self, message: Start) -> None:
+        config = from_section(message.service)
+        try:
+            plan = plan_of(
+                config,
+                message.hub,
+                message.account,
+                environment=message.environment,
+                triggers=message.triggers,
+            )
+        except OSError as error:
+            self._say(Answered(message.seq, str(error)))
+            return
+        order = StartOrder(
+            config.name,
+            with_env(plan, config),
+            message.environment,
+            config.start_timeout,
+            config.stop_timeout,
+        )
+        self._machine.start(boottime(), message.seq, order)
+
+    def _clean(
+        self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start] = ()
+    ) -> None:
+        plans: dict[str, Plan] = {}
+        for config in (*services, *wireguard.abandoned(services)):
+            try:
+                plans[config.name] = with_env(cleaning_of(config), config)
+            except OSError as error:
+                # It cannot be started either, and says why when it is to be.
+                self._log.warning("no_plan", service=config.name, reason=str(error))
+        for name, plan in map(demotion_of, unfinished):
+            # Another kind of service may have the name by now.
+            plans[f"{name}+" if plans.get(name, Plan()).leftovers else name] = plan
+        self._machine.clean(boottime(), seq, plans)
+
+    # Effects.
+
+    def _settle(self) -> bool:
+        """Whether nothing is left to be done."""
+        until = boottime() + MAX_SETTLE_SECONDS
+        for _ in range(MAX_ROUNDS):
+            if boottime() >= self._machine.lease_end:
+                self._reap()  # else force spends its time on those who died while it stood still
+            effects = self._machine.take()
+            if not effects:
+                return True
+            self._children.look_anew()
+            for effect in effects:
+                self._perform(effect)
+            if boottime() >= until:
+                break
+        return False
+
+    def _perform(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
+        match effect:
+            case Spawn():
+                self._spawn(effect)
+            case Act():
+                self._act(effect)
+            case Terminate(run):
+                self._children.send(signal.SIGTERM, run)
+            case Kill(run):
+                self._children.kill(run)
+            case KillAll():
+                self._children.kill_all()
+            case SetKillTimer(when):
+                self._kill_timer.set(when)
+            case FenceOff(_, plan):
+                self._fence(plan)
+            case RenewPlan(_, plan, lease_end):
+                self._renew(plan, lease_end)
+            case Look(plans):
+                running, strangers = self._children.census()
+                present = frozenset(run for run, plan in plans.items() if self._is_present(plan))
+                self._machine.seen(boottime(), Census(running, present, strangers))
+            case Prove(secret):
+                self._herald.tell(secret)
+            case Tell(message):
+                self._say(message)
+            case LogEvent(event, details):
+                self._log.info(event, **details)
+            case _:
+                assert_never(effect)
+
+    def _spawn(self, spawn: Spawn) -> None:
+        try:
+            child = self._children.begin(spawn)
+        except OSError as error:
+            self._machine.done(boottime(), spawn.number, failed=True, detail=str(error))
+            return
+        self._watch(child.output, lambda: self._read(child))
+        self._watch(child.execed, lambda: self._executed(child))
+
+    def _executed(self, child: Child) -> None:
+        has_executed = child.has_executed()
+        if has_executed is not None:
+            self._close(child.execed)
+            child.execed = CLOSED
+            if has_executed and child.spawn.is_main:
+                self._machine.executed(boottime(), child.spawn.number)
+
+    def _read(self, child: Child) -> None:
+        data = child.read_output()
+        if data is None:
+            return
+        lines = data.decode(errors="replace").splitlines()
+        for line in lines[-MAX_LINES_AT_ONCE:]:
+            self._log.info("output", service=child.spawn.service, line=line)
+        if not data:
+            self._close(child.output)
+            child.output = CLOSED
+
+    def _ended(self, child: Child, code: int) -> None:
+        if child.output != CLOSED:
+            self._read(child)  # of what holds the pipe open beyond its end, nothing is heard
+            self._close(child.output)
+        self._close(child.execed)
+        detail = child.account(code)
+        if code != 0:
+            detail += sandbox.hint(detail, self._means.unit)
+        self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
+
+    def _close(self, fd: int) -> None:
+        if self._handlers.pop(fd, None):
+            self._epoll.unregister(fd)
+            os.close(fd)
+
+    def _act(self, act: Act) -> None:
+        failure = ""
+        if boottime() >= act.not_after:
+            failure = "the lease has ended"
+        else:
+            try:
+                act.step.action()
+            except (NefiaError, OSError) as error:
+                failure = str(error)
+        self._machine.done(boottime(), act.number, failed=bool(failure), detail=failure)
+
+    def _fence(self, plan: Plan) -> None:
+        try:
+            plan.fence()
+        except Exception as error:  # whatever it is, the other services have to be fenced too
+            self._log.warning("fence_failed", reason=repr(error))
+
+    def _is_present(self, plan: Plan) -> bool:
+        try:
+            return plan.is_present()
+        except OSError as error:
+            self._log.warning("presence_unknown", reason=str(error))
+            return True
+
+    def _status(self, plan: Plan) -> dict[str, Any]:
+        try:
+            return plan.status()
+        except (NefiaError, OSError) as error:
+            return {"error": str(error)}
+
+    def _renew(self, plan: Plan, lease_end: float) -> None:
+        try:
+            plan.renew(lease_end)
+        except OSError as error:
+            self._log.warning("renewal_failed", reason=str(error))
+
+    def _say(self, message: FromGuard) -> None:
+        if self._peer is not None:
+            try:
+                self._peer.send(message)
+            except PeerGone as error:
+                self._cut_off(str(error))
+            except GuardMessageMalformed as error:
+                self._log.warning("not_said", reason=error.message)
+            else:
+                self._watch_peer()
+
+
+def _signal_pipe() -> int:
+    """An end to read the numbers of signals from; they do nothing else."""
+    read_end, write_end = os.pipe()
+    os.set_blocking(read_end, False)
+    os.set_blocking(write_end, False)
+    for number in SIGNALS:
+        signal.signal(number, lambda *_: None)
+    signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
+    return read_end
+
+
+class PeerGone(Exception):
+    """The daemon's end is closed, or does not read."""
+
+
+class Peer:
+    """The guard's end of its connection to the daemon. Never waits."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        connection.setblocking(False)
+        self._socket = connection
+        self._waiting: deque[bytes] = deque()
+
+    @property
+    def fd(self) -> int:
+        return self._socket.fileno()
+
+    @property
+    def wants_to_send(self) -> bool:
+        return bool(self._waiting)
+
+    def send(self, message: FromGuard) -> None:
+        """Raises PeerGone."""
+        if len(self._waiting) >= MAX_WAITING:
+            raise PeerGone("it does not read")
+        self._waiting.append(encode(message))
+        self.send_waiting()
+
+    def send_waiting(self) -> None:
+        """As much as goes. Raises PeerGone."""
+        try:
+            while self._waiting:
+                self._socket.send(self._waiting[0], socket.MSG_NOSIGNAL)
+                self._waiting.popleft()
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            raise PeerGone(str(error)) from error
+
+    def receive(self) -> list[ToGuard]:
+        """What has come, in order. Raises PeerGone and GuardMessageMalformed.
+
+        What came before the end of the connection comes before PeerGone.
+        """
+        messages: list[ToGuard] = []
+        try:
+            for _ in range(MAX_RECEIVED_AT_ONCE):
+                data = self._socket.recv(MAX_MESSAGE_BYTES)
+                if not data:
+                    raise ConnectionResetError("its end is closed")
+                messages.append(decode_to_guard(data))
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            if not messages:
+                raise PeerGone(str(error)) from error
+        return messages
+
+    def close(self) -> None:
+        self._socket.close()

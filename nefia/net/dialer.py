@@ -1,0 +1,255 @@
+"""Reaching another node: the dialling side of the handshake, probes, and single requests."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from nefia.base.errors import NewerFormat, OutcomeUnknown, PeerUnreachable, TLSFailed, TooLarge
+from nefia.base.streams import certificate_of, tls_failure, without_tls
+from nefia.net.channel import (
+    MAX_ASK_BYTES,
+    MAX_FRAME_BYTES,
+    MAX_HELLO_BYTES,
+    MAX_WELCOME_BYTES,
+    Channel,
+    Disconnected,
+    FrameKind,
+)
+from nefia.net.handshake import (
+    ASK,
+    LOOK,
+    ONLY_WELCOME,
+    PROBE,
+    RAFT,
+    WAIT,
+    Claim,
+    Hello,
+    LocalIdentity,
+    OtherVersion,
+    PlaintextRejection,
+    Rejection,
+    Unproved,
+    View,
+    Welcome,
+    check,
+    decode,
+    encode,
+    error_of,
+)
+from nefia.net.interfaces import DialSetting, MeshSetting, PeerTarget
+from nefia.state.codec import Malformed
+
+MAX_REQUEST_BYTES = MAX_ASK_BYTES - 1
+
+
+class PeerRefused(PeerUnreachable):
+    """The host answers, and nothing listens at that address."""
+
+
+def hello_to(
+    me: LocalIdentity, purpose: str, expected_id: str, expected_instance: str = "", lane: int = 0
+) -> Hello:
+    return Hello(
+        purpose=purpose,
+        node_id=me.node_id,
+        instance_id=me.instance_id,
+        cluster_id=me.cluster_id,
+        incarnation=me.incarnation,
+        expected_id=expected_id,
+        expected_instance=expected_instance,
+        lane=lane,
+        address=me.address,
+        lineage=me.lineage,
+    )
+
+
+async def reach(
+    setting: DialSetting, address: str, hello: Hello, deadline: float
+) -> tuple[Channel, Welcome]:
+    """A connection on which both sides have introduced themselves; the caller closes it.
+
+    Raises PeerUnreachable (PeerRefused if nothing listens there), OtherNode, OtherCluster,
+    NewerFormat and TLSFailed, each with a sentence that names `address`.
+    """
+    began = setting.clock.now()
+    with setting.clock.deadline_scope(deadline):
+        try:
+            stream = await setting.network.dial(address)
+        except ConnectionRefusedError as error:
+            raise PeerRefused(f"{address}: nothing listens there") from error
+        except OSError as error:
+            raise PeerUnreachable(f"{address}: {error.strerror or error}") from error
+        most_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES
+        channel = Channel(stream, setting.clock, most_bytes)
+        try:
+            trust = setting.trust()
+            # Before anything that it says is believed, be it that this node was removed.
+            _require(trust.refuse_key(channel.certificate), address)
+            if hello.expected_id:
+                _require(trust.refuse_name(hello.expected_id, channel.certificate), address)
+            welcome = await _introduce(channel, hello, address)
+            # Anew: the other side may have taken its time to answer until it was locked out.
+            _require(setting.trust().refuse(welcome.node_id, channel.certificate), address)
+            return channel, welcome
+        except BaseException:
+            await channel.close()
+            raise
+    seconds = setting.clock.now() - began
+    raise PeerUnreachable(f"{address} did not answer within {seconds:.1f} s")
+
+
+def _require(refusal: Rejection | None, address: str) -> None:
+    """Raises TLSFailed for whom this side refuses."""
+    if refusal is not None:
+        raise TLSFailed(f"{address}: {refusal.message}")
+
+
+async def _introduce(channel: Channel, hello: Hello, address: str) -> Welcome:
+    try:
+        await channel.send(FrameKind.HANDSHAKE, encode(hello))
+        frame = await channel.receive_one()
+        answer = decode(frame.body)
+    except OtherVersion as error:
+        raise NewerFormat(f"{address}: {error}") from error
+    except Malformed as error:
+        raise PeerUnreachable(f"{address} does not answer as a nefia node: {error}") from error
+    except Disconnected as error:
+        if why := tls_failure(error):
+            raise TLSFailed(f"{address}: {why}") from error
+        raise PeerUnreachable(f"{address} ended the connection: {error}") from error
+    match answer:
+        case Rejection():
+            raise error_of(answer, address)
+        case Hello():
+            raise PeerUnreachable(f"{address} does not answer as a nefia node: it says hello too")
+        case Welcome():
+            if refusal := check(answer, hello):
+                raise error_of(refusal, address)
+    if hello.purpose != RAFT:  # on a lane nothing but signs of life comes back
+        channel.set_limit(MAX_FRAME_BYTES)
+    return answer
+
+
+async def probe(
+    setting: DialSetting, address: str, expected_id: str, timeout_seconds: float
+) -> Welcome:
+    """Who answers at `address`; raises as `reach` does."""
+    return await _question(setting, PROBE, address, expected_id, timeout_seconds)
+
+
+async def look(
+    setting: DialSetting, address: str, expected_id: str, timeout_seconds: float
+) -> Welcome:
+    """As `probe`, but a node of any cluster answers, and to any data directory.
+
+    Raises Unproved where TLS does not come about and something is said without it: the two sides
+    may have authorities of their own, or only one may have TLS.
+    """
+    deadline = setting.clock.now() + timeout_seconds
+    try:
+        return await _question(setting, LOOK, address, expected_id, timeout_seconds)
+    except (TLSFailed, PeerUnreachable) as error:
+        if isinstance(error, TLSFailed) or certificate_of(setting.network):
+            with setting.clock.deadline_scope(deadline), suppress(OSError, Disconnected, Malformed):
+                raise Unproved(error, await _overhear(setting, address, expected_id)) from error
+        raise
+
+
+async def _overhear(setting: DialSetting, address: str, expected_id: str) -> Claim:
+    """What the node there tells anybody. It hears no more of this one than its name.
+
+    Raises OSError, Disconnected and Malformed.
+    """
+    stream = await without_tls(setting.network).dial(address)
+    channel = Channel(stream, setting.clock, MAX_WELCOME_BYTES)
+    hello = Hello(
+        purpose=LOOK,
+        node_id=setting.local().node_id,
+        instance_id="",
+        cluster_id="",
+        incarnation="",
+        expected_id=expected_id,
+    )
+    try:
+        await channel.send(FrameKind.HANDSHAKE, encode(hello))
+        match decode((await channel.receive_one()).body):
+            case PlaintextRejection(claim=claim):
+                return claim
+            case Welcome(cluster_id=cluster_id, view=View() as view):
+                return Claim.of(cluster_id, view)
+        raise Malformed("it says nothing of its cluster")
+    finally:
+        await channel.close()
+
+
+async def _question(
+    setting: DialSetting, purpose: str, address: str, expected_id: str, timeout_seconds: float
+) -> Welcome:
+    hello = hello_to(setting.local(), purpose, expected_id)
+    deadline = setting.clock.now() + timeout_seconds
+    channel, welcome = await reach(setting, address, hello, deadline)
+    await channel.close()
+    return welcome
+
+
+async def ask(
+    setting: MeshSetting,
+    peer: str,
+    target: PeerTarget,
+    request: bytes,
+    timeout_seconds: float,
+    *,
+    turns: trio.Semaphore,
+    waits: bool,
+) -> bytes:
+    """The answer of `peer` to `request`, on a connection of its own.
+
+    `turns` are those of all requests to that peer. One whose answer `waits` for something to happen
+    gives its turn back when it has been heard.
+
+    Raises as `reach` does, and then `peer` has not seen the request; TooLarge; and OutcomeUnknown
+    once the request may have arrived.
+    """
+    if len(request) > MAX_REQUEST_BYTES:
+        raise TooLarge(
+            f"a request of {len(request)} bytes; at most {MAX_REQUEST_BYTES} can be sent"
+        )
+    deadline = setting.clock.now() + timeout_seconds
+    hello = hello_to(setting.local(), WAIT if waits else ASK, peer, target.instance)
+    with setting.clock.deadline_scope(deadline) as queueing:
+        await turns.acquire()
+    if queueing.cancelled_caught:
+        raise PeerUnreachable(f"{peer} has been too busy with other requests of this node")
+    try:
+        channel, _ = await reach(setting, target.address, hello, deadline)
+        if not waits:
+            return await _exchange(setting, peer, channel, request, timeout_seconds, deadline)
+    finally:
+        turns.release()
+    return await _exchange(setting, peer, channel, request, timeout_seconds, deadline)
+
+
+async def _exchange(
+    setting: MeshSetting,
+    peer: str,
+    channel: Channel,
+    request: bytes,
+    timeout_seconds: float,
+    deadline: float,
+) -> bytes:
+    """Closes the channel. Raises OutcomeUnknown."""
+    end: Exception | str = f"no answer within {timeout_seconds:g} s"
+    try:
+        with setting.clock.deadline_scope(deadline):
+            await channel.send(FrameKind.REQUEST, request)
+            frame = await channel.receive_one()
+            if frame.kind is FrameKind.ANSWER:
+                return frame.body
+            end = f"a {frame.kind.name} frame came in place of the answer"
+    except (Disconnected, Malformed) as error:
+        end = error
+    finally:
+        await channel.close()
+    raise OutcomeUnknown(f"{peer} was sent the request, but its answer did not come: {end}")

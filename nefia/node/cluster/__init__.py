@@ -1,0 +1,1 @@
+"""Bootstrap, membership changes and the detection of a second cluster."""

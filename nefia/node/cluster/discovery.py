@@ -1,0 +1,184 @@
+"""What the configured peers say of their cluster, and what this node is told to do about it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TypeAlias
+
+import trio
+from attrs import field, frozen
+
+from nefia.base.errors import NefiaError, OtherCluster, TLSFailed
+from nefia.config import PeerConfig
+from nefia.net.handshake import Claim, LocalIdentity, Unproved, View, Welcome
+from nefia.raft.quorum import majority
+
+MAX_MET = 16
+LOOK_SECONDS = 2.0
+"""How long the peers have to answer, all of them together."""
+UNLESS_JOINED = "after nefia cluster join this node is added by itself; otherwise"
+"""Only the member that has invited a node knows whether it still looks for it."""
+
+Look: TypeAlias = Callable[[str, str, float], Awaitable[Welcome]]
+"""(address, expected node id, timeout in seconds); see `Mesh.look`."""
+
+
+@frozen
+class PeerAnswer:
+    """`said` is its welcome, or why there is none."""
+
+    peer: PeerConfig
+    said: Welcome | NefiaError
+
+    @property
+    def claim(self) -> Claim | None:
+        """What speaks for its cluster, if it has told."""
+        match self.said:
+            case Welcome(cluster_id=cluster_id, view=View() as view):
+                return Claim.of(cluster_id, view)
+            case Unproved(claim=claim):
+                return claim
+        return None
+
+
+@frozen
+class ClusteredPeer:
+    """A peer that belongs to a cluster, and that cluster as it sees it.
+
+    `view` is None where TLS did not come about: what speaks for the cluster is hearsay then.
+    """
+
+    id: str
+    claim: Claim
+    view: View | None
+
+    @property
+    def cluster_id(self) -> str:
+        return self.claim.cluster_id
+
+
+@frozen
+class PeerProber:
+    """The configured `peers` of a node that `me` introduces, and how it asks them.
+
+    `met`: by their ids, members of other clusters that have come by themselves. So a member that
+    was wiped hears of its cluster, and of two clusters each of the other, also without `peers`.
+    """
+
+    peers: tuple[PeerConfig, ...]
+    me: Callable[[], LocalIdentity]
+    look: Look
+    met: dict[str, PeerConfig] = field(factory=dict)
+
+    @property
+    def others(self) -> list[PeerConfig]:
+        """The list may be the same on all nodes."""
+        known = self.met | {peer.id: peer for peer in self.peers}
+        return [peer for peer in known.values() if peer.id != self.me().node_id]
+
+    def meet(self, peer: str, address: str) -> None:
+        if peer in self.met or len(self.met) < MAX_MET:
+            self.met[peer] = PeerConfig(id=peer, address=address)
+
+    async def ask(self) -> tuple[PeerAnswer, ...]:
+        """The answers of all others, in their order, within `LOOK_SECONDS`."""
+        others = self.others  # another may come by while these are asked
+        said: dict[str, Welcome | NefiaError] = {}
+
+        async def ask(peer: PeerConfig) -> None:
+            try:
+                said[peer.id] = await self.look(peer.address, peer.id, LOOK_SECONDS)
+            except NefiaError as error:
+                said[peer.id] = error
+
+        async with trio.open_nursery() as nursery:
+            for peer in others:
+                nursery.start_soon(ask, peer)
+        return tuple(PeerAnswer(peer, said[peer.id]) for peer in others)
+
+    async def require_no_cluster(self) -> None:
+        """Raises OtherCluster where a peer has a cluster already, and TLSFailed where it answers
+        and does not tell."""
+        answers = await self.ask()
+        if found := neighbours(answers):
+            raise OtherCluster(
+                f"{found[0].id} belongs to the cluster {found[0].cluster_id} already, and a second "
+                "one beside it would run the same services",
+                hint=way_in(self.me(), found[0]),
+                cluster_id=found[0].cluster_id,
+            )
+        for answer in answers:
+            if isinstance(answer.said, TLSFailed) and answer.claim is None:
+                raise answer.said
+
+    def hint(self, answers: Sequence[PeerAnswer] = ()) -> str:
+        """What a node that waits should have done for it; no answers: before the first round.
+
+        A new cluster is proposed only where no peer can have one: all have answered, and none has.
+        """
+        me = self.me()
+        if found := neighbours(answers):
+            belongs = f"{found[0].id} belongs to the cluster {found[0].cluster_id}"
+            if view := found[0].view:
+                members = ", ".join(each.id for each in view.members)
+                leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
+                way = way_in(me, found[0])
+                if all(each.id != me.node_id for each in view.members):
+                    way = f"{UNLESS_JOINED}, {way}"
+                return f"{belongs} ({members}; {leads}): {way}"
+            [why] = [a.said for a in answers if a.peer.id == found[0].id]
+            return f"{belongs} and does not accept this node ({why}): {way_in(me, found[0])}"
+        for answer in answers:
+            if isinstance(answer.said, TLSFailed):
+                return f"{answer.peer.id} does not accept this node: {answer.said.message}"
+        waits = (
+            f"this node waits for a cluster: {UNLESS_JOINED}, on the leader, run {add_command(me)}"
+        )
+        answered = {answer.peer.id for answer in answers if isinstance(answer.said, Welcome)}
+        if silent := [peer.id for peer in self.others if peer.id not in answered]:
+            return f"{waits}; whether {', '.join(silent)} has one is not known yet"
+        return f"{waits}; or, for a new cluster, run nefia cluster init here"
+
+
+def neighbours(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
+    """Those that are proved first."""
+    found = [
+        ClusteredPeer(peer.id, claim, said.view if isinstance(said, Welcome) else None)
+        for peer, said, claim in ((each.peer, each.said, each.claim) for each in answers)
+        if claim and claim.cluster_id
+    ]
+    return sorted(found, key=lambda each: each.view is None)
+
+
+def way_in(me: LocalIdentity, cluster: ClusteredPeer) -> str:
+    """How this node comes into the cluster that `cluster` belongs to: a clause."""
+    add, view = add_command(me), cluster.view
+    if view is None:
+        return (
+            f"for a certificate of that cluster run nefia cluster invite {me.node_id} there, and "
+            "here the line that it prints"
+        )
+    member = next((each for each in view.members if each.id == me.node_id), None)
+    where = f"on its leader, {_leader(view)}," if view.leader_id else "on its leader"
+    if member is None or member.instance in ("", me.instance_id):
+        return f"{where} run {add}"
+    wiped = (
+        f"that cluster has {me.node_id} as a member with another data directory, which was wiped "
+        "or replaced"
+    )
+    voters = {each.id for each in view.members if each.voter}
+    if len(voters - {me.node_id}) < majority(voters):
+        [survivor] = voters - {me.node_id} or [cluster.id]
+        return (
+            f"{wiped}, and no majority is left that could remove it: stop both daemons, run nefia "
+            f"cluster recover --lost {me.node_id} on {survivor}, start both, then run {add} there"
+        )
+    return f"{wiped}; {where} run nefia cluster remove-peer --id {me.node_id}, then {add}"
+
+
+def add_command(me: LocalIdentity) -> str:
+    return f"nefia cluster add-peer --id {me.node_id} --addr {me.address}"
+
+
+def _leader(view: View) -> str:
+    return f"{view.leader_id} at {view.leader_addr}"

@@ -1,0 +1,569 @@
+"""What operators ask of the leader about its members: add, remove, hand over (SPEC 2).
+
+The core makes and commits each single-server change; here are the checks before it that need more
+than the log, and the waiting afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+from attrs import evolve, frozen
+
+from nefia.base.caller import who_asks
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import (
+    CannotServe,
+    InvalidArgument,
+    NefiaError,
+    NewerFormat,
+    NotMember,
+    OtherCluster,
+    OtherMachine,
+    OutcomeUnknown,
+    PeerUnreachable,
+    WouldLoseQuorum,
+)
+from nefia.base.streams import PeerCertificate
+from nefia.base.text import parse_address
+from nefia.net.dialer import PeerRefused
+from nefia.net.handshake import Welcome
+from nefia.node.leader_tasks import TRANSFER, EventRecorder, LeaderServices
+from nefia.node.replication.proposals import overtaken
+from nefia.node.replication.replica import Replica
+from nefia.raft.configuration import (
+    ADDED,
+    MAX_LOCKS,
+    MET,
+    MOVED,
+    REMOVED,
+    Configuration,
+    Member,
+    Note,
+)
+from nefia.raft.leader_preference import UNKNOWN, best_first, rank
+from nefia.raft.quorum import majority
+from nefia.state.application import other_machine
+
+PREFLIGHT_SECONDS = 5.0
+PREFLIGHT_PATIENCE_SECONDS = 3.0
+"""For how long a new node may refuse connections, as one does whose daemon was just started."""
+PREFLIGHT_AGAIN_SECONDS = 0.2
+RECORD_SECONDS = 0.5
+"""What writing down a transfer may take before leadership is handed over without that."""
+PROMOTION_SECONDS = 60.0
+"""How long an add waits for the learner to catch up. It goes on without the waiting."""
+TRANSFER_SECONDS = 10.0
+LEAVING_SECONDS = 2.0
+"""In its place, how long a node that stops waits for its successor."""
+LEVEL_AGAIN_SECONDS = 0.01
+LEVEL_ENTRIES = 64
+"""Who lacks no more of the log can take over at once."""
+
+Probe = Callable[[str, str, float], Awaitable[Welcome]]
+"""(address, expected node id, timeout in seconds); see `Mesh.probe`."""
+
+
+@frozen
+class Membership:
+    """The operations of one node, which must lead for each: else they raise NotLeader, NoLeader.
+
+    `met` names whom this node is connected to, `shown_by` what a member has shown in TLS, and
+    `utc_ms` reads this node's wall clock.
+    """
+
+    replica: Replica
+    clock: NodeClock
+    cluster_id: Callable[[], str]
+    probe: Probe
+    met: Callable[[str], Welcome | None]
+    shown_by: Callable[[str], PeerCertificate | None]
+    utc_ms: Callable[[], int]
+    chronicle: EventRecorder
+    services: Callable[[], LeaderServices]
+
+    # Adding.
+
+    async def add(
+        self,
+        node_id: str,
+        address: str,
+        *,
+        wait: bool = True,
+        preflight: bool = True,
+        first_second: int = 0,
+        reason: str = "",
+        dry_run: bool = False,
+    ) -> dict[str, Any]:
+        """{"changed": bool, "member": {...}}; `dry_run`: see `_preview`.
+
+        `first_second` (UTC): when the new node's certificate began. Earlier ones for the same id,
+        in whose hands nobody knows, are locked out by the change that adds it.
+
+        Raises what `Mesh.probe` does, OtherCluster, NewerFormat, OtherMachine, ChangeInProgress,
+        OutcomeUnknown.
+        """
+        self.replica.require_leader()
+        try:
+            parse_address(address)
+        except ValueError as error:
+            raise InvalidArgument(f"the address {error}") from None
+        old = self._configuration.get(node_id)
+        if old is not None and old.address == address:
+            if dry_run:
+                return self._preview(self._configuration)
+            if wait and old.promote:
+                await self._await_promotion(node_id)
+            return self._added(node_id, changed=False)
+        learner = old or Member(node_id, address, voter=False, promote=True)
+        if preflight:
+            learner = await self._preflight(evolve(learner, address=address))
+
+        note = self._note(node_id, reason)
+
+        def with_it(now: float) -> Configuration:
+            there = self._configuration.get(node_id)  # perhaps since the preflight only
+            if there is None:
+                new = self._configuration.with_member(learner, evolve(note, kind=ADDED))
+                return self._locking_name(new, node_id, first_second) if first_second else new
+            instance, features = learner.instance or there.instance, learner.features
+            moved = evolve(there, address=address, instance=instance, features=features)
+            return self._configuration.with_member(moved, evolve(note, kind=MOVED))
+
+        if dry_run:
+            voter = evolve(learner, voter=True, promote=False)
+            return self._preview(self._configuration.with_member(voter))
+        await self._change(with_it)
+        if wait:
+            await self._await_promotion(node_id)
+        return self._added(node_id, changed=True)
+
+    async def _preflight(self, member: Member) -> Member:
+        """Talk to the node before anything is changed; returns what is known of it then."""
+        node_id, address = member.id, member.address
+        welcome = await self._patient_probe(address, node_id)
+        if welcome.cluster_id not in ("", self.cluster_id()):
+            raise OtherCluster(
+                f"{node_id} at {address} belongs to another cluster, {welcome.cluster_id}",
+                hint=f"if that is over, stop {node_id} and remove its data directory",
+            )
+        if member.instance and welcome.instance_id != member.instance:
+            raise OtherCluster(
+                f"{node_id} at {address} has another data directory than the member {node_id}",
+                hint=f"remove {node_id} first, then add it again",
+            )
+        needed = self._configuration.features
+        if welcome.features < needed:
+            raise NewerFormat(
+                f"{node_id} at {address} runs an older version of nefia: this cluster has the "
+                f"feature level {needed} and that version knows {welcome.features}",
+                hint=f"upgrade {node_id} first",
+            )
+        machine = self.replica.applier.machine.machine_name
+        if machine and welcome.machine != machine:
+            raise other_machine(machine, welcome.machine, f"{node_id} at {address}")
+        return evolve(member, instance=welcome.instance_id, features=welcome.features)
+
+    async def _patient_probe(self, address: str, node_id: str) -> Welcome:
+        patient_until = self.clock.now() + PREFLIGHT_PATIENCE_SECONDS
+        while True:
+            try:
+                return await self.probe(address, node_id, PREFLIGHT_SECONDS)
+            except PeerRefused:
+                if self.clock.now() >= patient_until:
+                    raise
+            await sleep(self.clock, PREFLIGHT_AGAIN_SECONDS)
+
+    async def _await_promotion(self, node_id: str) -> None:
+        def settled() -> bool:
+            member = self._configuration.get(node_id)
+            committed = self.replica.raft.log.configuration_index <= self.replica.raft.commit_index
+            return member is None or (committed and not member.promote)
+
+        if await self.until(settled, PROMOTION_SECONDS):
+            return
+        raise OutcomeUnknown(
+            f"{node_id} was added as a learner and has not caught up within "
+            f"{PROMOTION_SECONDS:.0f} s; the leader goes on and makes it a voter when it has",
+            changed=True,
+            hint="see nefia cluster members; nefia cluster remove-peer cancels it",
+        )
+
+    def _added(self, node_id: str, *, changed: bool) -> dict[str, Any]:
+        member = self._configuration.get(node_id)
+        shown = None
+        if member is not None:
+            shown = {"id": member.id, "address": member.address, "voter": member.voter}
+        return {"changed": changed, "member": shown}
+
+    # Removing.
+
+    async def remove(
+        self,
+        node_id: str,
+        *,
+        force: bool = False,
+        revoke: bool = False,
+        reason: str = "",
+        dry_run: bool = False,
+    ) -> dict[str, Any]:
+        """{"changed": True}; `dry_run`: see `_preview`.
+
+        `revoke` locks out the keys that only this member has shown, and all certificates with its
+        name that have begun by now: {..., "locked_keys", "shared_keys"} are how many of its keys
+        those are, and how many still open the cluster.
+
+        Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, and
+        NotLeader if the change was dropped; with `revoke` InvalidArgument without TLS.
+        """
+        self.replica.require_leader()
+        member = self._configuration.get(node_id)
+        if member is None:
+            raise NotMember(
+                f"{node_id} is no member of this cluster",
+                hint="see nefia cluster members",
+            )
+        keys = self._configuration.keys_of_none_but(node_id)
+        if revoke:
+            self._check_revocable(member, keys)
+
+        raft, note = self.replica.raft, evolve(self._note(node_id, reason), kind=REMOVED)
+
+        def without(now: float) -> Configuration:
+            self.check_quorum_without(node_id, now, force=force)
+            new = self._configuration.without(node_id, note)
+            if not revoke:
+                return new
+            new = new.locking(keys, raft.log.last_index + 1, raft.term)
+            return self._locking_name(new, node_id, self.utc_ms() // 1000)
+
+        if dry_run or node_id == raft.node_id:  # before services are stopped for it
+            self.check_quorum_without(node_id, self.clock.now(), force=force)
+        if self.services().is_serving and not force:
+            self.check_services_without(node_id)
+        if dry_run:
+            return self._preview(without(self.clock.now()))
+        if node_id != self.replica.raft.node_id:
+            await self._change(without)
+        else:
+            async with self._stood_down("this node is removed"):
+                await self._change(without)
+        shown = {"locked_keys": len(keys), "shared_keys": len(member.keys) - len(keys)}
+        return {"changed": True} | (shown if revoke else {})
+
+    def _check_revocable(self, member: Member, keys: tuple[str, ...]) -> None:
+        """Raises InvalidArgument."""
+        if not member.keys and self.shown_by(self.replica.raft.node_id) is None:
+            raise InvalidArgument(
+                f"{member.id} has no key that could be locked out: there is no TLS",
+                hint="remove it without --revoke, and keep it from reaching the other nodes",
+            )
+        if len(self._configuration.locks) + len(keys) > MAX_LOCKS:
+            raise InvalidArgument(
+                f"{len(self._configuration.locks)} keys are locked out already, of {MAX_LOCKS}",
+                hint="replace the authority (docs/tls.md), or do it without --revoke",
+            )
+
+    def _locking_name(self, new: Configuration, node_id: str, first_second: int) -> Configuration:
+        """`new`, which is to be the next entry, takes no earlier certificate of `node_id`."""
+        raft = self.replica.raft
+        return new.locking_name(node_id, first_second, raft.log.last_index + 1, raft.term)
+
+    def check_quorum_without(self, node_id: str, now: float, *, force: bool) -> None:
+        """Raises WouldLoseQuorum if the cluster cannot, or should not, do without that member."""
+        old, new = self._configuration, self._configuration.without(node_id)
+        if not new.voters:
+            raise WouldLoseQuorum(
+                f"{node_id} is the last voter: a cluster without voters decides nothing",
+                hint="to end the cluster, stop the daemon and remove its data directory",
+            )
+        if node_id not in old.voters:
+            return
+        answering = self.counting(now)
+        left, needed = len(answering & new.voters), majority(new.voters)
+        if left < needed:
+            raise WouldLoseQuorum(
+                f"without {node_id}, only {left} of {len(new.voters)} voters answer "
+                f"and {needed} are needed: the cluster would stop at once",
+                hint="bring the other nodes back first; --force does not override this",
+            )
+        silent = sorted(new.voters - answering)
+        if silent and left == needed and node_id in answering and not force:
+            raise WouldLoseQuorum(
+                f"without {node_id}, the cluster would stop at the next failure, "
+                f"since {', '.join(silent)} does not answer",
+                hint=f"remove or repair {silent[0]} first, or add --force",
+            )
+
+    def check_services_without(self, node_id: str) -> None:
+        """Raises CannotServe if that member can run the services, and no other could at once."""
+        if self._able() == {node_id}:
+            raise CannotServe(
+                f"{node_id} is the last node that can run the services",
+                hint="see in nefia cluster members -o wide what the others lack, or add --force",
+            )
+
+    def answering(self, now: float) -> frozenset[str]:
+        """The members that the leader has heard within `heartbeat_timeout`, itself included."""
+        raft = self.replica.raft
+        if raft.leader is None:
+            return frozenset()
+        since = now - raft.options.heartbeat_timeout
+        heard = {
+            node_id
+            for node_id, progress in raft.leader.progress.items()
+            if progress.heard_at is not None and progress.heard_at >= since
+        }
+        return frozenset(heard | {raft.node_id})
+
+    def counting(self, now: float) -> frozenset[str]:
+        """Of those the ones whose answers count: not who has forgotten its votes and heals."""
+        leader = self.replica.raft.leader
+        return frozenset(filter(leader.healer.counts, self.answering(now)) if leader else ())
+
+    def _preview(self, new: Configuration) -> dict[str, Any]:
+        """What a change would come to: {"changed": False, "before": {...}, "after": {...}}."""
+        answering = self.counting(self.clock.now())
+
+        def shown(configuration: Configuration) -> dict[str, Any]:
+            voters = configuration.voters
+            needed = majority(voters)
+            return {
+                "voters": sorted(voters),
+                "learners": sorted(configuration.ids - voters),
+                "quorum": needed,
+                "answering": sorted(voters & answering),
+                "failure_tolerance": len(voters & answering) - needed,
+            }
+
+        old = self._configuration
+        answering |= new.ids - old.ids  # a new node counts as there: it has just been dialled
+        return {"changed": False, "before": shown(old), "after": shown(new)}
+
+    # Programs' state machines (docs/embedding.md).
+
+    def check_machine(self, wanted: str) -> None:
+        """Raises OtherMachine unless this node and enough voters have the machine `wanted`.
+
+        A node without it stops at the first change for it, so that it cannot diverge
+        (`state.application`): no majority may be stopped so. Voters that have not been met count as
+        having it. It is for the leader to know.
+        """
+        if self.replica.raft.leader is None:
+            return
+        own, voters = self.replica.applier.machine.machine_name, self._configuration.voters
+        if wanted != own:
+            raise other_machine(wanted, own)
+        welcomes = {voter: self.met(voter) for voter in voters}
+        without = sorted(v for v, met in welcomes.items() if met and met.machine != wanted)
+        if len(voters) - len(without) < majority(voters):
+            raise OtherMachine(
+                f"too few voters run the state machine {wanted}: {', '.join(without)} would stop",
+                hint=f"run the program that brings {wanted} there",
+            )
+
+    # Handing over.
+
+    async def transfer(
+        self, to: str | None, reason: str = "", *, leaves: bool = False
+    ) -> dict[str, Any]:
+        """{"leader_id", "term", "phases": {"record_ms", "stop_ms", ...}} (3.10).
+
+        `leaves`: this node ends, so that somebody has to lead, able to serve or not.
+        The phases are `record_ms`, `stop_ms` (of the services), `catch_up_ms` and `election_ms`.
+        Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe, OutcomeUnknown.
+        """
+        raft = self.replica.raft
+        _, enough = await self.require_successor(to, able=not leaves)
+        asked = self.clock.now()
+        with self.clock.deadline_scope(asked + RECORD_SECONDS):
+            await self.chronicle.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
+        self.replica.require_leader()
+        recorded = self.clock.now()
+        async with self._stood_down(reason or "leadership is handed over"):
+            stopped = self.clock.now()
+            to = to or self._successor(enough)
+            phases = await self._hand_over(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
+        before = {
+            "record_ms": _milliseconds(recorded - asked),
+            "stop_ms": _milliseconds(stopped - recorded),
+        }
+        return {"leader_id": raft.leader_id, "term": raft.term, "phases": before | phases}
+
+    async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
+        """Nothing is stopped for a hand-over that cannot come about. Returns who would take over,
+        and up to which index it has the log.
+
+        Raises NotMember, PeerUnreachable and, if the successor has to be `able` to run the services
+        as long as anybody is, CannotServe.
+        """
+        self.replica.require_leader()
+        raft = self.replica.raft
+        if to is not None and (to not in self._configuration.voters or to == raft.node_id):
+            raise NotMember(f"{to} is no other voter of this cluster")
+        # Whoever comes to have all that there is now has a disk that goes on.
+        enough = raft.log.last_index
+        with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
+            while not self._is_there(to, enough):
+                await sleep(self.clock, LEVEL_AGAIN_SECONDS)
+        target = to or self._successor(enough)
+        if target is None or not self._is_there(target, enough):
+            self.replica.require_leader()
+            raise PeerUnreachable(
+                f"{self._why_not_level(to)}, so that this node goes on leading",
+                hint="see nefia cluster members -o wide",
+            )
+        fit = self._able(enough)
+        if able and fit and target not in fit:
+            raise CannotServe(
+                f"{target} could not run the services: {raft.fitness[target].reason}",
+                hint="see nefia cluster members -o wide",
+            )
+        return target, enough
+
+    def _is_there(self, to: str | None, enough: int) -> bool:
+        """Whether `to` has the log up to `enough`; None: one as good as the best that answers."""
+        level, fitness = self.level(self.clock.now(), enough), self.replica.raft.fitness
+        if to is None and (best := self._successor(0)):
+            return any(rank(each, fitness) == rank(best, fitness) for each in level)
+        return to in level
+
+    def _why_not_level(self, to: str | None) -> str:
+        answering = (self.counting(self.clock.now()) & self._configuration.voters) - {
+            self.replica.raft.node_id
+        }
+        if to is None:
+            return "no other voter is up to date" if answering else "no other voter answers"
+        return f"{to} is not up to date" if to in answering else f"{to} does not answer"
+
+    def level(self, now: float, enough: int | None = None) -> frozenset[str]:
+        """The other voters that could take over at once: they answer, and have the log up to
+        `enough`, by default all but the newest of it."""
+        raft, leader = self.replica.raft, self.replica.raft.leader
+        if leader is None:
+            return frozenset()
+        since = now - raft.options.leader_lease
+        if enough is None:
+            enough = max(raft.log.last_index - LEVEL_ENTRIES, 1)
+        return frozenset(
+            node_id
+            for node_id, progress in leader.progress.items()
+            if node_id in self._configuration.voters
+            and leader.healer.counts(node_id)
+            and progress.heard_at is not None
+            and progress.heard_at >= since
+            and progress.match_index >= enough
+        )
+
+    def _able(self, enough: int | None = None) -> set[str]:
+        """Who can run the services, of those that are `level` and this node."""
+        raft = self.replica.raft
+        there = self.level(self.clock.now(), enough) | {raft.node_id}
+        return {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
+
+    def _successor(self, enough: int) -> str | None:
+        """The best of them (`raft.leader_preference`)."""
+        level = self.level(self.clock.now(), enough)
+        return next(iter(best_first(level, self.replica.raft.fitness)), None)
+
+    @asynccontextmanager
+    async def _stood_down(self, reason: str) -> AsyncIterator[None]:
+        """Services have stopped in good order; should this node go on leading, it is in a new term.
+
+        In each term services are started once, so that a guard never confuses two tenures.
+        """
+        stood_down = await self.services().stand_down(reason)
+        try:
+            yield
+        except NefiaError as error:
+            if stood_down:
+                self.replica.resign("services have stopped, and the hand-over has failed")
+                error.changed = error.changed or True
+                error.hint = f"services have stopped, and begin after an election; {error.hint}"
+            raise
+
+    async def _hand_over(self, to: str | None, seconds: float) -> dict[str, int]:
+        """The durations of its phases in milliseconds; together they have `seconds`."""
+        raft = self.replica.raft
+        began = self.clock.now()
+        await self.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
+        self.replica.require_leader()
+        term = raft.term
+        target = await self.replica.ask(lambda now: raft.transfer(now, to))
+
+        def decided() -> bool:
+            return raft.leader is None or raft.leader.handed_over or not raft.leader.transferring
+
+        def elected() -> bool:
+            return raft.term > term and raft.leader_id is not None
+
+        await self.until(decided, seconds)
+        caught_up = self.clock.now()
+        if raft.leader and not raft.leader.transferring:
+            raise PeerUnreachable(
+                f"{target} did not catch up in time, and has not taken over",
+                hint="see the lag in nefia cluster members -o wide",
+            )
+        if not await self.until(elected, began + seconds - caught_up):
+            raise OutcomeUnknown(
+                f"leadership was handed to {target}, but no new leader is known yet",
+                changed=True,
+                hint="see nefia cluster status",
+            )
+        if raft.leader is not None:
+            raise PeerUnreachable(
+                f"{target} did not take over, so this node leads again",
+                hint=f"see in nefia cluster members whether {target} answers",
+            )
+        return {
+            "catch_up_ms": _milliseconds(caught_up - began),
+            "election_ms": _milliseconds(self.clock.now() - caught_up),
+        }
+
+    # What they share.
+
+    def _note(self, node_id: str, reason: str) -> Note:
+        """Made where it is known who asks, which the core's own pass is not."""
+        return Note("", node_id, reason, asked_by=who_asks(self.replica.raft.node_id))
+
+    @property
+    def _configuration(self) -> Configuration:
+        return self.replica.raft.log.configuration
+
+    @property
+    def _may_change(self) -> bool:
+        """False while the leader's own changes are in the way, which are nobody's request."""
+        raft = self.replica.raft
+        if raft.leader is None:
+            return True
+        records = raft.leader.changing and self._configuration.note.kind in ("", MET)
+        return raft.commit_index >= raft.leader.term_start and not records
+
+    async def _change(self, make: Callable[[float], Configuration]) -> None:
+        """Make and commit one change. Raises what the core does, and OutcomeUnknown."""
+        raft = self.replica.raft
+        # What a leader records by itself, and its first entry, are committed in a moment.
+        await self.until(lambda: self._may_change, self.replica.apply_timeout)
+        self.replica.require_leader()
+        index, term = await self.replica.ask(lambda now: (raft.change(now, make(now)), raft.term))
+
+        if not await self.until(lambda: raft.commit_index >= index, self.replica.apply_timeout):
+            raise OutcomeUnknown(
+                "the change of the members was proposed, but no majority has confirmed it",
+                hint="see nefia cluster members before trying again",
+            )
+        if raft.log.term_at(index) != term:
+            raise overtaken()
+
+    async def until(self, done: Callable[[], bool], seconds: float) -> bool:
+        """Wait for `done()`, looked at whenever `Replica.changed`."""
+        with self.clock.deadline_scope(self.clock.now() + seconds):
+            while not done():
+                await self.replica.changed.wait()
+        return done()
+
+
+def _milliseconds(seconds: float) -> int:
+    return round(seconds * 1000)

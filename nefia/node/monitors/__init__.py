@@ -1,0 +1,1 @@
+"""Background checks that produce the warnings in the status."""

@@ -1,0 +1,90 @@
+"""Whether this node has the settings that the leader has, and which of them differ (SPEC 1).
+
+Whoever introduces itself gives one digest of all that should be alike. Only where that differs is
+the leader asked for one of each key, and once only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import structlog
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import NefiaError
+from nefia.config.schema.keys import differing, listed
+from nefia.net.handshake import Welcome
+from nefia.node.cluster.peers import part_of
+from nefia.node.settings import digest_of
+
+LOOK_SECONDS = 5.0
+
+_log = structlog.get_logger("nefia.node")
+
+
+class DriftMonitor:
+    """`leader` is what the leader says of itself, and `ask` asks it (`Node.forward`).
+
+    `machine` is the name of the program's own state machine, empty for a daemon; others read it in
+    `digest` (`Welcome.machine`).
+    """
+
+    def __init__(
+        self,
+        clock: NodeClock,
+        alike: Mapping[str, str],
+        machine: str,
+        leader: Callable[[], Welcome | None],
+        ask: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
+    ) -> None:
+        self._clock = clock
+        self._machine = machine
+        self._leader = leader
+        self._ask = ask
+        self._compared = ("", "")
+        self._keys: list[str] = []
+        self.take(alike)
+
+    def take(self, alike: Mapping[str, str]) -> None:
+        """A digest for each key, of settings that were reloaded too."""
+        self.alike = dict(alike)
+        own = f"/{self._machine}" if self._machine else ""
+        self.digest = digest_of(sorted(self.alike.items())) + own
+
+    def take_files(self, files: Mapping[str, str]) -> None:
+        """Digests by absolute paths, in place of those so far."""
+        self.take({key: it for key, it in self.alike.items() if key[0] != "/"} | dict(files))
+
+    async def run(self) -> None:
+        while True:
+            await sleep(self._clock, LOOK_SECONDS)
+            leader = self._leader()
+            if leader is not None and leader.settings != self.digest:
+                await self._compare(leader)
+
+    async def _compare(self, leader: Welcome) -> None:
+        now = (self.digest, leader.settings)
+        if now == self._compared:
+            return
+        try:
+            theirs = part_of(await self._ask({"action": "settings"}), "settings", dict[str, str])
+        except NefiaError as error:
+            _log.debug("settings_not_compared", leader=leader.node_id, reason=error.message)
+            return
+        keys = differing(self.alike, theirs)
+        if keys and keys != self._keys:
+            _log.warning("settings_differ", leader=leader.node_id, keys=keys)
+        self._compared, self._keys = now, keys
+
+    @property
+    def warning(self) -> str:
+        """For whoever asks for the status; empty if nothing is known to differ."""
+        leader = self._leader()
+        if leader is None or not self._keys or self._compared != (self.digest, leader.settings):
+            return ""
+        return (
+            f"{listed(self._keys)} on this node: not as on {leader.node_id}, which leads; make "
+            "that alike on all nodes; after a change of nefia.yaml restart this one, or send it "
+            "SIGHUP for services"
+        )

@@ -1,0 +1,237 @@
+"""Which state limit is in force, and whether each member has the memory for it (docs/memory.md).
+
+The limit is replicated state (`state.memory_limit`), and only a leader proposes another. It
+takes the
+value from its nefia.yaml; the first leader of a new cluster derives one from its memory if there is
+none. An election alone never lowers the limit, or a new member with a smaller value would.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import structlog
+from attrs import asdict
+
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_size
+from nefia.node.leader_tasks import RETRY_SECONDS, EventRecorder
+from nefia.node.placement.member_health import MemberHealth
+from nefia.state.commands import SetStateLimit
+from nefia.state.limits import MAX_TASKS_BYTES
+from nefia.state.memory_limit import Usage
+
+MIB = 1024**2
+DAEMON_BYTES = 128 * MIB
+"""The memory that a node needs besides its state: the empty daemon, the guard and their buffers."""
+MIN_DERIVED_BYTES = 16 * MIB
+WARNING_RATIO = 0.8
+LOG_DIVISOR = 16
+"""The newest entries of the log stay in memory up to this fraction of the limit."""
+MEMORY_SECONDS = 10.0
+"""How often the memory is read again, since the limit of a cgroup can change."""
+
+STATE_LIMIT, STATE_FULL, MEMORY_LOW = "state_limit", "state_full", "memory_low"
+"""Kinds of events in the history."""
+LIMIT_DIFFERS = "state_limit_differs"
+"""A trouble (see `lookout`) by which a member tells the leader of the value in its nefia.yaml."""
+
+_log = structlog.get_logger("nefia.node")
+
+
+def needed_bytes(limit_bytes: int) -> int:
+    """The memory that a member needs under this limit."""
+    return DAEMON_BYTES + 2 * limit_bytes
+
+
+def derived_limit(memory_bytes: int) -> int:
+    """The limit of a new cluster. It leaves half of the free memory to the services."""
+    limit_bytes = (memory_bytes - DAEMON_BYTES) // 4 // MIB * MIB
+    return min(max(limit_bytes, MIN_DERIVED_BYTES), MAX_TASKS_BYTES)
+
+
+class StateLimiter:
+    """Every node has one; `lead` runs in the leadership scope.
+
+    `configured` is the value in nefia.yaml. `read_memory` tells how much this process may use.
+    """
+
+    def __init__(
+        self,
+        chronicle: EventRecorder,
+        roster: MemberHealth,
+        configured: int | None,
+        read_memory: Callable[[], int | None],
+    ) -> None:
+        self._chronicle = chronicle
+        self._replica = chronicle.replica
+        self._clock = chronicle.clock
+        self._roster = roster
+        self._configured = configured
+        self._was_reloaded = False
+        """Whether an operator has changed the configured value while this node leads."""
+        self._read_memory = read_memory
+        self._memory: int | None = None
+        self._memory_read_at = -math.inf
+        self._replica.observers.append(self._bound_log)
+        self._bound_log()
+
+    def configure(self, limit_bytes: int | None) -> None:
+        """Take the value of a reloaded nefia.yaml."""
+        if limit_bytes != self._configured:
+            self._configured, self._was_reloaded = limit_bytes, True
+            self._roster.stir()
+
+    @property
+    def _in_force(self) -> int | None:
+        return self._replica.applier.machine.budget.limit_bytes
+
+    @property
+    def _memory_bytes(self) -> int | None:
+        now = self._clock.now()
+        if now >= self._memory_read_at + MEMORY_SECONDS:
+            self._memory, self._memory_read_at = self._read_memory(), now
+        return self._memory
+
+    def _bound_log(self) -> None:
+        if limit_bytes := self._in_force:
+            self._replica.raft.log.memory_bytes = limit_bytes // LOG_DIVISOR
+
+    # The leader.
+
+    async def lead(self) -> None:
+        """Keep the wanted limit in force until cancelled."""
+        self._was_reloaded = False
+        while True:
+            changed = self._roster.changed
+            with suppress(NefiaError):  # the leader is busy; it is tried again
+                await self._set_limit()
+            with self._clock.deadline_scope(self._clock.now() + RETRY_SECONDS):
+                await changed.wait()
+
+    async def _set_limit(self) -> None:
+        # The newest configuration counts: a new cluster's first is committed only with the read.
+        level = self._replica.raft.log.configuration.features
+        if level < SetStateLimit.level or self._wanted() is None:
+            return
+        await self._replica.read()  # a new leader may not have applied the newest limit yet
+        former, wanted = self._in_force, self._wanted()
+        if wanted is None:
+            return
+        await self._replica.change(SetStateLimit(wanted))
+        _log.info("state_limit_set", bytes=wanted, former_bytes=former)
+        if former is not None or not self._is_new_cluster:
+            detail = f"set to {format_size(wanted)}"
+            await self._chronicle.record(STATE_LIMIT, self._replica.raft.node_id, detail)
+
+    def _wanted(self) -> int | None:
+        """The limit to propose; None if the one in force stays."""
+        configured, in_force = self._configured, self._in_force
+        if configured is None:
+            is_due = in_force is None and self._is_new_cluster and self._memory_bytes
+            return derived_limit(self._memory_bytes or 0) if is_due else None
+        if in_force is None or configured > in_force:
+            return configured
+        may_lower = self._was_reloaded or self._voters_agree(configured)
+        return configured if configured < in_force and may_lower else None
+
+    @property
+    def _is_new_cluster(self) -> bool:
+        """Whether a version with state limits has initialized it. Its first leader still has the
+        first entry, which tells."""
+        log = self._replica.raft.log
+        return not log.base_index and log.configuration_at(1)[1].features >= SetStateLimit.level
+
+    def _voters_agree(self, limit_bytes: int) -> bool:
+        raft = self._replica.raft
+        others = raft.log.configuration.voters - {raft.node_id}
+        return all(self._trouble_of(voter, LIMIT_DIFFERS) == str(limit_bytes) for voter in others)
+
+    def _trouble_of(self, node_id: str, kind: str) -> str:
+        readiness = self._roster.readiness_of(node_id)
+        return readiness.troubles.get(kind, "") if readiness else ""
+
+    # What a node says.
+
+    def troubles(self) -> Iterator[tuple[str, str]]:
+        """Kind and detail, for the other members."""
+        if lack := self._lack_of_memory():
+            yield MEMORY_LOW, lack
+        if self._in_force and self._configured not in (None, self._in_force):
+            yield LIMIT_DIFFERS, str(self._configured)
+
+    def _lack_of_memory(self) -> str:
+        memory_bytes, limit_bytes = self._memory_bytes, self._in_force
+        if not memory_bytes or not limit_bytes or memory_bytes >= needed_bytes(limit_bytes):
+            return ""
+        return (
+            f"it has {format_size(memory_bytes)} of memory, and the state_limit of "
+            f"{format_size(limit_bytes)} needs {format_size(needed_bytes(limit_bytes))}"
+        )
+
+    def _usage(self) -> Usage | None:
+        """None while the state is being rebuilt."""
+        applier = self._replica.applier
+        return None if applier.failure else applier.machine.budget.usage()
+
+    def status(self) -> dict[str, Any] | None:
+        """The object `state_size` of a status."""
+        usage = self._usage()
+        return None if usage is None else asdict(usage) | {"memory_bytes": self._memory_bytes}
+
+    def fullness(self) -> str:
+        """A clause for people if the state is nearly full; else empty."""
+        usage = self._usage()
+        if usage is None or usage.ratio < WARNING_RATIO:
+            return ""
+        if usage.limit_bytes and usage.used_bytes >= WARNING_RATIO * usage.limit_bytes:
+            bound = f"its state_limit of {format_size(usage.limit_bytes)}"
+            remedy = "run nefia queue remove, shorten task_retention or raise state_limit"
+        else:
+            bound, remedy = "a fixed bound", "remove tasks or sessions, or use fewer request ids"
+        return (
+            f"the state is at {usage.ratio:.0%} of {bound} ({usage.parts}), and new work is "
+            f"refused at 100%: {remedy}"
+        )
+
+    def warnings(self) -> Iterator[str]:
+        """Clauses for the status; some may be empty."""
+        yield self.fullness()
+        raft = self._replica.raft
+        for node_id in sorted(raft.log.configuration.ids):
+            is_own = node_id == raft.node_id
+            if lack := self._lack_of_memory() if is_own else self._trouble_of(node_id, MEMORY_LOW):
+                yield f"{node_id} is too small: {lack}. Give it more memory or lower state_limit"
+        yield self._drift()
+        yield self._lack_of_limit()
+
+    def _drift(self) -> str:
+        configured, in_force = self._configured, self._in_force
+        if configured is None or configured == in_force or self._replica.raft.leader_id is None:
+            return ""
+        own = f"state_limit is {format_size(configured)} in this node's nefia.yaml"
+        if 0 < self._replica.feature_level < SetStateLimit.level:
+            return f"{own}, and takes effect once all members are upgraded"
+        if in_force is None and self._is_new_cluster:
+            return ""  # its first leader is about to set one
+        return (
+            f"{own}, but {format_size(in_force) if in_force else 'none'} is in force: write the "
+            "same value on all nodes and reload them"
+        )
+
+    def _lack_of_limit(self) -> str:
+        """An upgraded cluster has only the fixed bounds, which a small machine never reaches."""
+        usage, memory_bytes = self._usage(), self._memory_bytes
+        if usage is None or usage.limit_bytes or not memory_bytes:
+            return ""
+        if needed_bytes(round(usage.used_bytes / WARNING_RATIO)) <= max(
+            memory_bytes, needed_bytes(MIN_DERIVED_BYTES)
+        ):
+            return ""
+        return (
+            f"the state counts {format_size(usage.used_bytes)} and has no limit, and this node has "
+            f"{format_size(memory_bytes)} of memory: set state_limit in nefia.yaml"
+        )

@@ -1,0 +1,1 @@
+"""Moves the leadership to a node that can run the services."""

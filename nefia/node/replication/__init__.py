@@ -1,0 +1,1 @@
+"""Drives the Raft core: proposes changes, applies them and repairs the log."""

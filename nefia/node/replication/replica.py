@@ -1,0 +1,535 @@
+"""The driver of the pure core: inputs in, effects out, one pass for all that has gathered.
+
+Messages, a finished write and proposals are given to the core by the task that brings them, with
+whatever else has gathered; the loop of `run` makes the passes that timers need.
+Nothing here decides anything about the protocol.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from functools import partial
+from typing import TypeVar, assert_never
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import (
+    DataDamaged,
+    DiskFailed,
+    NefiaError,
+    NewerFormat,
+    NoLeader,
+    NoQuorum,
+    NotInitialized,
+    NotLeader,
+    Overloaded,
+)
+from nefia.node.monitors.lease_monitor import LeaseMonitor
+from nefia.node.replication.proposals import Applier, Promise, Proposals, Settle
+from nefia.node.snapshot.installer import Installer
+from nefia.raft.configuration import Configuration
+from nefia.raft.core import Raft
+from nefia.raft.effects import (
+    ConfigurationChanged,
+    Effects,
+    Fetch,
+    HandedOver,
+    LeaderChanged,
+    LogDamaged,
+    LogWhole,
+    Notice,
+    Removed,
+    RoleChanged,
+    SendSnapshot,
+    TransferEnded,
+)
+from nefia.raft.entries import NOTHING
+from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
+from nefia.raft.validation import ProtocolViolation
+from nefia.state.cluster.clock import ClusterClock
+from nefia.state.commands import Command, PushTasks, validate
+from nefia.state.machine import Machine
+from nefia.state.records import Outcome
+from nefia.storage.interface import LogStore
+
+MAX_PENDING_READS = 16_384
+FETCH_BYTES = 1024 * 1024
+FAREWELL_SECONDS = 0.2
+"""What a node with a failed disk leaves its last message, which hands leadership over."""
+
+_log = structlog.get_logger("nefia.node")
+
+Lead = Callable[[int], Awaitable[None]]
+SendTo = Callable[[SendSnapshot], Awaitable[None]]
+T = TypeVar("T")
+
+
+class Replica:
+    """Runs one `Raft`. Everything but `run` is called from tasks of the same event loop.
+
+    `lead(term)` runs while this node may act as the leader, in a cancel scope whose deadline is the
+    end of the lease, moved forward with each renewal.
+    """
+
+    def __init__(
+        self,
+        *,
+        raft: Raft,
+        store: LogStore,
+        clock: NodeClock,
+        cluster_clock: ClusterClock,
+        applier: Applier,
+        installer: Installer,
+        apply_timeout: float,
+        send: Callable[[Message], object],
+        lead: Lead,
+        on_configuration: Callable[[Configuration], None],
+    ) -> None:
+        self.raft = raft
+        raft.why_unknown = applier.decoder.why_unknown
+        self.applier = applier
+        self.cluster_clock = cluster_clock
+        self.apply_timeout = apply_timeout
+        self.lead = lead
+        self.send_snapshot: SendTo
+        """Brings a follower a snapshot, and tells the core how that ended. Set before `run`."""
+        self.changed = trio.Event()
+        """Set, and replaced, when role, leader, configuration or commit index change."""
+        self.renewed: Callable[[float], None] = lambda lease_end: None
+        """Called with each later end of the lease."""
+        self.observers: list[Callable[[], None]] = []
+        """Called then, and when a snapshot has taken the place of the state."""
+        self.notice_observers: list[Callable[[Notice], None]] = []
+        self.close_calls = LeaseMonitor(raft.options.leader_lease)
+        self._store = store
+        self._installer = installer
+        self._clock = clock
+        self._send = send
+        self._on_configuration = on_configuration
+        self._nursery: trio.Nursery | None = None
+        self._wake = trio.Event()
+        self._timer = trio.CancelScope()
+        self._due = math.inf
+        """When the timer wakes the loop, at the latest."""
+        self._broken: Exception | None = None
+        self._messages: list[Message] = []
+        self._violation: ProtocolViolation | None = None
+        self._inputs: list[Callable[[float], None]] = []
+        self._proposals = Proposals()
+        self._reads: dict[int, Promise[Machine]] = {}
+        self._next_token = 0
+        self._leadership: trio.CancelScope | None = None
+        self._lease_end = -math.inf
+        self._configuration: Configuration | None = None
+        self._failure: NefiaError | None = None
+
+    # Inputs of the core.
+
+    def post(self, action: Callable[[float], None]) -> None:
+        """Call `action(now)`, an input of the core, in the next pass."""
+        self._inputs.append(action)
+        self._wake.set()
+
+    def receive(self, messages: Sequence[Message]) -> None:
+        """Messages of one peer for the core, in their order.
+
+        Raises ProtocolViolation if one was refused; the others were heard.
+        """
+        self._violation = None
+        self._messages.extend(messages)
+        self._turn()
+        if self._violation is not None:
+            raise self._violation
+
+    def resign(self, reason: str) -> None:
+        """Have another node lead, if this one does."""
+        self.post(lambda now: self.raft.resign(now, reason))
+
+    async def ask(self, action: Callable[[float], T]) -> T:
+        """What `action(now)`, an input of the core, returns or raises in the next pass."""
+        promise: Promise[T] = Promise()
+
+        def perform(now: float) -> None:
+            try:
+                promise.settle(action(now))
+            except NefiaError as error:
+                promise.settle(error)
+
+        self.post(perform)
+        return await promise.wait()
+
+    async def pulse(self) -> None:
+        """Return once the loop has gone round: a sign that it still does."""
+        await self.ask(lambda now: None)
+
+    # The shared state.
+
+    def propose(
+        self, command: Command, request_id: str, settle: Settle, client: Hashable = None
+    ) -> None:
+        """Have `command` committed and applied; `settle` is told its outcome, or why there is none.
+
+        That is NotLeader, NoLeader or NoQuorum if nothing was changed, and OutcomeUnknown if the
+        change was proposed and not confirmed within the apply timeout. Raises NotInitialized,
+        NotLeader, NoLeader, NewerFormat and Overloaded at once, and as `validate` does: all
+        commands come by here. To be followed by `proceed`.
+
+        Those of one `client` keep their order; None is nefia itself.
+        """
+        validate(command, request_id)
+        self.require_leader()
+        if command.level > 1 and command.level > self.feature_level:
+            raise NewerFormat(
+                f"a member runs a version of nefia that does not know {command.action}",
+                hint="upgrade all members first; nefia cluster members -o json has their levels",
+            )
+        if self.applier.machine.budget.was_full:
+            self._require_room(command, request_id)
+        deadline = self._clock.now() + self.apply_timeout
+        self._proposals.add(command, request_id, settle, deadline, client)
+
+    def _require_room(self, command: Command, request_id: str) -> None:
+        """Refuse a push before the log does, if the state has no room for it. Raises Overloaded.
+
+        A producer that goes on pushing into a full state then causes no writes and no snapshots.
+        """
+        machine = self.applier.machine
+        if type(command) is not PushTasks or self.applier.failure is not None:
+            return
+        if refusal := machine.budget.foreseen_refusal(command, request_id, machine.time_ms):
+            raise refusal.to_error()
+
+    @property
+    def feature_level(self) -> int:
+        """That is in force for good: what it allows may be proposed (`state.codec.FEATURES`)."""
+        return self.raft.log.configuration_at(self.raft.commit_index)[1].features
+
+    def proceed(self) -> None:
+        """Whoever has proposed has no more that could go into the same entry."""
+        if self._proposals and not self.raft.write_is_out:  # else its end brings the next turn
+            self._turn()
+
+    async def change(
+        self, command: Command, request_id: str = "", client: Hashable = None
+    ) -> Outcome:
+        """The outcome of `propose`, whose errors are raised."""
+        promise: Promise[Outcome] = Promise()
+        self.propose(command, request_id, promise.settle, client)
+        self.proceed()
+        return await promise.wait()
+
+    async def read(self) -> Machine:
+        """The machine, for a linearizable read (6.4) before the next checkpoint.
+
+        Raises NotInitialized, NotLeader, NoLeader, NoQuorum and Overloaded.
+        """
+        self.require_leader()
+        if len(self._reads) >= MAX_PENDING_READS:
+            raise Overloaded(f"{MAX_PENDING_READS} reads wait already", hint="try again later")
+        self._next_token += 1
+        promise: Promise[Machine] = Promise()
+        self._reads[self._next_token] = promise
+        self.post(partial(self._ask_read, self._next_token))
+        with self._clock.deadline_scope(self._clock.now() + self.apply_timeout):
+            return await promise.wait()
+        raise NoQuorum("no majority has confirmed within the apply timeout that this node leads")
+
+    def _ask_read(self, token: int, now: float) -> None:
+        try:
+            self.raft.read(now, token)
+        except NotLeader:
+            self._reads.pop(token).settle(self.not_leader())
+
+    def cluster_ms(self, now: float) -> int:
+        """Cluster time; a leader's continues what its predecessors have stamped (SPEC 8)."""
+        stamped_ms = self.applier.machine.time_ms
+        if self.raft.leader is not None and stamped_ms > self.cluster_clock.read(now):
+            self.cluster_clock.lead(now, stamped_ms)
+        return self.cluster_clock.read(now)
+
+    # Who leads.
+
+    def require_leader(self) -> None:
+        """Raises NotInitialized, NotLeader and NoLeader."""
+        if self.raft.leader is None:
+            self.require_member()
+            raise self.not_leader()
+
+    def require_member(self) -> None:
+        """Raises NotInitialized while this node waits to be added to a cluster, or to found one."""
+        if not self.raft.is_initialized:
+            raise NotInitialized(
+                "this node belongs to no cluster yet",
+                hint="see nefia cluster why: it says how this node comes to one",
+            )
+
+    def not_leader(self) -> NotLeader | NoLeader:
+        """The error for what only the leader may do, naming the leader if one is known."""
+        leader_id = self.raft.leader_id
+        if leader_id is None or leader_id == self.raft.node_id:
+            return NoLeader(
+                "no leader is known at the moment",
+                hint="an election takes about a second: try again. If none comes, nefia cluster "
+                "why says what is missing",
+            )
+        member = self.raft.log.configuration.get(leader_id)
+        address = member.address if member else None
+        return NotLeader(
+            f"this node is not the leader; the leader is {leader_id} at {address}",
+            leader_id=leader_id,
+            leader_addr=address,
+        )
+
+    # The loop.
+
+    async def run(self) -> None:
+        """Drive the core for ever. Raises DiskFailed or DataDamaged: the node must start anew."""
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._store.run)
+            self._nursery = nursery
+            try:
+                await self._run()
+            finally:
+                self._nursery = None  # a write that ends now is nobody's any more
+
+    async def _run(self) -> None:
+        self._follow_configuration()
+        while self._broken is None:
+            self._due = self._next_deadline()
+            with self._clock.deadline_scope(self._due) as self._timer:
+                await self._wake.wait()
+            self._wake = trio.Event()
+            self._turn()
+        raise self._broken
+
+    def _next_deadline(self) -> float:
+        return min(self.raft.deadline, self._proposals.deadline)
+
+    def _turn(self) -> None:
+        """One pass, done by whoever brings news: to wake the loop for it would cost a tick of trio.
+
+        What fails in it is nobody's fault but ours, or the disk's, and ends `run`.
+        """
+        if self._broken is not None or self._nursery is None:
+            return
+        try:
+            self._pass(self._clock.now(), self._nursery)
+        except Exception as error:
+            self.end(error)
+            return
+        due = self._next_deadline()
+        if due < self._due:
+            self._due = due
+            self._clock.move_deadline(self._timer, due)
+
+    def end(self, error: Exception) -> None:
+        """Have `run` raise `error`."""
+        self._broken = error
+        self._timer.cancel()
+
+    def _pass(self, now: float, nursery: trio.Nursery) -> None:
+        messages, self._messages = self._messages, []
+        inputs, self._inputs = self._inputs, []
+        self.raft.cluster_ms = self.cluster_ms(now)
+        for message in messages:
+            try:
+                self._hear(now, message)
+            except ProtocolViolation as violation:
+                self._violation = violation
+        for action in inputs:
+            action(now)
+        self.raft.tick(now)
+        if self._proposals:
+            self._propose(now)
+        self._proposals.expire(now)
+        self._perform(self.raft.take(), nursery)
+        self._update_leadership(now, nursery)
+        if self._proposals and self._may_propose():
+            self._wake.set()  # what was applied has made room
+
+    def _hear(self, now: float, message: Message) -> None:
+        match message:
+            case InstallSnapshot() if not self._installer.may_install(message.snapshot):
+                return
+        self.raft.step(now, message)
+        if isinstance(message, AppendEntries) and message.term == self.raft.term:
+            self.cluster_clock.heard(now, message.term, message.cluster_ms)
+
+    def _propose(self, now: float) -> None:
+        """What has gathered goes into one entry; while that is written, more gathers.
+
+        A flood is thus taken in doses that leave time for heartbeats. While leadership is handed
+        over, all are held until that is decided.
+        """
+        if self.raft.leader is None:
+            self._proposals.fail_waiting(self.not_leader())
+        elif self._may_propose():
+            payload, batch = self._proposals.next_batch(self.cluster_ms(now))
+            index = self.raft.propose(now, [payload])
+            self.applier.expect(index, self.raft.term, batch)
+            self._proposals.window.proposed(index)
+
+    def _may_propose(self) -> bool:
+        raft = self.raft
+        if raft.leader is None or raft.leader.transferring or raft.write_is_out:
+            return False
+        window, machine = self._proposals.window, self.applier.machine
+        return window.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
+
+    def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
+        for message in effects.send:
+            self._send(message)
+        if effects.write is not None:
+            ended = partial(self._written, effects.write.sequence)
+            self._store.begin_write(effects.write, ended)
+        for fetch in effects.fetch:
+            nursery.start_soon(self._fetch, fetch)
+        if effects.restore is not None:
+            self.applier.restore(self._installer.install(effects.restore))
+            if effects.restore == NOTHING:
+                nursery.start_soon(self._give_up_snapshots)
+        for order in effects.snapshots:
+            nursery.start_soon(self.send_snapshot, order)
+        if effects.committed:
+            self.applier.apply(effects.committed)
+        for ready in effects.reads:
+            self.applier.answer_at(ready.index, self._reads.pop(ready.token))
+        for notice in effects.notices:
+            self._report(notice)
+        if effects.notices or effects.committed or effects.restore is not None:
+            self._tell_of_change()
+        self._follow_configuration()
+        if self._failure is not None:
+            nursery.start_soon(self._leave, self._failure)
+            self._failure = None
+
+    def _tell_of_change(self) -> None:
+        self.changed.set()
+        self.changed = trio.Event()
+        for observe in self.observers:
+            observe()
+
+    def _follow_configuration(self) -> None:
+        configuration = self.raft.log.configuration
+        if configuration is not self._configuration:
+            self._configuration = configuration
+            self._on_configuration(configuration)
+
+    def _update_leadership(self, now: float, nursery: trio.Nursery) -> None:
+        """Losing the lease cancels the leadership scope, and nothing else."""
+        lease_end = self.raft.lease_end
+        if self.raft.leader is None:
+            self._fail_reads()
+        if lease_end != self._lease_end:
+            self.close_calls.lease_replaced(now, self._lease_end)
+        elif self._leadership is not None:
+            return
+        self._lease_end = lease_end
+        if lease_end > now:
+            self.renewed(lease_end)
+        if self._leadership is not None:
+            self._clock.move_deadline(self._leadership, lease_end)
+        elif lease_end > now:
+            self._leadership = self._clock.deadline_scope(lease_end)
+            nursery.start_soon(self._run_leadership, self._leadership, self.raft.term)
+
+    async def _run_leadership(self, scope: trio.CancelScope, term: int) -> None:
+        with scope:
+            await self.lead(term)
+        self._leadership = None
+        self._wake.set()
+
+    def _fail_reads(self) -> None:
+        if self._reads:
+            error = self.not_leader()
+            for promise in self._reads.values():
+                promise.settle(error)
+            self._reads.clear()
+
+    # Effects that wait for the disk.
+
+    def _written(self, sequence: int, error: Exception | None) -> None:
+        """A write has ended. What was proposed while it was out is the next, at once."""
+        if error is None:
+            self._inputs.append(partial(self._persisted, sequence))
+            self._turn()
+        elif isinstance(error, DiskFailed | DataDamaged):
+            self.fail(error)
+        else:
+            self.end(error)
+
+    def fail(self, error: DiskFailed | DataDamaged) -> None:
+        """The disk has refused a write, of the core's or another, or gives back something else than
+        was written: this node hands over, if it leads, and must start anew."""
+        self.post(partial(self._disk_failed, error))
+
+    def _persisted(self, sequence: int, now: float) -> None:
+        self.raft.persisted(now, sequence)
+
+    def _disk_failed(self, error: DiskFailed | DataDamaged, now: float) -> None:
+        _log.error(error.code, error=error.message)
+        self.raft.write_failed(now)
+        self._failure = error
+        self.applier.give_up(error.message)
+        self._proposals.fail_waiting(error)
+
+    async def _leave(self, failure: NefiaError) -> None:
+        await sleep(self._clock, FAREWELL_SECONDS)
+        raise failure
+
+    async def _give_up_snapshots(self) -> None:
+        try:
+            await self._installer.give_up_snapshots()
+        except (DiskFailed, DataDamaged) as error:
+            self.fail(error)
+
+    async def _fetch(self, fetch: Fetch) -> None:
+        try:
+            entries = await self._store.read(fetch.first, fetch.last, FETCH_BYTES)
+        except KeyError:
+            entries = ()
+        except (DiskFailed, DataDamaged) as error:
+            self.fail(error)
+            return
+        self.post(lambda now: self.raft.fetched(now, fetch.node_id, entries))
+
+    # What people see.
+
+    def _report(self, notice: Notice) -> None:
+        for heed in self.notice_observers:
+            heed(notice)
+        match notice:
+            case RoleChanged():
+                _log.info(
+                    "role_changed",
+                    old=notice.old.value,
+                    new=notice.new.value,
+                    term=notice.term,
+                    leader=notice.leader,
+                    reason=notice.reason,
+                )
+            case LeaderChanged():
+                _log.info("leader_changed", leader=notice.leader, term=notice.term)
+            case ConfigurationChanged():
+                _log.info(
+                    "members_changed",
+                    index=notice.index,
+                    committed=notice.committed,
+                    voters=sorted(notice.configuration.voters),
+                    learners=sorted(notice.configuration.ids - notice.configuration.voters),
+                )
+            case TransferEnded():
+                _log.warning("transfer_failed", target=notice.target, reason=notice.reason)
+            case HandedOver():
+                _log.info("handed_over", target=notice.target)
+            case Removed():
+                _log.warning("removed_from_cluster", index=notice.index)
+            case LogDamaged():
+                _log.warning("member_heals", node=notice.node_id)
+            case LogWhole():
+                _log.info("log_healed", node=notice.node_id)
+            case _:
+                assert_never(notice)

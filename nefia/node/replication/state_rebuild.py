@@ -1,0 +1,91 @@
+"""The state as it was before a committed command that cannot be applied (SPEC 5).
+
+Such a command is a mistake of ours that no check has kept out. It raises on every node, since all
+of them apply the same, and would again at each start. Half of it may be done by then, so the state
+is made anew of the newest snapshot and the log up to it, beside the half changed one; the command
+comes to nothing (`Machine.apply`), and what was committed meanwhile follows. The leader leads on.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+import structlog
+import trio
+
+from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.node.replication.replica import FETCH_BYTES, Replica
+from nefia.node.snapshot.snapshotter import Snapshotter
+from nefia.raft.entries import Entry
+from nefia.state.application import hosted
+from nefia.state.machine import CommandFailed, Machine
+from nefia.storage.interface import LogStore
+from nefia.storage.startup import newest_sound_snapshot
+
+MAX_REPLAYED_ENTRIES = 64
+"""Read at once. Heartbeats have their turn after each."""
+
+_log = structlog.get_logger("nefia.node")
+
+
+class StateRebuilder:
+    def __init__(self, replica: Replica, store: LogStore, snapshotter: Snapshotter) -> None:
+        self._replica = replica
+        self._applier = replica.applier
+        self._store = store
+        self._snapshotter = snapshotter
+        self._host = replica.applier.machine.host
+
+    async def run(self) -> None:
+        applier = self._applier
+        while True:
+            await applier.failed.wait()
+            applier.failed = trio.Event()
+            try:
+                while applier.failure is not None:
+                    await self._mend(applier.failure)
+            except (DataDamaged, DiskFailed) as error:
+                self._replica.fail(error)
+                return
+            _log.info("state_mended", index=applier.machine.applied_index)
+            with suppress(NefiaError):  # so that no later start has to do this again
+                await self._snapshotter.take()
+
+    async def _mend(self, failure: CommandFailed) -> None:
+        """Unless another fails on the way, or a snapshot of the leader's comes first."""
+        applier = self._applier
+        machine = await self._before(failure.index)
+        while applier.failure is failure:
+            entries = await self._next(machine.applied_index + 1)
+            try:
+                for entry in entries:
+                    applier.apply_to(machine, entry)
+                    await trio.lowlevel.checkpoint()
+                    if applier.failure is not failure:
+                        return
+            except CommandFailed as another:
+                applier.fail(another)
+                return
+            if machine.applied_index >= applier.committed_index:
+                applier.go_on_with(machine)
+
+    async def _before(self, index: int) -> Machine:
+        """The newest state from before entry `index` that is on disk."""
+        base_index = self._replica.raft.log.base_index
+        build = partial(Machine.from_records, host=self._host)
+        _, machine = await newest_sound_snapshot(self._store, base_index, build, before=index)
+        return machine or Machine(application=hosted(self._host))
+
+    async def _next(self, first: int) -> tuple[Entry, ...]:
+        """Committed entries from `first` on, if there are any."""
+        log, last = self._replica.raft.log, self._applier.committed_index
+        if first > last:
+            return ()
+        last = min(last, first + MAX_REPLAYED_ENTRIES - 1)
+        if first >= log.first_in_memory:
+            return log.in_memory(first, last, FETCH_BYTES, MAX_REPLAYED_ENTRIES)
+        try:
+            return await self._store.read(first, last, FETCH_BYTES)
+        except KeyError:
+            raise DataDamaged(f"entry {first} is in no snapshot and not in the log") from None

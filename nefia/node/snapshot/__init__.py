@@ -1,0 +1,1 @@
+"""Takes, sends, installs and repairs snapshots."""

@@ -1,0 +1,202 @@
+"""Snapshots that come from the leader: staged, verified, made ready, and only then installed (5.3).
+
+The state of a snapshot is built beside the present one, in a thread, while the node goes on. The
+core is told that a snapshot has arrived (`InstallSnapshot`) only when its state is ready, so that
+it can be put in place of the old one between two entries. A snapshot that this node has asked a
+member for (`snapshot_repair`) takes the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+import structlog
+from attrs import frozen
+
+from nefia.base.errors import (
+    DataDamaged,
+    MachineFailed,
+    NotLeader,
+    OtherCluster,
+    OtherMachine,
+    OutOfResources,
+    Undecodable,
+)
+from nefia.net.interfaces import SnapshotSink
+from nefia.raft.core import Raft
+from nefia.raft.entries import NOTHING, SnapshotMeta
+from nefia.raft.validation import are_epochs_apart, why_no_place, why_unknown
+from nefia.state.application import Host, hosted
+from nefia.state.codec import Malformed
+from nefia.state.machine import Machine
+from nefia.storage.interface import LogStore
+from nefia.storage.snapshot.format import INFOS, SnapshotInfo
+from nefia.storage.snapshot.interface import SnapshotStore
+
+_log = structlog.get_logger("nefia.node")
+
+
+@frozen
+class _Ready:
+    place: SnapshotMeta
+    machine: Machine
+
+
+class Installer:
+    """One snapshot at a time is ready; the next takes its place.
+
+    `host` makes a program's own machine.
+    """
+
+    def __init__(self, raft: Raft, store: LogStore, retain: int, host: Host | None) -> None:
+        self.source: str | None = None
+        """The member that this node has asked for a snapshot. It may send one like the leader."""
+        self.arrived: Callable[[SnapshotMeta], None] = lambda place: None
+        """Called when a snapshot is ready that this node needs for a repair."""
+        self.received: Callable[[], None] = lambda: None
+        """Called with each step of a transfer."""
+        self._building = 0
+        self._raft = raft
+        self._store = store
+        self._retain = retain
+        self._host = host
+        self._build = partial(Machine.from_records, host=host)
+        self._ready: _Ready | None = None
+
+    # For the mesh.
+
+    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
+        """Where the data of the offered snapshot go.
+
+        Raises NotLeader, OtherCluster, DataDamaged for an offer that makes no sense, DiskFailed,
+        and Malformed for members of a feature level that this node does not know.
+        """
+        try:
+            info = INFOS.decode(offer)
+        except Malformed as error:
+            raise DataDamaged(f"the offer of a snapshot does not decode: {error}") from error
+        if peer not in (self._raft.leader_id, self.source):
+            raise NotLeader(f"{peer} is not the leader that this node follows")
+        if info.described.cluster_id != self._store.identity.cluster_id:
+            raise OtherCluster(f"the snapshot is of the cluster {info.described.cluster_id}")
+        term = self._raft.term
+        if peer == self.source and not are_epochs_apart(term, info.place.term):
+            term = max(term, info.place.term)  # Without a leader, this node may have missed terms.
+        if why := why_no_place(info.place, term):
+            raise DataDamaged(f"no leader has a snapshot {why}")
+        if why := why_unknown(info.place, self._raft):
+            raise Malformed(f"{peer} offers a snapshot with {why}")
+        if self._is_needless(info.place):
+            return _Arrival(self, self._store.snapshots, info, info.data_bytes)
+        with self.storing():
+            staged_bytes = await self._store.snapshots.stage(info)
+        _log.info("snapshot_arrives", snapshot=info.id, bytes=info.data_bytes, staged=staged_bytes)
+        return _Arrival(self, self._store.snapshots, info, staged_bytes)
+
+    async def make_ready(self, info: SnapshotInfo) -> None:
+        """Raises DataDamaged, and nothing of it is kept, if it is not what the sender has.
+
+        Raises DiskFailed, Undecodable, OtherMachine and MachineFailed too.
+        """
+        if not self._is_needless(info.place):
+            self._building += 1
+            try:
+                await self._build_state(info)
+            finally:
+                self._building -= 1
+        if self.source is not None or self._raft.healing.lacks_snapshot:
+            self.arrived(info.place)
+
+    def _is_needless(self, place: SnapshotMeta) -> bool:
+        if self._raft.healing.lacks_snapshot:
+            return self.is_ready(place) or place.index < self._raft.log.base_index
+        return self.may_install(place)
+
+    async def _build_state(self, info: SnapshotInfo) -> None:
+        self._ready = None  # one state beside the present one is enough
+        snapshots = self._store.snapshots
+        with self.storing():
+            await snapshots.adopt(info)
+        try:
+            machine = await snapshots.restore(info, self._build)
+        except DataDamaged:
+            await snapshots.set_aside(info)
+            raise
+        except OutOfResources:
+            await snapshots.prune(self._retain + 1)  # The leader keeps offering newer ones.
+            raise
+        except (Undecodable, OtherMachine, MachineFailed) as error:
+            _log.error("snapshot_not_installed", snapshot=info.id, error=error.message)
+            if isinstance(error, Undecodable):  # The next start must not depend on it.
+                await snapshots.discard(info)
+            raise
+        self._ready = _Ready(info.place, machine)
+        await snapshots.prune(self._retain)
+
+    @contextmanager
+    def storing(self) -> Iterator[None]:
+        """The core knows since when the disk has been at it, as it does of its own writes.
+
+        Else a follower whose disk hangs would go on keeping a leader in power that needs it.
+        """
+        self._raft.storing_since = self._raft.now
+        try:
+            yield
+        finally:
+            self._raft.storing_since = None
+            self.received()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a part of a snapshot is being stored, or a whole one loaded."""
+        return self._building > 0 or self._raft.storing_since is not None
+
+    # For the replica.
+
+    def is_ready(self, place: SnapshotMeta) -> bool:
+        return self._ready is not None and self._ready.place == place
+
+    def may_install(self, place: SnapshotMeta) -> bool:
+        """Whether the core may hear of it: its state is ready, or the log has it all anyway."""
+        if self.is_ready(place):
+            return True
+        log = self._raft.log
+        return place.index <= self._raft.commit_index or log.term_at(place.index) == place.term
+
+    def install(self, place: SnapshotMeta) -> Machine:
+        """The state to go on with, now that the core has begun its log anew behind `place`."""
+        ready, self._ready = self._ready, None
+        if place == NOTHING:
+            _log.error("state_given_up", reason="no leader had what this node took for committed")
+            return Machine(application=hosted(self._host))
+        assert ready is not None, "the core has heard of a snapshot that is not ready"
+        assert ready.place == place
+        _log.info("snapshot_installed", index=place.index, term=place.term)
+        return ready.machine
+
+    async def give_up_snapshots(self) -> None:
+        """Those of a state that was given up; they are kept aside. Raises DiskFailed."""
+        for info in self._store.snapshots.found:
+            await self._store.snapshots.discard(info)
+
+
+class _Arrival:
+    """An `SnapshotSink`."""
+
+    def __init__(
+        self, installer: Installer, snapshots: SnapshotStore, info: SnapshotInfo, staged_bytes: int
+    ) -> None:
+        self.staged_bytes = staged_bytes
+        self.total_bytes = info.data_bytes
+        self._installer = installer
+        self._snapshots = snapshots
+        self._info = info
+
+    async def add(self, data: bytes) -> None:
+        with self._installer.storing():
+            self.staged_bytes = await self._snapshots.add_staged(data)
+
+    async def finish(self) -> None:
+        await self._installer.make_ready(self._info)

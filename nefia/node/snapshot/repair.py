@@ -1,0 +1,250 @@
+"""Fetching a snapshot from any member, with or without a leader, to repair this node.
+
+A node needs one when it has no sound snapshot of what came before its log, or when it has lost
+entries that the other members have compacted. A snapshot holds only committed entries, so any
+member's will do if it reaches far enough.
+
+The node asks the members in turn (`SnapshotWanted`). One that can help says so and sends the
+snapshot as a leader would (`net.transfer`), and `installer` stages and verifies it. The node's own
+log and its corrupt files are untouched until that snapshot is durable. The answers also say what
+each member has, for `nefia cluster why`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import structlog
+import trio
+from attrs import asdict, frozen
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import DataDamaged, NefiaError
+from nefia.net.mesh import Mesh
+from nefia.node.replication.replica import Replica
+from nefia.node.snapshot.installer import Installer
+from nefia.node.snapshot.snapshotter import SnapshotSender
+from nefia.raft.entries import SnapshotMeta
+from nefia.state.codec import Codec, Malformed
+from nefia.storage.interface import LogStore
+
+FEATURE_LEVEL = 3
+"""Members of a lower level do not know the question, and are not asked."""
+POLL_SECONDS = 0.5
+ASK_SECONDS = 5.0
+STALLED_SECONDS = 3.0
+"""A transfer that has brought nothing for this long may be replaced by another."""
+RECHECK_SECONDS = 30.0
+"""The interval at which this node reads its own suspect files again, while there is no leader."""
+WAITING_SECONDS = 20.0
+"""For this long after its last question, a member counts as waiting for a repair."""
+MAX_PROBLEM_CHARACTERS = 200
+MAX_MESSAGE_BYTES = 1024
+
+_log = structlog.get_logger("nefia.node")
+
+
+@frozen
+class SnapshotWanted:
+    """Send a snapshot that reaches `index`. `term` is that entry's if it is committed, else 0."""
+
+    index: int
+    term: int
+
+
+@frozen
+class Holdings:
+    """A member's answer. It can rebuild the state up to `state_index`, and has the entries from
+    `first_index` to `last_index`. `problem` says why its last attempt to send failed."""
+
+    state_index: int
+    first_index: int
+    last_index: int
+    sending: bool
+    problem: str
+
+
+_QUESTIONS: Codec[SnapshotWanted] = Codec({4: SnapshotWanted}, MAX_MESSAGE_BYTES)
+_ANSWERS: Codec[Holdings] = Codec({4: Holdings}, MAX_MESSAGE_BYTES)
+
+
+def _fields(answer: Holdings | str) -> dict[str, Any]:
+    return asdict(answer) if isinstance(answer, Holdings) else {"problem": answer}
+
+
+class SnapshotRepair:
+    """Asks for a snapshot while this node needs one, and answers other members.
+
+    `unfilled_index()` is the first lost entry that no member could supply as an entry, or 0.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        store: LogStore,
+        clock: NodeClock,
+        mesh: Mesh,
+        installer: Installer,
+        sender: SnapshotSender,
+        unfilled_index: Callable[[], int],
+    ) -> None:
+        self._replica = replica
+        self._raft = replica.raft
+        self._store = store
+        self._clock = clock
+        self._mesh = mesh
+        self._installer = installer
+        self._sender = sender
+        self._unfilled_index = unfilled_index
+        self._nursery: trio.Nursery | None = None
+        self._answers: dict[str, Holdings | str] = {}
+        """Each member's last answer, or why it gave none."""
+        self._asked_at: dict[str, float] = {}
+        """When each member last asked this node."""
+        self._sending: set[str] = set()
+        self._problems: dict[str, str] = {}
+        """Why the last transfer to a member failed, until that member has been told."""
+        self._received_at = -math.inf
+        installer.received = self._received
+        installer.arrived = lambda place: replica.post(partial(self._install, place))
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            recheck_at = self._clock.now() + RECHECK_SECONDS
+            while self._raft.healing.lacks_snapshot or self._raft.hard_state.healing is not None:
+                await sleep(self._clock, POLL_SECONDS)
+                is_idle = self._clock.now() - self._received_at > STALLED_SECONDS
+                if is_idle and not self._installer.is_busy:  # A second transfer ends the first.
+                    await self._ask_members()
+                if self._clock.now() >= recheck_at and not self._raft.election.hears_leader:
+                    await self._recheck()
+                    recheck_at = self._clock.now() + RECHECK_SECONDS
+            self._installer.source = None
+            await trio.sleep_forever()
+
+    # Asking.
+
+    @property
+    def _wanted(self) -> SnapshotWanted | None:
+        raft = self._raft
+        if raft.healing.lacks_snapshot:
+            return SnapshotWanted(raft.log.base_index, raft.log.base_term)
+        is_unfilled = self._unfilled_index() == raft.log.last_index + 1
+        if raft.hard_state.healing is not None and is_unfilled and not raft.election.hears_leader:
+            return SnapshotWanted(raft.log.last_index + 1, 0)
+        return None
+
+    async def _ask_members(self) -> None:
+        """Ask until one sends. The one that is already preparing a snapshot is asked first."""
+        installer = self._installer
+        first = (installer.source, self._raft.leader_id)
+        for peer in sorted(self._mesh.status(), key=lambda peer: [peer != it for it in first]):
+            wanted = self._wanted
+            if wanted is None:
+                break
+            installer.source = peer
+            answer = await self._ask(peer, wanted)
+            if answer != self._answers.get(peer):
+                _log.info("snapshot_wanted", index=wanted.index, peer=peer, **_fields(answer))
+            self._answers[peer] = answer
+            if isinstance(answer, Holdings) and answer.sending:
+                return
+        installer.source = None
+
+    async def _ask(self, peer: str, wanted: SnapshotWanted) -> Holdings | str:
+        welcome = self._mesh.met(peer)
+        if welcome is None:
+            return "it is unreachable"
+        if welcome.features < FEATURE_LEVEL:
+            return "it runs an older nefia, which cannot send one; upgrade it"
+        try:
+            return _ANSWERS.decode(
+                await self._mesh.ask(peer, _QUESTIONS.encode(wanted), ASK_SECONDS)
+            )
+        except NefiaError as error:
+            return error.message
+        except Malformed:
+            return "it does not know this node as a member"
+
+    def _received(self) -> None:
+        self._received_at = self._clock.now()
+
+    def _install(self, place: SnapshotMeta, now: float) -> None:
+        if self._installer.is_ready(place):
+            self._raft.snapshot_fetched(now, place)
+
+    async def _recheck(self) -> None:
+        """A read error may have passed. The restart of the node then finds what was missing."""
+        try:
+            reinstated = (
+                self._raft.healing.lacks_snapshot and await self._store.snapshots.reinstate()
+            )
+            if reinstated or await self._store.salvageable():
+                self._replica.fail(DataDamaged("suspect files are readable again; reloading them"))
+        except NefiaError as error:
+            _log.warning("recheck_failed", error=error.message)
+
+    # Answering.
+
+    @staticmethod
+    def is_question(request: bytes) -> bool:
+        return request[:1] == b"\x04"
+
+    def answer(self, peer: str, request: bytes) -> bytes:
+        """Say what this node has, and start to send a snapshot if it can. Raises Malformed."""
+        wanted, log = _QUESTIONS.decode(request), self._raft.log
+        self._asked_at[peer] = self._clock.now()
+        # After a failure the member is told once, so that it tries another.
+        problem = self._problems.pop(peer, "")
+        found = self._store.snapshots.found
+        snapshot_index = found[0].place.index if found else 0
+        has_state = not self._raft.healing.lacks_snapshot
+        sending = peer in self._sending or self._sender.is_sending(peer)
+        if not (sending or problem) and self._nursery is not None:
+            if wanted.index <= max(snapshot_index, self._replica.applier.machine.applied_index):
+                sending = True
+                self._sending.add(peer)
+                self._nursery.start_soon(self._send, peer, wanted.index)
+            elif has_state and log.term_at(wanted.index) == wanted.term:
+                # Without a leader only the question says that these entries may be applied.
+                sending = True
+                learn = partial(self._raft.learn_committed, index=wanted.index, term=wanted.term)
+                self._replica.post(learn)
+        state_index = log.last_index if has_state else snapshot_index
+        return _ANSWERS.encode(
+            Holdings(state_index, log.first_index, log.last_index, sending, problem)
+        )
+
+    async def _send(self, peer: str, minimum_index: int) -> None:
+        try:
+            await self._sender.transfer(peer, minimum_index)
+        except NefiaError as error:
+            self._problems[peer] = error.message[:MAX_PROBLEM_CHARACTERS]
+        finally:
+            self._sending.discard(peer)
+
+    # Status.
+
+    def annotate(self, status: dict[str, Any]) -> None:
+        """Add `evidence.repair` while this node or another waits for a repair."""
+        since = self._clock.now() - WAITING_SECONDS
+        heard_at = self._raft.heard_at if self._raft.leader is None else math.inf
+        waiting = [peer for peer, at in self._asked_at.items() if at > max(since, heard_at)]
+        wanted, lacks_snapshot = self._wanted, self._raft.healing.lacks_snapshot
+        if lacks_snapshot:
+            status.update(healthy=False, applied_index=0)
+            missing = {"first": 1, "last": self._raft.log.base_index}
+            status["evidence"]["healing"] = status["evidence"]["healing"] or missing
+        if wanted is None and not waiting:
+            return
+        answers = sorted(self._answers.items()) if wanted else []
+        status["evidence"]["repair"] = {
+            "lacks_snapshot": lacks_snapshot,
+            "wanted_index": wanted.index if wanted else None,
+            "members": [{"id": peer, **_fields(answer)} for peer, answer in answers],
+            "waiting": sorted(waiting),
+        }

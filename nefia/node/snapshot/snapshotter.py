@@ -1,0 +1,324 @@
+"""Snapshots of the state: taken while it goes on changing, and brought to followers.
+
+Taking one lets the log before it go (5.1). It is due when `snapshot_threshold` entries have been
+applied since the last one, which is looked at every `snapshot_interval`; when the log since then
+exceeds `max_log_bytes`; and when somebody asks. The records come from a reference to the state
+(`Machine.snapshot_records`) and are encoded in the event loop a chunk at a time, some 0.5 ms each;
+a thread compresses and writes each chunk, and meanwhile the loop does other things. Encoding in the
+thread too would be no better: it would make the loop wait for the interpreter at each of its system
+calls.
+
+Nothing waits for a snapshot: one that cannot be written is tried again when the next is due.
+
+A leader brings its newest to a follower that needs what is compacted away (5.3). The core asks for
+it once (`SendSnapshot`) and then waits: it repeats `InstallSnapshot` with each heartbeat until the
+follower answers. So whoever loses a follower on the way has to say so (`Raft.snapshot_sent` with
+None), and the core finds out anew what the follower needs. What the follower does is in
+`installer`.
+
+As long as a follower is brought a snapshot, and until it has caught up from there, the entries
+behind that snapshot stay in the log; else a cluster that is busy could compact them away before
+the follower came to ask for them, and it would be brought one snapshot after the other for ever.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Protocol
+
+import structlog
+import trio
+
+import nefia
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import (
+    ChangeInProgress,
+    DataDamaged,
+    DiskFailed,
+    MachineFailed,
+    NefiaError,
+    NotInitialized,
+    out_of_memory,
+)
+from nefia.net.transfer import Read
+from nefia.node.replication.replica import Replica
+from nefia.node.settings import SnapshotSettings
+from nefia.raft.effects import SendSnapshot
+from nefia.raft.entries import SnapshotMeta
+from nefia.raft.leader import PROMOTION_LAG_ENTRIES, Leader
+from nefia.storage.snapshot.format import INFOS, Described, Encoder, SnapshotInfo
+from nefia.storage.snapshot.interface import SnapshotStore, read_through
+
+MAX_MARKS = 64
+TAKE_AGAIN_SECONDS = 30.0
+LOOK_SECONDS = 1.0
+"""How often is looked whether one is due, while there are changes."""
+SEND_AGAIN_SECONDS = 1.0
+"""From one failed attempt to the next."""
+WATCH_SECONDS = 0.25
+"""How often is looked whether the follower has caught up."""
+
+_log = structlog.get_logger("nefia.node")
+
+
+class Snapshotter:
+    """Takes them. `run` it beside the replica."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        snapshots: SnapshotStore,
+        clock: NodeClock,
+        settings: SnapshotSettings,
+        cluster_id: Callable[[], str],
+    ) -> None:
+        self.held: dict[str, int] = {}
+        """By follower that is brought a snapshot: the index behind which it needs the entries."""
+        self.replica = replica
+        self.snapshots = snapshots
+        self.clock = clock
+        self._settings = settings
+        self._cluster_id = cluster_id
+        self._taking = trio.Lock()
+        self._logged_bytes = replica.raft.log.appended_bytes
+        self._marks: deque[tuple[int, int]] = deque(maxlen=MAX_MARKS)
+        """Of the latest snapshots: the index, and how many bytes the log had had until then."""
+
+    async def run(self) -> None:
+        """Take one whenever one is due, for ever."""
+        interval_seconds = self._settings.interval
+        look_at, looked_index = self.clock.now() + interval_seconds, -1
+        while True:
+            if self.clock.now() >= look_at or self._log_is_long:
+                if self._entries_since >= self._settings.threshold or self._log_is_long:
+                    await self._take_one()
+                look_at = self.clock.now() + interval_seconds
+                looked_index = self._applied_index
+            # An idle node has nothing to look at, and does not wake up for it.
+            changed = self._applied_index != looked_index
+            with self.clock.deadline_scope(look_at if changed else math.inf):
+                await self.replica.applier.applied.wait()
+                await sleep(self.clock, LOOK_SECONDS)
+
+    async def _take_one(self) -> None:
+        try:
+            await self.take()
+        except (ChangeInProgress, DiskFailed, MachineFailed) as error:
+            _log.error("snapshot_failed", error=error.message)
+            await sleep(self.clock, min(self._settings.interval, TAKE_AGAIN_SECONDS))
+
+    @property
+    def _applied_index(self) -> int:
+        return self.replica.applier.machine.applied_index
+
+    @property
+    def _entries_since(self) -> int:
+        found = self.snapshots.found
+        return self._applied_index - (found[0].place.index if found else 0)
+
+    @property
+    def _log_is_long(self) -> bool:
+        logged_bytes = self.replica.raft.log.appended_bytes - self._logged_bytes
+        return logged_bytes > self._settings.max_log_bytes and self._entries_since > 0
+
+    async def take(self) -> SnapshotInfo:
+        """A snapshot of the state as it is when this is called, or newer.
+
+        Raises NotInitialized, ChangeInProgress during a restore, and DiskFailed or MachineFailed,
+        after which all is as it was.
+        """
+        wanted_index = self._applied_index
+        if self.replica.raft.healing.lacks_snapshot:
+            raise ChangeInProgress(
+                "this node has no state until a member has sent it a snapshot",
+                hint="see nefia cluster why",
+            )
+        if wanted_index == 0:
+            raise NotInitialized(
+                "there is nothing to take a snapshot of: this node belongs to no cluster yet",
+                hint="see nefia cluster why: it says how this node comes to one",
+            )
+        async with self._taking:
+            if self.replica.applier.machine.restoring:
+                raise ChangeInProgress("a snapshot is being restored; try again when that is done")
+            if self.replica.applier.failure is not None:
+                raise ChangeInProgress("the state is being made anew; try again when that is done")
+            found = self.snapshots.found
+            if found and found[0].place.index >= wanted_index:
+                return found[0]  # somebody else has asked for it meanwhile, or nothing has changed
+            try:
+                info = await self._write()
+            except MemoryError:
+                raise out_of_memory() from None
+            self.replica.post(partial(self._compact, info.place.index))
+            await self.snapshots.prune(self._settings.retain)
+            return info
+
+    async def _write(self) -> SnapshotInfo:
+        """Everything that must be of one moment comes before the first checkpoint."""
+        began, machine = self.clock.now(), self.replica.applier.machine
+        encoder = Encoder(machine.snapshot_records())
+        place = self._place(machine.applied_index)
+        logged_bytes = self.replica.raft.log.appended_bytes
+        described = Described(place, self._cluster_id(), machine.time_ms, nefia.__version__)
+        writer = await self.snapshots.create(described)
+        try:
+            while records := encoder.next_chunk():
+                await writer.add(records)
+            info = await writer.finish(encoder.kinds)
+        except (DiskFailed, MachineFailed, MemoryError):
+            await writer.abandon()
+            raise
+        self._logged_bytes = logged_bytes
+        self._marks.append((place.index, logged_bytes))
+        _log.info(
+            "snapshot_taken",
+            snapshot=info.id,
+            bytes=info.data_bytes,
+            seconds=round(self.clock.now() - began, 3),
+        )
+        return info
+
+    def _place(self, index: int) -> SnapshotMeta:
+        log = self.replica.raft.log
+        term = log.term_at(index)
+        assert term is not None, "what is applied is not compacted yet"
+        configuration_index, configuration = log.configuration_at(index)
+        return SnapshotMeta(index, term, configuration, configuration_index)
+
+    def _compact(self, index: int, now: float) -> None:
+        """Entries are kept for slow followers, but a few large ones make a long log too."""
+        limit_bytes = self._logged_bytes - self._settings.max_log_bytes
+        old = [mark for mark, logged_bytes in self._marks if logged_bytes <= limit_bytes]
+        enough = max([index - self._settings.trailing_logs, *old])
+        through = min([enough, *self.held.values()])
+        if through > 0:
+            self.replica.raft.compact(now, through)
+
+
+class Bring(Protocol):
+    """`Mesh.send_snapshot`."""
+
+    async def __call__(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None: ...
+
+
+class SnapshotSender:
+    """Brings them to followers.
+
+    `patience_seconds`: how long a follower may stand still before it is given up.
+    """
+
+    def __init__(self, snapshotter: Snapshotter, bring: Bring, patience_seconds: float) -> None:
+        self._snapshotter = snapshotter
+        self._replica = snapshotter.replica
+        self._snapshots = snapshotter.snapshots
+        self._clock = snapshotter.clock
+        self._bring = bring
+        self._patience_seconds = patience_seconds
+        self._scopes: dict[str, trio.CancelScope] = {}
+
+    async def send(self, order: SendSnapshot) -> None:
+        """Bring `order.node_id` a snapshot and tell the core; an earlier attempt ends."""
+        leader, peer = self._replica.raft.leader, order.node_id
+        if leader is None:
+            return
+        if earlier := self._scopes.get(peer):
+            earlier.cancel()
+        with trio.CancelScope() as scope:
+            self._scopes[peer] = scope
+            try:
+                await self._send(leader, peer, order.minimum_index)
+            finally:
+                if self._scopes[peer] is scope:
+                    del self._scopes[peer]
+                    self._snapshotter.held.pop(peer, None)
+
+    def is_sending(self, peer: str) -> bool:
+        """Whether `send` is under way for `peer`."""
+        return peer in self._scopes
+
+    async def _send(self, leader: Leader, peer: str, minimum_index: int) -> None:
+        try:
+            info = await self.transfer(peer, minimum_index, leader)
+        except NefiaError:
+            await sleep(self._clock, SEND_AGAIN_SECONDS)
+            self._replica.post(partial(self._failed, peer))
+            return
+        self._replica.post(lambda now: self._replica.raft.snapshot_sent(now, peer, info.place))
+        await self._follow(leader, peer, info.place.index)
+
+    async def transfer(
+        self, peer: str, minimum_index: int, leader: Leader | None = None
+    ) -> SnapshotInfo:
+        """Bring `peer` a snapshot that reaches `minimum_index`. Raises NefiaError.
+
+        With `leader`, the entries behind it are held, and the transfer ends with that leadership.
+        """
+        info: SnapshotInfo | None = None
+        try:
+            info = await self._choose(minimum_index)
+            if leader is not None:
+                self._snapshotter.held[peer] = info.place.index
+            _log.info("snapshot_sending", peer=peer, snapshot=info.id, bytes=info.data_bytes)
+            began = self._clock.now()
+            await self._transfer(leader, peer, info)
+        except NefiaError as error:
+            _log.warning("snapshot_not_sent", peer=peer, reason=error.message)
+            if isinstance(error, DataDamaged) and info is not None:
+                await self._examine(info)
+            raise
+        seconds = round(self._clock.now() - began, 3)
+        _log.info("snapshot_sent", peer=peer, snapshot=info.id, seconds=seconds)
+        return info
+
+    def _failed(self, peer: str, now: float) -> None:
+        self._replica.raft.snapshot_sent(now, peer, None)
+
+    async def _choose(self, minimum_index: int) -> SnapshotInfo:
+        found = self._snapshots.found
+        if found and found[0].place.index >= minimum_index:
+            return found[0]
+        return await self._snapshotter.take()  # the newest was damaged
+
+    async def _transfer(self, leader: Leader | None, peer: str, info: SnapshotInfo) -> None:
+        reader = await self._snapshots.reader(info)
+
+        async def read(offset: int, size_bytes: int) -> bytes:
+            if leader is not None and self._replica.raft.leader is not leader:
+                raise self._replica.not_leader()
+            return await reader.read(offset, size_bytes)
+
+        try:
+            await self._bring(peer, INFOS.encode(info), info.data_bytes, read)
+        finally:
+            reader.close()
+
+    async def _examine(self, info: SnapshotInfo) -> None:
+        """The follower says that the data are damaged. If they are so here, take another."""
+        with suppress(NefiaError):  # The next attempt meets the same error and reports it.
+            try:
+                await self._snapshots.restore(info, read_through)
+            except DataDamaged:
+                await self._snapshots.set_aside(info)
+                await self._snapshotter.take()  # Until then the state is only in memory.
+
+    async def _follow(self, leader: Leader, peer: str, index: int) -> None:
+        """Until it has installed the snapshot and caught up, or stands still."""
+        reached_index, reached_at = -1, self._clock.now()
+        while self._replica.raft.leader is leader and peer in leader.progress:
+            match_index = leader.progress[peer].match_index
+            now = self._clock.now()
+            if match_index > reached_index:
+                reached_index, reached_at = match_index, now
+            if now - reached_at > self._patience_seconds:
+                _log.warning("snapshot_not_installed", peer=peer, match_index=match_index)
+                self._replica.post(partial(self._failed, peer))
+                return
+            if match_index >= self._replica.raft.log.last_index - PROMOTION_LAG_ENTRIES:
+                return
+            self._snapshotter.held[peer] = max(index, match_index)
+            await sleep(self._clock, WATCH_SECONDS)

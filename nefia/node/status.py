@@ -1,0 +1,229 @@
+"""What a node tells people about itself and its cluster: the objects of SPEC 3.
+
+`evidence` is among them: what it can say of why there is a leader or none, for `admin.why`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Any
+
+from nefia.net.link import PeerStatus
+from nefia.raft.configuration import Member
+from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN, Fitness
+from nefia.raft.quorum import majority
+from nefia.storage.interface import Room
+
+
+def status(
+    raft: Raft,
+    *,
+    now: float,
+    cluster_id: str,
+    lineage: str,
+    reachable: AbstractSet[str],
+    digest: str,
+    peers: Mapping[str, PeerStatus],
+) -> dict[str, Any]:
+    """The object of `status -o json`. `reachable`: the members that answer, this node included."""
+    configuration = raft.log.configuration
+    leader = configuration.get(raft.leader_id or "")
+    voters = configuration.voters
+    up = len(voters & reachable)
+    state = raft.state_name
+    return {
+        "node_id": raft.node_id,
+        "state": state,
+        "is_leader": state == "Leader",
+        "leader_id": raft.leader_id,
+        "leader_addr": leader.address if leader else None,
+        "term": raft.term,
+        "commit_index": raft.commit_index,
+        "applied_index": raft.applied_index,
+        "last_index": raft.log.last_index,
+        "feature_level": configuration.features,
+        "cluster_id": cluster_id or None,
+        "lineage": lineage or None,
+        "failure_tolerance": up - majority(voters) if voters else 0,
+        "healthy": (
+            leader is not None
+            and state != "Removed"
+            and up == len(voters)
+            and raft.hard_state.healing is None
+        ),
+        "last_contact_ms": None if raft.leader else _ms(now - raft.heard_at),
+        "digest": digest,
+        "services": [],
+        "evidence": evidence(raft, peers, now),
+    }
+
+
+def voters_are_slow(raft: Raft) -> Iterator[str]:
+    """A clause for people, if this node leads and some are."""
+    slow = raft.leader.slow_voters if raft.leader else {}
+    if slow:
+        took = ", ".join(f"{voter} after {_ms(seconds)} ms" for voter, seconds in slow.items())
+        limit = _ms(0.8 * raft.options.leader_lease)
+        yield (
+            f"voters answer late: {took}; where a majority takes more than {limit} ms (0.8 of "
+            "leader_lease), leaders change again and again: make the timeouts longer on all nodes"
+        )
+
+
+def room_is_low(room: Room) -> str:
+    """A clause for people."""
+    free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
+    return (
+        f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and without "
+        "room this node cannot take part"
+    )
+
+
+def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[str, Any]:
+    """The object `evidence` of a status.
+
+    `election` is the round of votes or pre-votes that is out, None if none is. `write_out_ms`: how
+    long the disk has been busy with the present write. `lease_left_ms` and `healing_members`, those
+    whose logs were damaged, are a leader's.
+    """
+    configuration = raft.log.configuration
+    since = raft.durability.out_since
+    return {
+        "voters": sorted(configuration.voters),
+        "learners": sorted(configuration.ids - configuration.voters),
+        "quorum": majority(configuration.voters) if configuration.voters else 0,
+        "may_lead": raft.options.may_lead,
+        "fitness": fitness_view(raft.fitness.get(raft.node_id, UNKNOWN)),
+        "heartbeat_timeout_ms": _ms(raft.options.heartbeat_timeout),
+        "lease_left_ms": _ms(raft.lease_end - now) if raft.leader else None,
+        "write_out_ms": None if since is None else _ms(now - since),
+        "healing": _healing(raft),
+        "healing_members": sorted(raft.leader.healer.patients) if raft.leader else [],
+        "election": _election(raft),
+        "peers": [_peer(raft, peer, now) for peer in peers.values()],
+    }
+
+
+def fitness_view(fitness: Fitness) -> dict[str, Any]:
+    """How well a member would lead (`raft.leader_preference`), and why not better; None: it is
+    fit."""
+    return {
+        "fitness": fitness.ability.name.lower(),
+        "priority": fitness.priority,
+        "unfit_because": fitness.reason or None,
+    }
+
+
+def _healing(raft: Raft) -> dict[str, Any] | None:
+    """What a damage of this node's disk has cost, while the log lacks it. `last`: None if that, and
+    with it all that was promised, is forgotten."""
+    healing = raft.hard_state.healing
+    if healing is None:
+        return None
+    return {
+        "first": raft.log.last_index + 1,
+        "last": None if healing.forgotten else healing.index,
+    }
+
+
+def _election(raft: Raft) -> dict[str, Any] | None:
+    tally = raft.election.tally
+    if tally is None:
+        return None
+    kind, votes = tally
+    silent = raft.log.configuration.voters - votes.keys()
+    return {
+        "kind": kind,
+        "granted": sorted(voter for voter, granted in votes.items() if granted),
+        "refused": sorted(voter for voter, granted in votes.items() if not granted),
+        "silent": sorted(silent),
+    }
+
+
+def _peer(raft: Raft, peer: PeerStatus, now: float) -> dict[str, Any]:
+    """`since_ms`: for so long it has been connected, or not. `heard_ms`: a leader's, by answers."""
+    progress = raft.leader.progress.get(peer.peer) if raft.leader else None
+    heard_at = progress.heard_at if progress else None
+    return {
+        "id": peer.peer,
+        "address": peer.address,
+        "connected": peer.lanes_up > 0,
+        "since_ms": _ms(now - peer.since),
+        "heard_ms": None if heard_at is None else _ms(now - heard_at),
+        "error": peer.error,
+        "said_goodbye": peer.said_goodbye,
+        "parted": peer.parted,
+    }
+
+
+def _ms(seconds: float) -> int | None:
+    """None for what has never been, or never ends."""
+    return round(seconds * 1000) if math.isfinite(seconds) else None
+
+
+def members(
+    raft: Raft,
+    *,
+    now: float,
+    reachable: AbstractSet[str],
+    estimate_ms: Callable[[str], int | None],
+) -> list[dict[str, Any]]:
+    """One object for each member, sorted by id, unreachable ones included.
+
+    `estimate_ms` says when a learner will have caught up, if that is known.
+    """
+    shown = [
+        _member(raft, member, now, member.id in reachable)
+        for member in raft.log.configuration.members
+    ]
+    for member in shown:
+        if not member["voter"]:
+            member["estimate_ms"] = estimate_ms(member["id"])
+    return shown
+
+
+def _member(raft: Raft, member: Member, now: float, reachable: bool) -> dict[str, Any]:
+    local = member.id == raft.node_id
+    shown: dict[str, Any] = {
+        "id": member.id,
+        "address": member.address,
+        "state": _state(raft, member, reachable),
+        "local": local,
+        "voter": member.voter,
+        "reachable": reachable,
+        "last_contact_ms": 0 if local else None,
+        "match_index": raft.log.last_index if local else None,
+        "lag": 0 if local and raft.leader else None,
+        "feature_level": member.features,
+        **fitness_view(raft.fitness.get(member.id, UNKNOWN)),
+    }
+    if member.keys:
+        shown["key"] = member.keys[-1]
+    progress = raft.leader.progress.get(member.id) if raft.leader else None
+    if progress is not None:
+        shown["match_index"] = progress.match_index
+        shown["lag"] = raft.log.last_index - progress.match_index
+        if progress.heard_at is not None:
+            shown["last_contact_ms"] = round((now - progress.heard_at) * 1000)
+    return shown
+
+
+def _state(raft: Raft, member: Member, reachable: bool) -> str:
+    if member.id == raft.node_id:
+        return raft.state_name
+    if member.id == raft.leader_id:
+        return "Leader"
+    if not reachable:
+        return "Unreachable"
+    return "Follower" if member.voter else "Learner"
+
+
+def pass_on_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
+    """What services have to say in their `detail` is said by the status too."""
+    for kind in ("note", "warning"):
+        remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]
+        if said := "; ".join(dict.fromkeys(filter(None, remarks))):
+            status[kind] = said

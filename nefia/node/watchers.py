@@ -1,0 +1,173 @@
+"""Those who watch what happens on this node."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate, groupby
+from typing import Any, TypeAlias
+
+import trio
+
+from nefia.base.errors import Overloaded, ShuttingDown
+from nefia.node.replication.replica import Replica
+from nefia.raft.effects import ConfigurationChanged, LeaderChanged, Notice, Removed, RoleChanged
+from nefia.state.records import RECORD_OVERHEAD_BYTES, Happening, Task
+
+MAX_WATCHERS = 64
+MAX_UNREAD_EVENTS = 4096
+"""Of one watcher, if they are small; what comes beyond is missed."""
+MAX_EVENTS_BYTES = MAX_UNREAD_EVENTS * RECORD_OVERHEAD_BYTES
+"""The same of all, as `size_bytes` counts records."""
+TAKEN_BYTES = 128 * RECORD_OVERHEAD_BYTES
+"""So much, or one event more, is taken at a time: a millisecond or two to put into JSON."""
+
+WatchedEvent: TypeAlias = Happening | dict[str, Any]
+"""A change of a session or task, or the JSON object of another event, by its `event`."""
+
+
+class Watcher:
+    """The events of one who watches. `take` waits for some and gives them, oldest first.
+
+    One that is slow costs a bounded queue: what does not fit is counted and told instead of.
+    """
+
+    def __init__(self, topics: Collection[str]) -> None:
+        self._topics = topics
+        self._unread: deque[tuple[WatchedEvent, int]] = deque()
+        """With the bytes that each counts."""
+        self._unread_bytes = 0
+        self._missed = 0
+        self._news = trio.Event()
+        self._over = False
+
+    def tell(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
+        """`sizes`: the bytes that each counts. No step of Python's is taken for each of them."""
+        if topic not in self._topics:
+            return
+        # Once some are missed, so are all until that is told: events stay in their order.
+        room_bytes = 0 if self._missed else MAX_EVENTS_BYTES - self._unread_bytes
+        fitting = bisect_right(list(accumulate(sizes)), room_bytes)
+        self._unread.extend(zip(events, sizes[:fitting], strict=False))
+        self._unread_bytes += sum(sizes[:fitting])
+        self._missed += len(events) - fitting
+        self._news.set()
+
+    def end(self) -> None:
+        self._over = True
+        self._news.set()
+
+    async def take(self) -> list[WatchedEvent]:
+        """No more than is quickly shown. Raises ShuttingDown once nothing more will come."""
+        while not self._unread:
+            if self._over:
+                raise ShuttingDown("this node stops or begins anew", hint="watch again")
+            self._news = trio.Event()
+            await self._news.wait()
+        events: list[WatchedEvent] = []
+        rest_bytes = self._unread_bytes - TAKEN_BYTES
+        while self._unread and self._unread_bytes > rest_bytes:
+            event, size_bytes = self._unread.popleft()
+            self._unread_bytes -= size_bytes
+            events.append(event)
+        if self._missed and not self._unread:
+            events.append({"event": "missed", "count": self._missed})
+            self._missed = 0
+        return events
+
+
+class Watchers:
+    """Tells watchers what this node applies and what it sees of the rest.
+
+    Attached to the replica; costs next to nothing while nobody watches.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._watchers: list[Watcher] = []
+        self._happened: list[Happening] = []
+        """In the entries that are being applied: thousands, each for every watcher."""
+        self._machine = replica.applier.machine
+        self._replaced = self._machine.replaced
+        replica.observers.append(self._follow)
+        replica.notice_observers.append(self._notice)
+
+    @contextmanager
+    def watch(self, topics: Collection[str]) -> Iterator[Watcher]:
+        """Raises Overloaded."""
+        if len(self._watchers) >= MAX_WATCHERS:
+            raise Overloaded(f"{MAX_WATCHERS} clients watch already", hint="try again later")
+        watcher = Watcher(topics)
+        self._watchers.append(watcher)
+        self._attach()
+        try:
+            yield watcher
+        finally:
+            self._watchers.remove(watcher)
+            self._attach()
+
+    def tell(self, topic: str, event: WatchedEvent) -> None:
+        self._tell_what_happened()
+        for watcher in self._watchers:
+            watcher.tell(topic, [event], [RECORD_OVERHEAD_BYTES])
+
+    async def run(self) -> None:
+        """Until cancelled, as the node is; then nothing more will come."""
+        try:
+            await trio.sleep_forever()
+        finally:
+            for watcher in self._watchers:
+                watcher.end()
+
+    def _attach(self) -> None:
+        self._machine.watch(None)
+        self._machine = self._replica.applier.machine
+        self._replaced = self._machine.replaced
+        self._machine.watch(self._happened.append if self._watchers else None)
+
+    def _follow(self) -> None:
+        """Another state, installed or restored, whatever has happened in between."""
+        self._tell_what_happened()
+        machine = self._replica.applier.machine
+        if self._machine is machine and self._replaced == machine.replaced:
+            return
+        self._attach()
+        for topic in ("queue", "session"):
+            self.tell(topic, {"event": "missed", "count": None})
+
+    def _tell_what_happened(self) -> None:
+        for kind, run in groupby(self._happened, lambda each: type(each.record)):
+            events = list(run)
+            sizes = [each.record.size_bytes for each in events]
+            for watcher in self._watchers:
+                watcher.tell("queue" if kind is Task else "session", events, sizes)
+        self._happened.clear()
+
+    def _notice(self, notice: Notice) -> None:
+        if not self._watchers:
+            return
+        raft = self._replica.raft
+        match notice:
+            case RoleChanged():
+                self._tell("role", state=raft.state_name, term=raft.term, reason=notice.reason)
+            case Removed():
+                self._tell("role", state=raft.state_name, term=raft.term, reason="it was removed")
+            case LeaderChanged():
+                member = raft.log.configuration.get(notice.leader or "")
+                self._tell(
+                    "leader",
+                    leader_id=notice.leader,
+                    leader_addr=member.address if member else None,
+                    term=notice.term,
+                )
+            case ConfigurationChanged():
+                members = [
+                    {"id": member.id, "address": member.address, "voter": member.voter}
+                    for member in notice.configuration.members
+                ]
+                self._tell("membership", members=members, committed=notice.committed)
+
+    def _tell(self, topic: str, **details: object) -> None:
+        self.tell(topic, {"event": topic} | details)

@@ -1,0 +1,265 @@
+"""Healing a damaged log from the peers (protocol-aware recovery, FAST '18; SPEC 6).
+
+Raft takes for granted that what was durable stays so. A node that finds out at its start that this
+was not so is of one of two kinds, and notes it durably before it does anything else (`noted`):
+
+* With a *gap*. Term and vote are certain, and the *place*, (term, index) of the last entry that the
+  log had. Nothing that anybody relies on is forgotten but the entries. So it votes as always, by
+  that place, and stands for election once it has them again. A leader brings them as to any
+  follower that is behind.
+* *Forgotten*: anything less. It may have voted, in a term that it no longer knows, for a leader
+  that others follow, and have acknowledged what is nowhere else. So it counts for nothing: no vote,
+  no commit, no lease, no read. It stores what a leader sends and says of which damage it heals, by
+  a random generation. On hearing of a damage the leader proposes an entry; once a majority, none of
+  which heals, has committed it, the node holds it too, and the tenures of all earlier leaders are
+  over, the leader says that it has healed.
+
+A node may also have its log but no sound snapshot of what came before it (`lacks_snapshot`). It
+votes and stores entries like any follower, but applies none and does not stand for election until
+a member has sent it a snapshot. Nothing is noted for that: each start finds it again.
+
+Why an entry that was proposed later, and not simply to be level with the leader? Because that
+leader may be a deposed one, without what the node had acknowledged to its successor. For the entry
+of a deposed leader there is no majority: one of it would have gone over to the successor with the
+node, and refuse the entry, or have it and refuse the successor its vote.
+
+What a leader counted before it heard of the damage stays counted: it was true when it was said, and
+until the node has healed no leader can be elected without the others that have the entry.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Set as AbstractSet
+from random import Random
+from typing import TYPE_CHECKING
+
+from attrs import asdict, define, evolve, frozen
+
+from nefia.raft.effects import LogDamaged, LogWhole
+from nefia.raft.entries import Damage, Gap, HardState, Healing
+from nefia.raft.messages import AppendReply, Healed, HealingReply, InstallSnapshotReply
+from nefia.raft.quorum import majority
+
+if TYPE_CHECKING:
+    from nefia.raft.core import Raft
+    from nefia.raft.leader import Leader
+
+
+DOUBT_PAUSE_TIMEOUTS = 5
+"""Longer than it takes to dial again, or to elect a leader anew."""
+DOUBT_TIMEOUTS = 10
+"""After so many heartbeat timeouts without a leader that it can follow, a node doubts what it was
+told before."""
+
+GENERATION_BITS = 52
+"""Of the random number that tells a damage from others; JSON numbers hold it exactly."""
+
+
+def noted(hard_state: HardState, damage: Damage, last_term: int, generation: int) -> HardState:
+    """What has to be durable before anything else is done about `damage`.
+
+    `last_term` is that of the last entry that is still there. `generation` is random, not 0.
+    """
+    before = hard_state.healing
+    if isinstance(damage, Gap) and (before is None or not before.forgotten):
+        index, term = damage.place
+        if before is not None:
+            term, index = max((term, index), before.place)
+        return evolve(hard_state, healing=Healing(generation, term, index))
+    term = max(hard_state.term, last_term)
+    vote = hard_state.vote if term == hard_state.term else None
+    return evolve(hard_state, term=term, vote=vote, healing=Healing(generation))
+
+
+def gap_before(healing: Healing | None, last_index: int) -> Gap | None:
+    """The entries that a log which ends at `last_index` has lost at its end, if any are known."""
+    if healing is None or healing.index <= last_index:
+        return None
+    place = healing.index, healing.term
+    return Gap(last_index + 1, place, place)
+
+
+@define
+class _Doubt:
+    """Of this node's own log. A leader gives cause all the time; a message or two may be old, or
+    lies. A liar that keeps it up is believed (SECURITY.md)."""
+
+    cause: int = 0
+    first_at: float = -math.inf
+    last_at: float = -math.inf
+
+    def has_lasted(self, raft: Raft, cause: int = 0) -> bool:
+        """There is cause for it now. Another `cause`, or a pause, begins it anew."""
+        timeout = raft.options.heartbeat_timeout
+        if cause != self.cause or raft.now - self.last_at > DOUBT_PAUSE_TIMEOUTS * timeout:
+            self.cause, self.first_at = cause, raft.now
+        self.last_at = raft.now
+        return raft.now - self.first_at > DOUBT_TIMEOUTS * timeout
+
+
+class SelfRepair:
+    """What a node may do whose log was damaged. Its state is `HardState.healing`."""
+
+    def __init__(self, raft: Raft, random: Random, *, lacks_snapshot: bool) -> None:
+        self._raft = raft
+        self._random = random
+        self.lacks_snapshot = lacks_snapshot
+        self._snapshot_generation = self._generation() if lacks_snapshot else 0
+        self._contradicted, self._left_behind = _Doubt(), _Doubt()
+
+    @property
+    def forgotten(self) -> bool:
+        """Whether this node counts for nothing."""
+        healing = self._raft.hard_state.healing
+        return healing is not None and healing.forgotten
+
+    @property
+    def may_campaign(self) -> bool:
+        return self._raft.hard_state.healing is None and not self.lacks_snapshot
+
+    def is_up_to_date(self, last_index: int, last_term: int) -> bool:
+        """As `Log.is_up_to_date`, with what the log once had (paper 5.4.1)."""
+        healing = self._raft.hard_state.healing
+        had = healing is None or (last_term, last_index) >= healing.place
+        return had and self._raft.log.is_up_to_date(last_index, last_term)
+
+    def persisted(self) -> None:
+        """More of the log is durable: whether that fills the gap."""
+        healing, log = self._raft.hard_state.healing, self._raft.log
+        if healing is None or healing.forgotten:
+            return
+        durable_index = self._raft.durability.durable_index
+        if (log.term_at_or_before(durable_index), durable_index) >= healing.place:
+            self._raft.healed()
+
+    def snapshot_installed(self) -> None:
+        if self.lacks_snapshot and self._raft.hard_state.healing is None:
+            self._raft.notice(LogWhole(self._raft.node_id))
+        self.lacks_snapshot = False
+
+    def on_healed(self, message: Healed) -> None:
+        healing = self._raft.hard_state.healing
+        if healing is not None and healing.generation == message.generation:
+            self._raft.healed()
+
+    # Lies. Who has believed one, and taken for committed what never was, can follow no honest
+    # leader. After long enough it takes its own log for damaged. No honest run comes to this.
+
+    @property
+    def is_forlorn(self) -> bool:
+        """Whether no leader that this node can follow has been there for long."""
+        raft = self._raft
+        long_seconds = DOUBT_TIMEOUTS * raft.options.heartbeat_timeout
+        return raft.leader is None and raft.now - raft.contact_at > long_seconds
+
+    def agreed(self) -> None:
+        """A leader has all that this node has committed."""
+        self._contradicted.last_at = -math.inf
+
+    def contradicted(self) -> None:
+        """A leader has another past than this node. Its term and votes are not in doubt."""
+        raft = self._raft
+        if raft.leader is None and self._contradicted.has_lasted(raft):
+            healing = raft.hard_state.healing
+            if healing is None or not healing.forgotten:  # its old place is worth no vote
+                healing = Healing(self._generation(), index=1)
+            raft.begin_anew(evolve(raft.hard_state, healing=healing))
+
+    def stranded(self, term: int) -> None:
+        """A leader speaks in `term`, from which on this node's is taken for a lie."""
+        if self._left_behind.has_lasted(self._raft, term) and self.is_forlorn:
+            self._raft.begin_anew(HardState(healing=Healing(self._generation())))
+
+    def _generation(self) -> int:
+        return self._random.getrandbits(GENERATION_BITS) + 1
+
+    def signed(
+        self, reply: AppendReply | InstallSnapshotReply
+    ) -> AppendReply | InstallSnapshotReply:
+        """`reply` as a node says it while it heals."""
+        healing = self._raft.hard_state.healing
+        if healing is None and not self.lacks_snapshot:
+            return reply
+        said = asdict(reply, recurse=False)
+        said.setdefault("success", True)
+        generation = healing.generation if healing else self._snapshot_generation
+        return HealingReply(**said, generation=generation, forgotten=self.forgotten)
+
+
+@frozen
+class _Case:
+    """`index`: of the entry that was proposed for whom has forgotten; 0 for one that has a gap.
+
+    `round`: the newest when it was heard of.
+    """
+
+    generation: int
+    index: int
+    round: int
+
+    @property
+    def counts(self) -> bool:
+        return self.index == 0
+
+
+class RepairCoordinator:
+    """The leader's part, for one term: who heals, whom it does not count, and until when."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._cases: dict[str, _Case] = {}
+
+    @property
+    def patients(self) -> frozenset[str]:
+        """All that heal, with or without a vote."""
+        return frozenset(self._cases)
+
+    def counts(self, node_id: str) -> bool:
+        case = self._cases.get(node_id)
+        return case is None or case.counts
+
+    def counted(self, values: dict[str, int]) -> dict[str, int]:
+        """`values` by node, without those of nodes that do not count."""
+        for node_id, case in self._cases.items():
+            if not case.counts:
+                values.pop(node_id, None)
+        return values
+
+    def leaves_majority(self, voters: AbstractSet[str]) -> bool:
+        """Whether `voters` can decide anything; if not, those that heal never could either."""
+        return sum(map(self.counts, voters)) >= majority(voters)
+
+    def hear(self, reply: AppendReply | InstallSnapshotReply) -> None:
+        """Take note of a damage, or of its end."""
+        case = self._cases.get(reply.sender)
+        generation = reply.generation if isinstance(reply, HealingReply) else 0
+        if generation == (case.generation if case else 0):
+            return
+        if case and reply.round <= case.round:
+            return  # only an answer to what was sent since is surely newer
+        raft = self._leader.raft
+        if isinstance(reply, HealingReply):
+            index = self._leader.append([None]) if reply.forgotten else 0
+            self._cases[reply.sender] = _Case(generation, index, self._leader.rounds.latest)
+            raft.notice(LogDamaged(reply.sender))
+        else:
+            del self._cases[reply.sender]
+            raft.notice(LogWhole(reply.sender))
+
+    def tell(self, node_id: str) -> None:
+        """Tell a node that it has healed, if it has; again with each answer, until it knows."""
+        case = self._cases.get(node_id)
+        if case is None or case.counts:
+            return
+        raft = self._leader.raft
+        held = min(raft.commit_index, self._leader.progress[node_id].match_index)
+        if held >= case.index and raft.now >= self._leader.clear_at:
+            raft.send(
+                Healed(
+                    sender=raft.node_id,
+                    recipient=node_id,
+                    term=raft.term,
+                    generation=case.generation,
+                )
+            )

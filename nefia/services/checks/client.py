@@ -1,0 +1,157 @@
+"""The daemon's side of `check_helper`: a command's verdict, whatever becomes of the command."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Mapping, Sequence
+from itertools import count
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.system import own_program
+from nefia.node.replication.proposals import Promise
+from nefia.services.checks.helper import READY, CheckOrder
+
+PATIENCE_SECONDS = 1.0
+"""How much later than a check's own time limit the helper may answer."""
+START_SECONDS = 10.0
+"""How long a helper may take to start, which is none of a check's time."""
+EXIT_SECONDS = 0.5
+"""How long it may take to end the checks that run, and itself."""
+ATTEMPTS = 2
+"""A helper that is lost says nothing about a service: the next one is asked."""
+RETRY_SECONDS = 0.5
+
+_log = structlog.get_logger("nefia.services")
+
+
+class Checks:
+    """`run` it in a nursery; the helper is started when a check is first asked for."""
+
+    def __init__(self, clock: NodeClock) -> None:
+        self._clock = clock
+        self._seqs = count(READY + 1)
+        self._waiting: dict[int, Promise[str | None]] = {}
+        self._unsent: list[bytes] = []
+        self._wanted = trio.Event()
+        self._ready = trio.Event()
+        """Set while a helper takes orders."""
+        self._helper = trio.CancelScope()
+        """Of the present one."""
+
+    async def ask(
+        self,
+        key: str,
+        argv: Sequence[str],
+        timeout: float,
+        environment: Mapping[str, str],
+        *,
+        user: str | None = None,
+        group: str | None = None,
+    ) -> str:
+        """Why the command has failed, "" if it exited with 0. Never much longer than `timeout`,
+        unless a helper has to be started."""
+        order: CheckOrder = {
+            "seq": next(self._seqs),
+            "key": key,
+            "argv": argv,
+            "timeout": timeout,
+            "environment": environment,
+            "user": user,
+            "group": group,
+        }
+        for _ in range(ATTEMPTS):
+            if (verdict := await self._attempt(order)) is not None:
+                return verdict
+        return f"{argv[0]} has no verdict: the process that runs checks does not answer"
+
+    async def _attempt(self, order: CheckOrder) -> str | None:
+        """None if the helper is lost."""
+        self._wanted.set()
+        with self._clock.deadline_scope(self._clock.now() + START_SECONDS) as patience:
+            while not self._ready.is_set():
+                await self._ready.wait()
+            seconds = order["timeout"] + PATIENCE_SECONDS
+            self._clock.move_deadline(patience, self._clock.now() + seconds)
+            self._unsent.append(json.dumps(order).encode() + b"\n")
+            self._wanted.set()
+            promise = self._waiting[order["seq"]] = Promise[str | None]()
+            try:
+                return await promise.wait()
+            finally:
+                self._waiting.pop(order["seq"], None)
+        self._give_up_helper()
+        return None
+
+    def _give_up_helper(self) -> None:
+        self._helper.cancel()
+        if self._ready.is_set():
+            self._ready = trio.Event()
+        self._unsent.clear()
+        while self._waiting:
+            self._waiting.popitem()[1].settle(None)
+
+    async def run(self) -> None:
+        """For ever."""
+        await self._wanted.wait()
+        while True:
+            try:
+                await self._run_one()
+            except OSError as error:
+                _log.error("checks_cannot_run", reason=str(error))
+            await sleep(self._clock, RETRY_SECONDS)
+
+    async def _run_one(self) -> None:
+        """One helper, until it has gone. Raises OSError if there can be none."""
+        argv = own_program("nefia.services.checks.helper")
+        helper = await trio.lowlevel.open_process(
+            argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+        )
+        try:
+            async with trio.open_nursery() as nursery:
+                self._helper = nursery.cancel_scope
+                nursery.start_soon(self._write, helper)
+                await self._read(helper)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._give_up_helper()
+            with trio.CancelScope(shield=True):
+                await self._see_out(helper)
+        _log.warning("check_helper_lost", then="another is started")
+
+    async def _see_out(self, helper: trio.Process) -> None:
+        """Killed at once, it would leave its checks behind."""
+        for stream in (helper.stdin, helper.stdout):
+            if stream is not None:
+                await stream.aclose()
+        with self._clock.deadline_scope(self._clock.now() + EXIT_SECONDS):
+            await helper.wait()
+        helper.kill()
+        with self._clock.deadline_scope(self._clock.now() + EXIT_SECONDS):
+            await helper.wait()
+
+    async def _write(self, helper: trio.Process) -> None:
+        assert helper.stdin is not None
+        while True:
+            await self._wanted.wait()
+            self._wanted = trio.Event()
+            lines, self._unsent = self._unsent, []
+            try:
+                await helper.stdin.send_all(b"".join(lines))
+            except trio.BrokenResourceError:
+                return
+
+    async def _read(self, helper: trio.Process) -> None:
+        assert helper.stdout is not None
+        rest = b""
+        async for piece in helper.stdout:
+            *lines, rest = (rest + piece).split(b"\n")
+            for line in lines:
+                seq, error = json.loads(line)
+                if seq == READY:
+                    self._ready.set()
+                elif promise := self._waiting.pop(seq, None):
+                    promise.settle(error)

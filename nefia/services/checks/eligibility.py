@@ -1,0 +1,172 @@
+"""Whether this node could run its services now, which it tells all members (SPEC 9,
+`node.placement.member_health`).
+
+It could if its guard lives, the interfaces that its addresses need are up, the files that they name
+can be read, and each `can_run` succeeds. What else counts is in the replicated state.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.text import printable
+from nefia.config import ServiceConfig
+from nefia.config.schema.keys import values_of
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
+from nefia.services.checks.health import Health
+from nefia.services.interface import Guard
+from nefia.services.systemd_units import why_cannot_run
+
+GUARD_GRACE_SECONDS = 1.0
+"""A guard that has died is followed by the next, and a clean-up is done, within so long, mostly."""
+FIRST_GUARD_SECONDS = 3.0
+"""The first starts beside the daemon, and often all else on the machine. A founder that made way
+for that would no longer be where the operator adds the next node."""
+FILES_SECONDS = 5.0
+"""From one look at the files to the next, and how long one may take."""
+MAX_HUNG_LOOKS = 2
+NEEDED_TO_START = ("run", "on_promote", "check")
+"""The keys of the commands without which a service never becomes ready."""
+
+
+class EligibilityCheck:
+    """`run` it in a nursery. `guard` is there if the services need one."""
+
+    def __init__(
+        self,
+        roster: MemberHealth,
+        clock: NodeClock,
+        configs: Sequence[ServiceConfig],
+        guard: Guard | None,
+        health: Health,
+    ) -> None:
+        self._roster = roster
+        self._clock = clock
+        self._configs = configs
+        self._guard = guard
+        self._health = health
+        self._found: dict[str, str] = {}
+        """Why the services could not run, by what was looked at; "" where nothing is wrong."""
+        self._unseen: set[str] = set()
+        """What has not been looked at yet."""
+        self._failures: dict[str, int] = {}
+        """For each service whose `can_run` has ever succeeded, its failures in a row since."""
+        self._looks = trio.CapacityLimiter(MAX_HUNG_LOOKS)
+        self._taken = trio.Event()
+        roster.say(is_examined=not roster.own.may_lead)
+
+    def take(self, configs: Sequence[ServiceConfig]) -> None:
+        """Others than before."""
+        self._configs = configs
+        self._taken.set()
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            self._taken = trio.Event()
+            async with trio.open_nursery() as nursery:
+                examinations = dict(self._examinations())
+                # What was wrong before is so until everything has been looked at once.
+                self._found = dict.fromkeys(examinations, self._roster.own.reason)
+                self._unseen = {*examinations}
+                for examine in examinations.values():
+                    nursery.start_soon(examine)
+                await self._taken.wait()
+                nursery.cancel_scope.cancel()
+
+    def _examinations(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
+        if self._guard is not None:
+            yield "guard", partial(self._watch_guard, self._guard)
+        yield "links", self._watch_links
+        if files_of(self._configs) or programs_of(self._configs):
+            yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
+        if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
+            ask_systemd = partial(why_cannot_run, units)
+            yield "units", partial(self._repeat, "units", ask_systemd, FILES_SECONDS)
+        for config in self._configs:
+            if config.has_can_run:
+                ask = partial(self._can_run, config)
+                name = f"can_run of {config.name}"
+                yield name, partial(self._repeat, name, ask, config.check_interval)
+
+    def _note(self, what: str, reason: str) -> None:
+        self._found[what] = reason
+        found = next(filter(None, self._found.values()), "")
+        self._roster.say(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
+        self._unseen.discard(what)
+        if not self._unseen:
+            self._roster.say(is_examined=True)
+
+    async def _watch_guard(self, guard: Guard) -> None:
+        while True:
+            seconds = GUARD_GRACE_SECONDS if self._roster.own.is_examined else FIRST_GUARD_SECONDS
+            with self._clock.deadline_scope(self._clock.now() + seconds) as patience:
+                await guard.available()
+            if patience.cancelled_caught:
+                self._note("guard", "its guard is missing, or still cleans up")
+                await guard.available()
+            self._note("guard", "")
+            await guard.unavailable()
+
+    async def _watch_links(self) -> None:
+        links = self._health.links
+        while True:
+            changed = links.changed
+            if links.is_known:
+                down = (self._health.obstacle(config) for config in self._configs)
+                self._note("links", next(filter(None, down), ""))
+            await changed.wait()
+
+    async def _repeat(self, what: str, look: Callable[[], Awaitable[str]], pause: float) -> None:
+        while True:
+            self._note(what, await look())
+            await sleep(self._clock, pause)
+
+    async def _can_run(self, config: ServiceConfig) -> str:
+        """After a success, fewer failures in a row than `can_run_failures` do not count."""
+        error = await self._health.can_run(config)
+        if not error:
+            self._failures[config.name] = 0
+        elif config.name in self._failures:
+            self._failures[config.name] += 1
+            if self._failures[config.name] < config.can_run_failures:
+                return ""
+        return error
+
+    async def _unreadable(self) -> str:
+        """In a thread, since a disk may hang."""
+        with self._clock.deadline_scope(self._clock.now() + FILES_SECONDS):
+            return await trio.to_thread.run_sync(
+                why_unreadable,
+                self._configs,
+                abandon_on_cancel=True,
+                limiter=self._looks,
+            )
+        return "the files of its services are on a disk that does not answer"
+
+
+def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
+    """Those that they name, other than programs."""
+    values = (value for config in configs for _, value in values_of(config))
+    return [value for value in values if isinstance(value, Path)]
+
+
+def programs_of(configs: Sequence[ServiceConfig]) -> list[str]:
+    """With which their commands begin: whether what else a line names is needed, nobody knows."""
+    lines = (getattr(config, key, ()) for config in configs for key in NEEDED_TO_START)
+    return [line[0] for line in lines if line]
+
+
+def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
+    """A clause about the first file or program that is not to be had; "" if all are."""
+    found = [f"{path} cannot be read" for path in files_of(configs) if not os.access(path, os.R_OK)]
+    found += [f"{name} cannot be run" for name in programs_of(configs) if not shutil.which(name)]
+    return next(iter(found), "")

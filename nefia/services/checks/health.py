@@ -1,0 +1,141 @@
+"""Whether a service works, seen from outside: by its check and its network interface (SPEC 9).
+
+Commands run below a helper process (`check_client`), and the kernel tells of interfaces (`links`),
+so that nothing here can hold up the event loop or the guard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.config.schema.services import (
+    AddressConfig,
+    CommandConfig,
+    ProgramBase,
+    ServiceBase,
+    WireguardConfig,
+)
+from nefia.guard import NODE_ID
+from nefia.services.checks.client import Checks
+from nefia.services.checks.links import Links
+from nefia.services.checks.network import check_http, check_tcp, shown_url
+from nefia.services.interface import Supervisable, Tenure, Vitals
+from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+
+NEW_LINK_SECONDS = 1.0
+"""The kernel may tell of a new interface a moment after it has been made."""
+
+
+class Health(Vitals):
+    """Of this node's services. `run` it in a nursery."""
+
+    def __init__(self, node_id: str, clock: NodeClock) -> None:
+        self.links = Links(clock)
+        self.addresses = AddressMonitor(clock, self.links)
+        self._node_id = node_id
+        self._clock = clock
+        self._checks = Checks(clock)
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.links.run)
+            nursery.start_soon(self._checks.run)
+
+    async def check(self, config: Supervisable, tenure: Tenure) -> str:
+        if not isinstance(config, ServiceBase):
+            return ""
+        environment = tenure.environment("leader")
+        if isinstance(config, CommandConfig) and (
+            error := await self._run(config, "ready", config.start_timeout, environment)
+        ):
+            return error
+        return await self._ask(config, "check", environment)
+
+    async def can_run(self, config: ServiceBase) -> str:
+        """Why the service could not run here, by its own checks; "" if it could."""
+        error = await self._ask(config, "can_run", {NODE_ID: self._node_id})
+        return f"{config.name} could not run: {error}" if error else ""
+
+    async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
+        """The first failure among the keys `name`, `name_tcp` and `name_http`."""
+        return (
+            await self._run(config, name, config.check_timeout, environment)
+            or await self._connect(check_tcp, getattr(config, f"{name}_tcp"), config)
+            or await self._connect(check_http, getattr(config, f"{name}_http"), config)
+        )
+
+    async def _connect(
+        self, check: Callable[[str], Awaitable[str]], target: str | None, config: ServiceBase
+    ) -> str:
+        if target is None:
+            return ""
+        with self._clock.deadline_scope(self._clock.now() + config.check_timeout):
+            return await check(target)
+        return f"{shown_url(target)} took longer than {config.check_timeout:g} s"
+
+    async def _run(
+        self, config: ServiceBase, name: str, timeout: float, environment: dict[str, str]
+    ) -> str:
+        argv: tuple[str, ...] = getattr(config, name)
+        if not argv:
+            return ""
+        program = config if isinstance(config, ProgramBase) else None
+        return await self._checks.ask(
+            f"{name} of {config.name}",
+            argv,
+            timeout,
+            dict(config.env) | environment,
+            user=program.user if program else None,
+            group=program.group if program else None,
+        )
+
+    def obstacle(self, config: Supervisable) -> str:
+        return self._why_link_is_down(config) if isinstance(config, AddressConfig) else ""
+
+    def _why_link_is_down(self, config: AddressConfig | WireguardConfig) -> str:
+        if config.interface is None:
+            assert isinstance(config, AddressConfig)
+            return self.addresses.why_no_link(config)
+        return self.links.why_down(config.interface)
+
+    async def failure(self, config: Supervisable, tenure: Tenure) -> str:
+        failures: list[str] = []
+        async with trio.open_nursery() as nursery:
+
+            async def watch_check(config: ServiceBase) -> None:
+                failures.append(await self._check_failure(config, tenure))
+                nursery.cancel_scope.cancel()
+
+            async def watch_link(config: AddressConfig | WireguardConfig) -> None:
+                failures.append(await self._link_failure(config))
+                nursery.cancel_scope.cancel()
+
+            if isinstance(config, ServiceBase) and config.has_check:
+                nursery.start_soon(watch_check, config)
+            if isinstance(config, AddressConfig | WireguardConfig):
+                nursery.start_soon(watch_link, config)
+            if isinstance(config, AddressConfig):
+                nursery.start_soon(self.addresses.defend, config)
+            await trio.sleep_forever()
+        return failures[0]
+
+    async def _check_failure(self, config: ServiceBase, tenure: Tenure) -> str:
+        """So many in a row."""
+        failed = 0
+        while True:
+            await sleep(self._clock, config.check_interval)
+            error = await self._ask(config, "check", tenure.environment("leader"))
+            failed = failed + 1 if error else 0
+            if failed >= config.check_failures:
+                return f"its check has failed {failed} times: {error}"
+
+    async def _link_failure(self, config: AddressConfig | WireguardConfig) -> str:
+        with self._clock.deadline_scope(self._clock.now() + NEW_LINK_SECONDS):
+            while self._why_link_is_down(config):
+                await self.links.changed.wait()
+        while not (why := self._why_link_is_down(config)):
+            await self.links.changed.wait()
+        return why

@@ -1,0 +1,1 @@
+"""Synchronizes connection tracking, so that connections survive a failover."""

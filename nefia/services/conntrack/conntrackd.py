@@ -1,0 +1,299 @@
+"""conntrackd, as far as flows need it: its configuration, unit, firewall and control socket.
+
+It reads its configuration once, and SIGHUP ends it; so another configuration means a restart. All
+that is written for it lies in /run: what its package has put into /etc stays as it is, and nothing
+waits for a disk. Sources: conntrackd(8), conntrackd.conf(5).
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import struct
+import subprocess
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from enum import IntEnum
+from functools import cache
+from hashlib import sha256
+from ipaddress import IPv4Address, IPv6Address, ip_network
+from pathlib import Path
+
+import trio
+from attrs import evolve, frozen
+
+from nefia.base.errors import ServiceFailed
+from nefia.config.schema.services import FLOWS_NEED
+from nefia.guard.linux.netlink import (
+    NETLINK_NETFILTER,
+    NETLINK_ROUTE,
+    Interface,
+    Netlink,
+    add_altname,
+)
+from nefia.guard.linux.nftables import Table
+
+DIRECTORY = Path("/run/nefia-flows")
+CONFIGURATION = DIRECTORY / "conntrackd.conf"
+SOCKET = DIRECTORY / "conntrackd.sock"
+LOCK = DIRECTORY / "conntrackd.lock"
+RUNTIME_UNITS = Path("/run/systemd/system")
+DROP_IN = RUNTIME_UNITS / "conntrackd.service.d/nefia.conf"
+
+PORT = 3780
+TABLE = "nefia-flows"
+"""Of nftables."""
+MAX_FLOWS = 1024 * 1024
+"""In each of its two caches: four times what the kernel tracks by default."""
+BUFFER_BYTES = 16 * 1024 * 1024
+"""Of its sockets. A whole table is sent in one go, and what finds no room is lost."""
+MAX_ANSWER_BYTES = 64 * 1024
+NEVER_FORWARDED = ("127.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::1", "fe80::/10", "ff00::/8")
+
+_HEADING = "# Written by nefia for `flows: true`, which undoes any change."
+_READABLE_NAME = re.compile(r"(?!ipv[46]_)[a-z][a-z._-]*[0-9][a-z0-9._-]*", re.IGNORECASE)
+"""Its parser has no quotes. It takes no name that begins with a digit, has other characters or is
+one of its keywords, and only those that begin with IPv4_ or IPv6_ have a digit."""
+_STATISTICS = re.compile(
+    r"cache internal:\D+(\d+).*cache external:\D+(\d+).*\s(\d+) Pckts recv", re.DOTALL
+)
+
+
+class Control(IntEnum):
+    """What `conntrackd -c` and the like send to its socket (its include/conntrackd.h).
+
+    The *internal* cache mirrors this kernel's table; the *external* one has what others have sent.
+    """
+
+    FLUSH_KERNEL = 0  # -F, which spares what the configuration ignores
+    READ_KERNEL = 1  # -R
+    COMMIT = 18  # -c: from the external cache into the kernel
+    EXIT = 20  # -k
+    STATISTICS = 21  # -s
+    SEND_ALL = 22  # -B
+    FLUSH_INTERNAL = 33  # -f internal
+    FLUSH_EXTERNAL = 34  # -f external
+
+
+@frozen
+class CacheFigures:
+    """How many flows each cache has, and how many packets have come from other nodes."""
+
+    internal: int
+    external: int
+    packets: int
+
+
+@frozen
+class SyncLink:
+    """Where the nodes of a cluster tell each other of flows. `address` is this node's own there."""
+
+    cluster_id: str
+    interface: str
+    index: int
+    address: Interface
+
+    @property
+    def group(self) -> IPv4Address | IPv6Address:
+        """Multicast, since by unicast conntrackd reaches one other node only. Each cluster has a
+        group of its own, of those for private use (RFC 2365, RFC 4291)."""
+        first = IPv4Address("239.193.0.0") if self.address.version == 4 else IPv6Address("ff15::")
+        return first + int.from_bytes(sha256(self.cluster_id.encode()).digest()[:2])
+
+
+def configuration(link: SyncLink, ignored: Iterable[str]) -> str:
+    """`ignored`: IP addresses. Connections that begin or end at one of them are left alone.
+
+    NOTRACK, since the modes that acknowledge or expire lose connections among three nodes.
+    """
+    source = f"IPv4_interface {link.address.ip}" if link.address.version == 4 else ""
+    addresses = "\n      ".join(
+        f"IPv{ip_network(each).version}_address {each}"
+        for each in (*NEVER_FORWARDED, *sorted({*ignored}))
+    )
+    return f"""{_HEADING}
+Sync {{
+  Mode NOTRACK {{
+    StartupResync yes
+  }}
+  Multicast {{
+    IPv{link.group.version}_address {link.group}
+    Group {PORT}
+    # Its index is {link.index}: one that is made anew has to be joined anew.
+    Interface {link.interface}
+    {source}
+    SndSocketBuffer {BUFFER_BYTES}
+    RcvSocketBuffer {BUFFER_BYTES}
+    Checksum yes
+  }}
+}}
+General {{
+  Systemd yes
+  HashLimit {MAX_FLOWS}
+  NetlinkBufferSize {BUFFER_BYTES}
+  NetlinkBufferSizeMaxGrowth {4 * BUFFER_BYTES}
+  LockFile {LOCK}
+  UNIX {{
+    Path {SOCKET}
+  }}
+  Filter From Userspace {{
+    Address Ignore {{
+      {addresses}
+    }}
+  }}
+}}
+"""
+
+
+def _drop_in(program: str) -> str:
+    return f"""{_HEADING}
+[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+# One that is killed leaves its lock behind, and no other would start.
+ExecStartPre=/bin/rm -f {LOCK}
+ExecStart=
+ExecStart={program} -C {CONFIGURATION}
+Restart=always
+RestartSec=1
+WatchdogSec=30
+TimeoutStopSec=5
+# It notes each request there, and its errors on the other.
+StandardOutput=null
+StandardError=journal
+"""
+
+
+def _firewall(link: SyncLink) -> str:
+    """It believes whoever reaches its port, and before 1.4.9 listens on all addresses: anybody
+    could plant a connection, translated to wherever they like. No router forwards to the group."""
+    family = "ip" if link.group.version == 4 else "ip6"
+    return f"""
+table inet {TABLE}
+flush table inet {TABLE}
+table inet {TABLE} {{
+    chain input {{
+        type filter hook input priority filter;
+        udp dport {PORT} iif {link.index} {family} daddr {link.group} accept
+        udp dport {PORT} drop
+    }}
+}}
+"""
+
+
+@cache
+def _netfilter() -> Netlink:
+    """One for good: to close it would wait for whoever is changing the rules."""
+    return Netlink(NETLINK_NETFILTER)
+
+
+def _has_firewall() -> bool:
+    """Without an exec, since it is asked often. Raises OSError."""
+    return Table(TABLE).exists(_netfilter())
+
+
+async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:
+    """Have it run so; returns whether that took a restart. Raises ServiceFailed and OSError."""
+    link = await _readably_named(link)
+    text = configuration(link, ignored)
+    # Written last, so that a restart which was cut short is made up for.
+    in_force = CONFIGURATION.with_suffix(".in-force")
+    is_current = _has(in_force, text) and _has(CONFIGURATION, text)
+    if not (is_current and _has_firewall()):  # an operator's `flush ruleset` takes it away
+        await _run(await _installed("nft"), _firewall(link))
+    if is_current:
+        return False
+    program = await _installed("conntrackd")
+    _write(CONFIGURATION, text)
+    if _has_systemd():
+        _write(DROP_IN, _drop_in(program))
+        await _run("systemctl", "daemon-reload")
+        await _run("systemctl", "restart", "--no-block", "conntrackd.service")
+    else:
+        with suppress(ServiceFailed):  # whoever keeps it running has yet to start it
+            await ask(Control.EXIT)
+    _write(in_force, text)
+    return True
+
+
+async def _readably_named(link: SyncLink) -> SyncLink:
+    """Give the interface an altname where conntrackd could not read its name, such as 10g0."""
+    if _READABLE_NAME.fullmatch(link.interface):
+        return link
+    altname = f"nefia{link.index}"
+
+    def add() -> bool:
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            if netlink.find_link(altname) is None:
+                with suppress(OSError):  # Linux has altnames since 5.5; the name may do without.
+                    netlink.request(add_altname(link.index, altname))
+            return netlink.find_link(altname) == link.index
+
+    has_it = await trio.to_thread.run_sync(add, abandon_on_cancel=True)
+    return evolve(link, interface=altname) if has_it else link
+
+
+def _has_systemd() -> bool:
+    """As sd_booted(3) finds out."""
+    return RUNTIME_UNITS.is_dir()
+
+
+def _has(path: Path, text: str) -> bool:
+    return path.exists() and path.read_text() == text
+
+
+def _write(path: Path, text: str) -> None:
+    """At one stroke: it may be read at any time."""
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    beside = path.with_suffix(".new")
+    beside.write_text(text)
+    beside.chmod(0o644)  # systemd complains of less
+    beside.replace(path)
+
+
+async def _installed(program: str) -> str:
+    """Its path. Raises ServiceFailed."""
+    if path := await trio.to_thread.run_sync(shutil.which, program, abandon_on_cancel=True):
+        return path
+    raise ServiceFailed(f"{program} is not installed", hint=f"apt install {FLOWS_NEED[program]}")
+
+
+async def _run(*argv: str) -> None:
+    done = await trio.run_process(argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
+    if done.returncode:
+        said = done.stdout.decode(errors="replace").partition("\n")[0].rstrip(".")
+        raise ServiceFailed(f"{argv[0]} has failed: {said}", hint="mend that; nefia tries again")
+
+
+def advice() -> str:
+    """What to do about one that does not answer."""
+    if _has_systemd():
+        return "see systemctl status conntrackd"
+    return f"keep conntrackd -C {CONFIGURATION} running"
+
+
+async def ask(control: Control) -> str:
+    """Its answer, once it has done so; one that hangs is waited for. Raises ServiceFailed.
+
+    Its own client does the same, but would put an exec, and so a disk, before every take-over.
+    """
+    answer = b""
+    try:
+        async with await trio.open_unix_socket(SOCKET) as stream:
+            await stream.send_all(struct.pack("=i", control))
+            while len(answer) < MAX_ANSWER_BYTES and (piece := await stream.receive_some()):
+                answer += piece
+    except (OSError, trio.BrokenResourceError) as error:
+        is_gone = isinstance(error, FileNotFoundError | ConnectionRefusedError)
+        why = "does not run" if is_gone else f"cannot be asked: {error}"
+        raise ServiceFailed(f"conntrackd {why}", hint=advice()) from None
+    return answer.decode(errors="replace")
+
+
+async def figures() -> CacheFigures:
+    """Raises ServiceFailed."""
+    found = _STATISTICS.search(await ask(Control.STATISTICS))
+    if found is None:
+        raise ServiceFailed("conntrackd gives no statistics", hint=advice())
+    return CacheFigures(*map(int, found.groups()))

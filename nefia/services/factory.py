@@ -1,0 +1,152 @@
+"""A node with the services of its configuration: which object runs which kind."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.streams import Network
+from nefia.config import ServiceConfig
+from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.services import WireguardConfig
+from nefia.node.node import Node
+from nefia.services.checks.eligibility import EligibilityCheck
+from nefia.services.checks.health import Health
+from nefia.services.conntrack.sync import ConntrackSync
+from nefia.services.embedded import EmbeddedService
+from nefia.services.guard_client.fence_peers import keep_recipients
+from nefia.services.interface import Guard, Service
+from nefia.services.tenure import Leadership
+from nefia.services.tunnel.hub import Tunnel
+from nefia.services.tunnel.replicated_state import OfReplica
+
+STRAYS_SECONDS = 10.0
+
+_log = structlog.get_logger("nefia.services")
+
+
+class ServiceFactory:
+    """The services of `node`, and what makes them. Their tasks are in `nursery`.
+
+    `guard` is there if the daemon has one. `network` is one that adds no TLS of its own. `own` are
+    those of a program that embeds the node, behind those of the configuration.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        services: Sequence[ServiceConfig],
+        *,
+        guard: Guard | None,
+        clock: NodeClock,
+        network: Network,
+        nursery: trio.Nursery,
+        own: Sequence[EmbeddedService] = (),
+    ) -> None:
+        self._node = node
+        self._guard = guard
+        self._clock = clock
+        self._network = network
+        self._nursery = nursery
+        self._configs = services if node.may_lead else ()
+        self._own = own if node.may_lead else ()
+        self._health = Health(node.replica.raft.node_id, clock)
+        self.addresses = self._health.addresses
+        self.addresses.take(services)  # A witness must not have a virtual IP either.
+        self.flows = ConntrackSync(node, clock, self._configs)
+        self._leadership = node.services = Leadership(
+            node,
+            clock,
+            [*map(self._make, self._configs), *self._own],
+            guard=guard,
+            bound=self._bound,
+            vitals=self._health,
+            prelude=self.flows.serve,
+        )
+        self._examination = EligibilityCheck(node.roster, clock, self._configs, guard, self._health)
+        nursery.start_soon(self._health.run)
+        if node.may_lead:
+            self._introduce()
+            nursery.start_soon(self._examination.run)
+            nursery.start_soon(self.flows.run)
+        nursery.start_soon(self._watch_for_strays)
+        nursery.start_soon(self.addresses.run, lambda: self._leadership.is_serving)
+        if guard is not None:
+            nursery.start_soon(keep_recipients, node, guard, clock)
+
+    def _introduce(self) -> None:
+        names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))
+        self._node.roster.say(services=names)
+
+    def _bound(self, gone_by: float) -> None:
+        for each in self._own:
+            each.must_be_gone_by(gone_by)
+
+    async def reload(self, services: Sequence[ServiceConfig]) -> None:
+        """For daemons, which have nothing of their own. External ones only if there is a guard."""
+        assert not self._own
+        self.addresses.take(services)
+        if not self._node.may_lead:
+            return
+        self._configs = services
+        if self._guard is not None:
+            self._guard.configure(services)
+        await self._leadership.reconfigure(services, self._make)
+        self._node.roster.say(services=tuple(each.name for each in services))
+        self._examination.take(services)
+        self.flows.take(services)
+
+    def _make(self, config: ServiceConfig) -> Service:
+        if isinstance(config, ReactorConfig):
+            from nefia.services.reactor.service import Reactor  # it takes a while, and memory
+
+            return Reactor(
+                config,
+                node=self._node,
+                clock=self._clock,
+                network=self._network,
+                nursery=self._nursery,
+            )
+        assert self._guard is not None
+        service = self._guard.service(config)
+        if isinstance(config, WireguardConfig):
+            return Tunnel(service, OfReplica(self._node.replica, config.name), self._clock)
+        return service
+
+    async def _watch_for_strays(self) -> None:
+        """Say once what is up on a standby that only a leader may have."""
+        told: set[str] = set()
+        while True:
+            await sleep(self._clock, STRAYS_SECONDS)
+            status = self._node.services.status()
+            if self._node.leads or any(each["state"] != "stopped" for each in status):
+                continue
+            try:
+                found = set(strays(self._configs))
+            except OSError:
+                continue
+            for sentence in sorted(found - told):
+                _log.error("stray_service", what=sentence)
+            told = found
+
+
+def strays(services: Iterable[ServiceConfig]) -> list[str]:
+    """One sentence for each tunnel that is up here. Raises OSError.
+
+    To be asked only where this node's own services have ended. A few system calls.
+    """
+    tunnels = [each for each in services if isinstance(each, WireguardConfig)]
+    if not tunnels:
+        return []
+    from nefia.guard.kinds.factory import cleaning_of  # there already, with the guard's client
+
+    return [
+        f"{each.interface} is up on this node, which does not lead; find out who brings it "
+        f"up, and run ip link delete {each.interface}"
+        for each in tunnels
+        if cleaning_of(each).is_present()
+    ]

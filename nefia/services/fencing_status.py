@@ -1,0 +1,78 @@
+"""What ends each service when the lease ends, for status: the `fencing` in a service's detail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from attrs import frozen
+
+from nefia.config import EXTERNAL_KINDS
+from nefia.guard.ipc import Means
+from nefia.guard.state_machine import FENCE_AT, FORCE_TAKES
+
+SYSTEMD_SECONDS = 0.1
+"""The time allowed for systemd to notice the guard's death and to act on it."""
+EXPIRY_SECONDS = 1.0
+"""The kernel removes an address up to so long after its lifetime."""
+OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
+
+
+@frozen
+class Mechanism:
+    by: str
+    seconds: float
+    """It has acted at most so long after the lease's end."""
+    missing: str = ""
+    """Why this node lacks it; empty if it has it."""
+    needs_guard: bool = False
+    """It does nothing while the guard is frozen or dead."""
+
+
+def describe(kind: str, detail: Mapping[str, Any], means: Means, budget: float) -> dict[str, Any]:
+    """The keys to add to the `detail` of a service. `budget` is the stop budget, in seconds."""
+    mechanisms = list(_mechanisms(kind, detail, means, budget))
+    shown: dict[str, Any] = {"fencing": [_shown(each, budget) for each in mechanisms]}
+    unaided = [_shown(each, budget) for each in mechanisms if not each.needs_guard]
+    if unaided and all(each["state"] != OK for each in unaided):
+        reasons = "; ".join(f"{each['by']}: {each['reason']}" for each in unaided)
+        shown["warning"] = (
+            f"if nefia freezes here, a service of kind {kind} may run on two nodes ({reasons})"
+        )
+    return shown
+
+
+def _mechanisms(
+    kind: str, detail: Mapping[str, Any], means: Means, budget: float
+) -> Iterator[Mechanism]:
+    force = FENCE_AT * budget
+    # A guard that freezes just after it has noticed the lease's end is killed the latest.
+    killed = force + FORCE_TAKES * budget
+    if kind not in EXTERNAL_KINDS:
+        yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
+        return
+    yield Mechanism("guard", force, needs_guard=True)
+    if kind in ("command", "hook", "systemd"):
+        yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
+    if kind in ("command", "hook"):
+        yield Mechanism("kill_timer", killed)
+        no_unit = "the guard is no unit of systemd, so detached processes would outlive it"
+        yield Mechanism("guard_unit", killed + SYSTEMD_SECONDS, "" if means.unit else no_unit)
+    if kind == "systemd":
+        yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)
+    if "lease_in_kernel" in detail:
+        missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
+        yield Mechanism("nftables", 0.0, missing)
+    if detail.get("lifetime_s"):
+        yield Mechanism("lifetime", detail["lifetime_s"] + EXPIRY_SECONDS)
+
+
+def _shown(mechanism: Mechanism, budget: float) -> dict[str, Any]:
+    within_ms, budget_ms = round(mechanism.seconds * 1000), round(budget * 1000)
+    state, reason = OK, None
+    if mechanism.missing:
+        state, reason = MISSING, mechanism.missing
+    elif within_ms > budget_ms:
+        state = TOO_SLOW
+        reason = f"it takes up to {within_ms} ms, and the stop budget is {budget_ms} ms"
+    return {"by": mechanism.by, "state": state, "within_ms": within_ms, "reason": reason}

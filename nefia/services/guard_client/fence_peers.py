@@ -1,0 +1,57 @@
+"""Whom the guard tells that a tenure is over: the other members, by UDP at their Raft addresses.
+
+The guard itself resolves no names, and may be alone when it matters; so it is told early.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.system import send_datagrams
+from nefia.base.text import parse_address
+from nefia.node.node import Node
+from nefia.node.placement.fence_proofs import GREETING_SECONDS
+from nefia.raft.effects import ConfigurationChanged, Notice
+from nefia.services.interface import Guard
+
+_log = structlog.get_logger("nefia.services")
+
+
+async def keep_recipients(node: Node, guard: Guard, clock: NodeClock) -> None:
+    """For ever. While this node leads, they are greeted too, so that they know of a closed port."""
+    raft, pause = node.replica.raft, trio.CancelScope()
+
+    def heed(notice: Notice) -> None:
+        if isinstance(notice, ConfigurationChanged):
+            pause.cancel()
+
+    node.replica.notice_observers.append(heed)
+    while True:
+        pause = trio.CancelScope()
+        members = raft.log.configuration.members
+        addresses = await _resolved(each.address for each in members if each.id != raft.node_id)
+        guard.take_recipients(addresses)
+        pledge = node.replica.applier.machine.succession.pledge
+        if raft.leader is not None and pledge:
+            send_datagrams(pledge.encode(), addresses)
+        with pause:
+            await sleep(clock, GREETING_SECONDS)
+
+
+async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
+    """All IP addresses of each, as a member may listen at only one; none of an unknown name."""
+    found: list[tuple[str, int]] = []
+    for address in addresses:
+        try:
+            host, port = parse_address(address)
+            known = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+        except (OSError, ValueError) as error:  # a leader that lies can write any address
+            _log.info("recipient_not_found", address=address, reason=str(error))
+        else:
+            found += [(str(at[0]), port) for *_, at in known]
+    return found

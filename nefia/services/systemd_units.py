@@ -1,0 +1,299 @@
+"""The daemon's part of `kind: systemd`: the drop-in that gates a unit, and questions to systemd.
+
+The drop-in is in /etc, because a package usually enables its unit: at a boot, systemd would start
+it before nefia runs. It is removed when the unit is no longer a service. `guard.systemd` has the
+other side of the gate.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import subprocess
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock
+from nefia.base.errors import ServiceFailed
+from nefia.guard import GATES, SYSTEM_PATH
+
+DROP_INS = Path("/etc/systemd/system")
+DROP_IN_NAME = "zz-nefia.conf"
+"""Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
+POLL_SECONDS = 1.0
+"""From one check of the drop-ins, and of the units that run, to the next."""
+
+_OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
+_LOCKED = 75
+_SCRIPT = (
+    f"PATH={SYSTEM_PATH}; "  # The unit may have a PATH of its own.
+    f'[ -e "$$0" ] && flock -ns -E {_LOCKED} 0 < "$$0"; [ $$? = {_LOCKED} ] || '
+    '{ echo "Not started: only the leader runs this unit. See nefia service list."; exit 1; }'
+)
+
+_log = structlog.get_logger("nefia.services")
+
+
+def drop_in(state_dir: Path, unit: str) -> str:
+    """ExecCondition= runs before every start. Restart= can bypass the Condition...= settings."""
+    pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
+    return f"""{_heading(state_dir)}
+# This unit starts only while nefia holds the lease for it.
+[Service]
+ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
+EnvironmentFile=-{GATES}/{pattern}.env
+"""
+
+
+def _heading(state_dir: Path) -> str:
+    return f"{_OWNER}{json.dumps(str(state_dir))}"
+
+
+def _path_of(unit: str) -> Path:
+    return DROP_INS / f"{unit}.d" / DROP_IN_NAME
+
+
+def gated_units(state_dir: Path) -> dict[str, str]:
+    """The drop-ins that the daemon of this state directory has written, by unit."""
+    found = {}
+    for path in DROP_INS.glob(f"*.service.d/{DROP_IN_NAME}"):
+        with suppress(OSError, ValueError):
+            if (text := path.read_text()).startswith(_heading(state_dir)):
+                found[path.parent.name.removesuffix(".d")] = text
+    return found
+
+
+def other_owner(state_dir: Path, unit: str) -> Path | None:
+    """The state directory of another daemon that gates this unit, unless that directory is gone."""
+    with suppress(OSError, ValueError, TypeError):
+        heading = _path_of(unit).read_text().partition("\n")[0]
+        owner = Path(json.loads(heading.removeprefix(_OWNER)))
+        if not owner.samefile(state_dir):
+            return owner
+    return None
+
+
+def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
+    """Give these units, and no others, the drop-in. Returns the units whose file has changed.
+
+    Another daemon's drop-in stays as it is. Blocks. Raises OSError.
+    """
+    found = gated_units(state_dir)
+    outdated = [unit for unit in units if found.get(unit) != drop_in(state_dir, unit)]
+    outdated = [unit for unit in outdated if not other_owner(state_dir, unit)]
+    for unit in outdated:
+        path = _path_of(unit)
+        with suppress(FileExistsError):
+            path.parent.mkdir()
+            path.parent.chmod(0o755)  # The daemon's umask would hide the operator's later drop-ins.
+        beside = path.with_suffix(".new")
+        beside.write_text(drop_in(state_dir, unit))
+        beside.chmod(0o644)
+        beside.replace(path)
+    unwanted = found.keys() - set(units)
+    for path in map(_path_of, unwanted):
+        path.unlink()
+        with suppress(OSError):
+            path.parent.rmdir()
+    return unwanted.union(outdated)
+
+
+class Units:
+    """The units of one daemon.
+
+    `configured` gives those of nefia.yaml, and `started` those that the guard may be running. One
+    that still runs keeps its gate, even if a reload has taken it out of the file.
+    """
+
+    def __init__(
+        self, state_dir: Path, configured: Callable[[], set[str]], started: Callable[[], set[str]]
+    ) -> None:
+        self._state_dir = state_dir
+        self._configured = configured
+        self._started = started
+        self._lock = trio.Lock()
+        self._changed: set[str] = set()
+        """The units whose drop-in systemd has yet to read."""
+        self._threads = trio.CapacityLimiter(1)
+        self._reconfigured = trio.Event()
+        self._watched: dict[trio.MemorySendChannel[str], str] = {}
+        """The units that run, by the channel on which their end is awaited."""
+
+    def _wanted(self) -> set[str]:
+        return self._configured() | self._started()
+
+    def reconfigured(self) -> None:
+        self._reconfigured.set()
+
+    async def run(self, clock: NodeClock) -> None:
+        """Keep the drop-ins and watch the units that run, until cancelled."""
+        told = ""
+        while True:
+            self._reconfigured = trio.Event()
+            wanted = self._wanted()
+            try:
+                await self.update()
+                told = ""
+            except ServiceFailed as error:
+                if error.message != told:
+                    _log.error("units_not_gated", error=error.message)
+                told = error.message
+            # That systemd does not answer, as during its upgrade, says nothing about the units.
+            with suppress(ServiceFailed):
+                await self._poll()
+            with clock.deadline_scope(clock.now() + (POLL_SECONDS if wanted or told else math.inf)):
+                await self._reconfigured.wait()
+
+    async def end_of(self, unit: str) -> str:
+        """Return when the unit has ended, with `why_ended`."""
+        send, receive = trio.open_memory_channel[str](1)
+        self._watched[send] = unit
+        try:
+            return await receive.receive()
+        finally:
+            del self._watched[send]
+
+    async def _poll(self) -> None:
+        watched = dict(self._watched)
+        for channel, reason in zip(watched, await why_ended(*watched.values()), strict=True):
+            if reason:
+                with suppress(trio.WouldBlock):
+                    channel.send_nowait(reason)
+
+    async def update(self) -> None:
+        """Raises ServiceFailed."""
+        async with self._lock:
+            try:
+                self._changed |= await trio.to_thread.run_sync(
+                    write_gates,
+                    self._state_dir,
+                    self._wanted(),
+                    abandon_on_cancel=True,
+                    limiter=self._threads,
+                )
+            except OSError as error:
+                raise ServiceFailed(
+                    f"cannot write the start gate: {error}; the daemon has to run as root, and "
+                    f"its unit needs ReadWritePaths={DROP_INS}"
+                ) from None
+            if self._changed:
+                changed = set(self._changed)
+                await systemctl("daemon-reload")
+                # Anybody may have started them while they had no gate.
+                if strays := changed & self._configured() - self._started():
+                    with suppress(ServiceFailed):  # One that is not installed does not run.
+                        await systemctl("stop", "--no-block", *sorted(strays))
+                self._changed -= changed
+
+    async def prepare(self, unit: str) -> tuple[str, ...]:
+        """Make sure that systemd has the unit, with its gate. Returns `Start.triggers`.
+
+        Raises ServiceFailed.
+        """
+        find_owner = partial(other_owner, self._state_dir, unit)
+        if owner := await trio.to_thread.run_sync(find_owner, abandon_on_cancel=True):
+            raise ServiceFailed(
+                f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
+                f"{_path_of(unit)}"
+            )
+        names = ("Id", "LoadState", "ExecCondition", "TriggeredBy")
+        [shown] = await show([unit], *names)
+        if shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]:
+            self._changed.add(unit)
+            await self.update()
+            [shown] = await show([unit], *names)
+        if reason := _why_unusable(unit, shown):
+            raise ServiceFailed(reason)
+        if str(GATES) not in shown["ExecCondition"]:
+            raise ServiceFailed(f"a drop-in resets ExecCondition=; see systemctl cat {unit}")
+        triggers = await show(_words(shown["TriggeredBy"]), "Id", "ActiveState")
+        return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
+
+
+async def remove_gates(state_dir: Path) -> None:
+    """For a daemon that starts without a guard, and so without units."""
+    if gated_units(state_dir):
+        try:
+            await Units(state_dir, set, set).update()
+        except ServiceFailed as error:
+            _log.error("units_still_gated", error=error.message)
+
+
+def _words(value: str) -> list[str]:
+    """systemctl quotes a name that has a backslash."""
+    return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
+
+
+def _why_unusable(unit: str, shown: dict[str, str]) -> str:
+    if shown["LoadState"] == "not-found":
+        return f"{unit} is not installed"
+    if shown["LoadState"] != "loaded":
+        return f"{unit} is {shown['LoadState']}; see systemctl status {unit}"
+    if shown["Id"] != unit:
+        return f"{unit} is an alias; write unit: {shown['Id']}"
+    return ""
+
+
+async def why_cannot_run(units: Sequence[str]) -> str:
+    """Why this node could not start one of the units; empty if it could start all."""
+    try:
+        reasons = map(_why_unusable, units, await show(units, "Id", "LoadState"))
+    except ServiceFailed as error:
+        return error.message
+    return next(filter(None, reasons), "")
+
+
+async def why_ended(*units: str) -> list[str]:
+    """For each unit; empty while it is active or being restarted. Raises ServiceFailed."""
+    return [
+        f"{each['Id']} is {each['ActiveState']} ({each['Result']}); see journalctl -u {each['Id']}"
+        if each["ActiveState"] in ("inactive", "failed") and not each["Job"]
+        else ""
+        for each in await show(units, "Id", "ActiveState", "Result", "Job")
+    ]
+
+
+async def reload(unit: str) -> str | None:
+    """As `Service.reload`."""
+    [shown] = await show([unit], "CanReload")
+    if shown["CanReload"] != "yes":
+        return f"{unit} has no ExecReload="
+    await systemctl("reload", unit)
+    return None
+
+
+async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
+    """Properties of each unit; a property with several lines is joined. Raises ServiceFailed."""
+    if not units:
+        return []
+    output = await systemctl("show", f"--property={','.join(names)}", *units)
+    found = []
+    for paragraph in output.split("\n\n"):
+        shown = dict.fromkeys(names, "")
+        for name, _, value in (line.partition("=") for line in paragraph.splitlines()):
+            if name in shown:
+                shown[name] += value
+        found.append(shown)
+    if len(found) != len(units):
+        raise ServiceFailed(f"systemctl show describes {len(found)} units, not {len(units)}")
+    return found
+
+
+async def systemctl(*arguments: str) -> str:
+    """Its output. Raises ServiceFailed."""
+    argv = ("systemctl", "--no-ask-password", *arguments)
+    try:
+        done = await trio.run_process(
+            argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False
+        )
+    except OSError as error:
+        raise ServiceFailed(f"cannot run systemctl: {error.strerror}") from None
+    output = done.stdout.decode(errors="replace")
+    if done.returncode:
+        raise ServiceFailed(f"systemctl {arguments[0]} failed: {' '.join(output.split())}")
+    return output

@@ -1,0 +1,472 @@
+"""From when and until when a leader runs its services: its tenure (SPEC 9).
+
+A tenure begins when
+
+1. an entry of the own term is applied, so that what earlier leaders left behind is known,
+2. the tenures of all earlier leaders are over: at once if the last of them has committed
+   `released`, or its guard has proven it (`node.placement.fence_proofs`); else when what the
+   votes said has passed
+   (`raft.timing`),
+3. the guard has agreed to it, if there is anything for the guard to run,
+4. `acquired` of this term is committed, with the guard's pledge.
+
+It ends with a planned stop, which commits `released`, or with the lease: the guard's view of the
+lease counts, since only that is certain to be enforced. A guard has one tenure in a term: whoever
+has lost that while still leading hands over, unless it was lost with the guard.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Any
+
+import structlog
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
+from nefia.config import EXTERNAL_KINDS, ServiceConfig
+from nefia.config.schema.services import YIELD
+from nefia.guard.ipc import Means
+from nefia.node.leader_tasks import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
+from nefia.node.node import Node
+from nefia.services import fencing_status
+from nefia.services.interface import Bound, Guard, Prelude, Service, ServiceState, Tenure, Vitals
+from nefia.services.supervisor import Supervised, Supervisor
+from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
+from nefia.state.records import Refusal
+
+SETTLE_SECONDS = 0.02
+"""Between looks at a service that an operator has just started or stopped."""
+AGAIN_SECONDS = 0.2
+"""Between attempts at what has to succeed before a tenure can begin or end."""
+NO_GUARD = "there is no guard yet, or it still cleans up; the log says more"
+RELIEF_SECONDS = 1.0
+"""A leader that an abler voter is about to relieve starts nothing for so long."""
+DRAINED = "this node is drained: nefia cluster resume ends that"
+GONE_AT = 0.75
+"""Which part of the stop budget services of this process have: they are fenced at half of it, which
+can say why, and what is left is for the kernel to end the process."""
+MAX_UNTOLD_EVENTS = 64
+"""Of services, that wait to be written into the history; more, and the oldest are left out."""
+
+_log = structlog.get_logger("nefia.services")
+
+
+class _End(Enum):
+    """Why a tenure is over."""
+
+    STOOD_DOWN = "services have stopped as planned"
+    NO_GUARD = "there is no guard"
+    REFUSED = "the guard does not agree to it"
+    LAPSED = "the lease is over, as far as the guard knows"
+
+
+class Leadership(LeaderServices):
+    """The services of a node that has some."""
+
+    def __init__(
+        self,
+        node: Node,
+        clock: NodeClock,
+        services: Sequence[Service],
+        *,
+        guard: Guard | None,
+        bound: Bound = lambda gone_by: None,
+        vitals: Vitals | None = None,
+        prelude: Prelude | None = None,
+    ) -> None:
+        self._prelude = prelude
+        self._guard = guard
+        self._vitals = vitals or Vitals()
+        self._node = node
+        self._replica = node.replica
+        self._clock = clock
+        self.supervisor = self._supervise(services)
+        self._make_next: Callable[[], Sequence[Service]] | None = None
+        """Those that begin with the next tenure. Made only then: to the guard's client there is one
+        service of a name, which is the one that runs."""
+        self._adopted = trio.Event()
+        """Set, and replaced, when others have been made."""
+        self._bound = bound
+        self._lease_end = -math.inf
+        self._gone_by = math.inf
+        """When the services of this process have to be gone; see `Bound`."""
+        self._scope: trio.CancelScope | None = None
+        """Of the present tenure; its deadline is the end of the lease as the guard knows it."""
+        self._begun = False
+        """Whether the guard has agreed to the present tenure, so that it has to be told more."""
+        self._planned: str | None = None
+        """Why nothing is started any more in this term."""
+        self._waits_for = ""
+        """What keeps a leader's services from beginning."""
+        self._stop_wanted = trio.Event()
+        self._gave_up = trio.Event()
+        """Set when a service has failed that another node should run."""
+        self._stopped = trio.Event()
+        self._stopped.set()
+        self._untold: deque[tuple[str, str]] = deque(maxlen=MAX_UNTOLD_EVENTS)
+        """Kind and detail."""
+        self._something_to_tell = trio.Event()
+        if guard is not None:
+            guard.on_lease = self._acknowledged
+
+    # What the node calls.
+
+    def renewed(self, lease_end: float) -> None:
+        self._lease_end = lease_end
+        if self._guard is None:
+            self._acknowledged(lease_end)
+        elif self._begun:
+            self._guard.renew(lease_end)
+
+    def _acknowledged(self, lease_end: float) -> None:
+        if self._scope is not None:
+            self._clock.move_deadline(self._scope, lease_end)
+            self._bound_by(lease_end)
+
+    def _bound_by(self, lease_end: float) -> None:
+        raft = self._replica.raft
+        is_alone = len(raft.log.configuration.voters) == 1
+        gone_by = lease_end + GONE_AT * raft.options.stop_budget
+        self._gone_by = math.inf if is_alone else gone_by
+        self._bound(self._gone_by)
+
+    async def stand_down(self, reason: str) -> bool:
+        self._planned = reason
+        self._stop_wanted.set()
+        await self._stopped.wait()
+        return bool(self.supervisor.all)
+
+    def status(self) -> list[dict[str, Any]]:
+        shown = self.supervisor.status()
+        budget = self._replica.raft.options.stop_budget
+        for each in shown:
+            # The guard's client does this for the other kinds.
+            if "detail" in each and each["kind"] not in EXTERNAL_KINDS:
+                each["detail"] = each["detail"] | fencing_status.describe(
+                    each["kind"], {}, Means(), budget
+                )
+        if self._waits_for:
+            shown = [each | {"error": self._waits_for} for each in shown]
+        return shown
+
+    @property
+    def is_serving(self) -> bool:
+        return not self._stopped.is_set()
+
+    @property
+    def all_run(self) -> bool:
+        return all(each.is_as_wanted for each in self.supervisor.all)
+
+    def view(self, name: str) -> dict[str, Any]:
+        self.supervisor.find(name)
+        return next(each for each in self.status() if each["name"] == name)
+
+    async def settle(self, name: str) -> None:
+        each = self.supervisor.find(name)
+        patience = each.service.config.start_timeout + each.service.config.stop_timeout
+        with self._clock.deadline_scope(self._clock.now() + patience):
+            while self.is_serving and not each.is_as_wanted:
+                await sleep(self._clock, SETTLE_SECONDS)
+
+    def restart(self, name: str) -> None:
+        self.supervisor.restart(name)
+
+    async def reload(self, name: str) -> str | None:
+        return await self.supervisor.reload(name)
+
+    async def reconfigure(
+        self, configs: Sequence[ServiceConfig], make: Callable[[ServiceConfig], Service]
+    ) -> None:
+        """Other configurations: heeded now by services that run, the next time by others.
+
+        Other services than before are taken up when none runs; the first of a leader begin at once.
+        """
+        known = [(each.name, each.service.config.kind) for each in self.supervisor.all]
+        if [(config.name, config.kind) for config in configs] != known:
+            self._make_next = lambda: [make(config) for config in configs]
+            if self._stopped.is_set():
+                self._adopt()
+            elif self._replica.raft.leader is not None:
+                hint = "they begin with the next tenure: run nefia cluster transfer-leader"
+                _log.warning("services_changed", hint=hint)
+            return
+        self._make_next = None
+        for each, config in zip(self.supervisor.all, configs, strict=True):
+            each.service.take(config)
+            if each.state is ServiceState.RUNNING:
+                try:
+                    if await each.service.reload() is None:
+                        _log.info("service_reloaded", service=each.name)
+                except ServiceFailed as error:
+                    why = {"error": error.message, "hint": error.hint}
+                    _log.error("service_not_reloaded", service=each.name, **why)
+
+    def _adopt(self) -> None:
+        if self._make_next is not None:
+            self.supervisor = self._supervise(self._make_next())
+            self._make_next = None
+            self._adopted.set()
+            self._adopted = trio.Event()
+
+    def _supervise(self, services: Sequence[Service]) -> Supervisor:
+        supervisor = Supervisor(
+            services,
+            self._clock,
+            self._memory,
+            self._tell,
+            self._tell_failure,
+            self._vitals,
+        )
+        supervisor.want(self._node.roster.duty.stopped)
+        return supervisor
+
+    async def lead(self, term: int) -> None:
+        self._adopt()
+        self._untold.clear()  # it would be written down with this term and the present time
+        self._planned = None
+        self._stop_wanted = trio.Event()
+        while not self.supervisor.all:
+            await self._adopted.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_history)
+            nursery.start_soon(self._heed_operators)
+            nursery.start_soon(self._yield)
+            await self._predecessors_are_over()
+            await self._await_relief()
+            await self._tenures(term)
+            nursery.cancel_scope.cancel()
+
+    async def _tenures(self, term: int) -> None:
+        """One, but for guards that are lost: each new one gets another."""
+        end = _End.NO_GUARD
+        while end is _End.NO_GUARD:
+            await self._await_guard()
+            while self._is_drained:  # asked last: a guard may take any time to come
+                await self._await_resume()
+                await self._await_guard()
+            if self._planned is not None:
+                return
+            self._adopt()
+            end = await self._tenure(term)
+            _log.info("tenure_ended", term=term, reason=end.value)
+        if self._planned is None:
+            self._replica.resign(end.value)
+
+    # The beginning.
+
+    async def _predecessors_are_over(self) -> None:
+        raft = self._replica.raft
+        machine = None
+        while machine is None:
+            try:
+                machine = await self._replica.read()
+            except NefiaError:
+                await sleep(self._clock, AGAIN_SECONDS)
+        if not machine.succession.is_released_for(raft.term) and raft.leader is not None:
+            before = machine.succession.term
+            wait_seconds = max(0.0, raft.leader.clear_at - self._clock.now())
+            _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
+            with self._clock.deadline_scope(raft.leader.clear_at):
+                await self._node.proofs.proof_of(machine.succession.pledge_for(raft.term))
+                _log.info("tenure_proven_over", term=before)
+
+    @property
+    def _is_drained(self) -> bool:
+        return self._replica.raft.node_id in self._node.roster.duty.drained
+
+    async def _await_resume(self) -> None:
+        """A drained leader starts nothing."""
+        self._waits_for = DRAINED
+        try:
+            while self._is_drained:
+                await self._node.roster.duty_changed.wait()
+        finally:
+            self._waits_for = ""
+
+    async def _await_relief(self) -> None:
+        """A leader that an abler voter can relieve starts nothing at once."""
+        try:
+            with self._clock.deadline_scope(self._clock.now() + RELIEF_SECONDS):
+                while self._node.steward.may_be_relieved:
+                    self._waits_for = "a node that can serve is about to lead"
+                    await self._node.roster.changed.wait()
+        finally:
+            self._waits_for = ""
+
+    async def _heed_operators(self) -> None:
+        """Which services they have stopped."""
+        roster = self._node.roster
+        while True:
+            changed = roster.duty_changed
+            self.supervisor.want(roster.duty.stopped)
+            await changed.wait()
+
+    async def _yield(self) -> None:
+        while True:
+            self._gave_up = trio.Event()
+            await self._gave_up.wait()
+            await self._node.steward.service_failed()
+
+    async def _insist(self, command: Command) -> None:
+        """Have it committed. For ever, if it cannot be: then leadership ends, and this with it."""
+        while True:
+            try:
+                outcome = await self._replica.change(command)
+                if not isinstance(outcome, Refusal) or outcome.code == "conflict":
+                    return
+                _log.info("services_wait", reason=outcome.message)
+            except NefiaError as error:
+                _log.info("services_wait", reason=error.message)
+            await sleep(self._clock, AGAIN_SECONDS)
+
+    # One tenure.
+
+    async def _tenure(self, term: int) -> _End:
+        raft = self._replica.raft
+        reason = raft.campaign_reason or "it was elected"
+        tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
+        self._stopped = trio.Event()
+        self._node.roster.stir()  # so that it is written down who serves
+        end = _End.LAPSED
+        try:
+            if not await self._begin(tenure):
+                end = _End.REFUSED
+                return end
+            lease_end = self._lease_end if self._guard is None else self._guard.lease_end
+            self._scope = self._clock.deadline_scope(lease_end)
+            self._bound_by(lease_end)
+            with self._scope:
+                end = await self._run(tenure)
+        except GuardLost as error:
+            _log.warning("guard_lost", error=error.message)
+            end = _End.NO_GUARD
+        finally:
+            self._scope, self._begun = None, False
+            if end is not _End.STOOD_DOWN:
+                await self._stop_at_once(end.value)
+            self._stopped.set()
+        return end
+
+    async def _begin(self, tenure: Tenure) -> bool:
+        """Whether guard and log have it."""
+        acquired: Command = AcquireTenure(tenure.term)
+        if self._guard is not None:
+            budget = self._replica.raft.options.stop_budget
+            try:
+                pledge = await self._guard.begin(tenure.term, self._lease_end, budget)
+            except GuardLost as error:
+                _log.warning("tenure_refused", term=tenure.term, error=error.message)
+                return False
+            self._begun = True
+            self._guard.renew(self._lease_end)  # it may have moved meanwhile
+            if self._node.replica.feature_level >= PledgeTenure.level:
+                acquired = PledgeTenure(tenure.term, pledge)
+        await self._insist(acquired)
+        return True
+
+    async def _run(self, tenure: Tenure) -> _End:
+        """Until the services have stopped as planned. Raises GuardLost."""
+        lost: list[GuardLost] = []
+        async with trio.open_nursery() as nursery:
+
+            async def heed(guard: Guard) -> None:
+                lost.append(await guard.lost())
+                nursery.cancel_scope.cancel()
+
+            if self._guard is not None:
+                nursery.start_soon(heed, self._guard)
+            if self._prelude is not None:
+                await nursery.start(self._prelude)
+            nursery.start_soon(self.supervisor.run, tenure)
+            await self._stop_wanted.wait()
+            nursery.cancel_scope.cancel()
+        if lost:
+            raise lost[0]
+        reason = self._planned or "planned"
+        await self.supervisor.stop(reason)
+        if self._guard is not None:
+            self._guard.end(reason)
+            await self._guard.over()
+        await self._insist(ReleaseTenure(tenure.term))
+        return _End.STOOD_DOWN
+
+    async def _stop_at_once(self, reason: str) -> None:
+        """Within the stop budget. The guard, which goes by the lease's end, may be ahead of it.
+
+        However late this comes, and whatever becomes of the good manners: nothing of this process
+        is left behind them. A loop that has stood still finds all deadlines over at once.
+        """
+        budget = self._replica.raft.options.stop_budget
+        now = self._clock.now()
+        if self._guard is not None:
+            self._guard.end(reason)
+        try:
+            with self._clock.deadline_scope(min(now + budget / 2, self._gone_by)) as manners:
+                manners.shield = True
+                await self.supervisor.stop_at_once(reason)
+        finally:
+            self.supervisor.fence()
+        if self._guard is not None:
+            with self._clock.deadline_scope(now + budget) as patience:
+                patience.shield = True
+                await self._guard.over()
+
+    async def _await_guard(self) -> None:
+        """Until one has cleaned up. If another node can serve meanwhile, that one will lead."""
+        if self._guard is not None:
+            self._waits_for = NO_GUARD
+            try:
+                await self._guard.over()
+            finally:
+                self._waits_for = ""
+
+    def _memory(self, service: str) -> dict[str, str]:
+        return self._replica.applier.machine.succession.remembered(service)
+
+    # History.
+
+    def _tell(self, each: Supervised) -> None:
+        event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
+        event |= {"term": each.term, "error": each.error or None}
+        self._node.watching.tell("service", event)
+        if each.state is ServiceState.RUNNING:
+            self._record(SERVICE, f"{each.name} runs")
+            if self.all_run:
+                names = [other.name for other in self.supervisor.all if other.is_wanted]
+                self._record(SERVICES_RUNNING, ", ".join(names))
+        elif each.state is ServiceState.STOPPED:
+            self._record(SERVICE, f"{each.name} has stopped")
+
+    def _tell_failure(self, each: Supervised) -> None:
+        """Further starts that fail are the same failure."""
+        is_new = each.state is ServiceState.RUNNING or each.failures == 1
+        self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
+        if each.service.config.on_failure == YIELD:
+            self._gave_up.set()
+
+    def _record(self, kind: str, detail: str) -> None:
+        self._untold.append((kind, detail))
+        self._something_to_tell.set()
+
+    async def _write_history(self) -> None:
+        """In order, but none waits for the commit of another: a failure has to be in the log before
+        the hand-over that it causes."""
+        room = trio.Semaphore(MAX_UNTOLD_EVENTS)
+
+        async def write(task_status: trio.TaskStatus[None]) -> None:
+            async with room:
+                kind, detail = self._untold.popleft()
+                task_status.started()
+                await self._node.chronicle.insist(kind, self._replica.raft.node_id, detail)
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                while self._untold:
+                    await nursery.start(write)
+                self._something_to_tell = trio.Event()
+                await self._something_to_tell.wait()

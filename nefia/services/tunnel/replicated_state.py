@@ -1,0 +1,79 @@
+"""The replicated state, as a tunnel needs it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Protocol
+
+from attrs import frozen
+
+from nefia.base.text import parse_address
+from nefia.node.replication.replica import Replica
+from nefia.services.tunnel.admission import Register
+from nefia.services.tunnel.endpoints import EndpointMemory
+from nefia.state.commands import Command, RecordSightings, Remember
+from nefia.state.records import PeerSighting, Refusal
+
+
+class SharedState(EndpointMemory, Protocol):
+    def register(self) -> Register:
+        """As it is applied here now."""
+
+    async def applied(self) -> None:
+        """Return when more is."""
+
+    def leads_in(self, term: int) -> bool: ...
+
+    def usage(self) -> list[tuple[int, int, str]]:
+        """See `Tunnels.usage`."""
+
+
+@frozen
+class OfReplica:
+    """Implements `SharedState`."""
+
+    replica: Replica
+    service: str
+
+    def remembered(self) -> Mapping[str, str]:
+        return self.replica.applier.machine.succession.remembered(self.service)
+
+    async def remember(self, key: str, value: str) -> None:
+        await self._change(Remember(self.service, key, value))
+
+    @property
+    def has_sightings(self) -> bool:
+        return self.replica.feature_level >= RecordSightings.level
+
+    def sightings(self) -> Mapping[str, PeerSighting]:
+        records = self.replica.applier.machine.tunnels.sightings.records
+        return {each.public_key: each for each in records.values() if each.service == self.service}
+
+    async def record(self, sightings: Sequence[PeerSighting]) -> None:
+        await self._change(RecordSightings(tuple(sightings)))
+
+    def usage(self) -> list[tuple[int, int, str]]:
+        return self.replica.applier.machine.tunnels.usage(self.replica.feature_level)
+
+    async def _change(self, command: Command) -> None:
+        outcome = await self.replica.change(command)
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
+
+    def register(self) -> Register:
+        machine, members = self.replica.applier.machine, {}
+        for member in self.replica.raft.log.configuration.members:
+            with suppress(ValueError):  # a host name
+                host = parse_address(member.address)[0].partition("%")[0]
+                members[str(ip_network(host))] = member.id
+        tunnels, now = machine.tunnels, machine.time_ms
+        peers, disabled = tunnels.table.records, tunnels.disabled.records
+        return Register(peers, now, tunnels.next_expiry_ms(now), members, disabled)
+
+    async def applied(self) -> None:
+        await self.replica.applier.applied.wait()
+
+    def leads_in(self, term: int) -> bool:
+        return self.replica.raft.leader is not None and self.replica.raft.term == term

@@ -1,0 +1,1 @@
+"""Detects a second owner of a virtual IP."""

@@ -1,0 +1,84 @@
+"""Listens for other machines that use an address as their own (RFC 5227, section 2.4)."""
+
+from __future__ import annotations
+
+import ctypes
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.guard.kinds.virtual_ip.announcements import (
+    ADVERTISEMENT,
+    ETH_ARP,
+    ETH_IPV6,
+    ICMPV6,
+    SOLICITATION,
+)
+
+MAX_FRAMES_AT_ONCE = 256
+PAUSE_SECONDS = 0.02
+"""After each batch of frames, so that a broadcast storm cannot take the daemon's time."""
+BUFFER_BYTES = 2 * 1024 * 1024
+"""Room for the answers to a thousand probes, if `net.core.rmem_max` allows it."""
+
+_HEAD_BYTES = 64
+"""An IPv6 header, and a neighbour discovery message up to the end of its target."""
+_ARP_OVER_ETHERNET = bytes.fromhex("0001 0800 06 04")
+_ATTACH_FILTER = 26
+_LOAD_BYTE, _IF_EQUAL, _RETURN = 0x30, 0x15, 0x06
+_NEIGHBOUR_DISCOVERY_ONLY = (
+    (_LOAD_BYTE, 0, 0, 6),
+    (_IF_EQUAL, 0, 4, ICMPV6),
+    (_LOAD_BYTE, 0, 0, 40),
+    (_IF_EQUAL, 1, 0, SOLICITATION),
+    (_IF_EQUAL, 0, 1, ADVERTISEMENT),
+    (_RETURN, 0, 0, _HEAD_BYTES),
+    (_RETURN, 0, 0, 0),
+)
+"""Classic BPF: operation, instructions to skip if true and if false, operand. Without the filter,
+the kernel would copy all IPv6 traffic to this process."""
+
+
+class Claim(NamedTuple):
+    """The machine with `mac` has used the packed address `ip` on a network of this node."""
+
+    ip: bytes
+    mac: bytes
+    interface: str
+
+
+def claimed_in(protocol: int, packet: bytes) -> bytes:
+    """The address that the sender of an ARP or neighbour discovery packet uses as its own."""
+    if protocol == ETH_ARP:
+        return packet[14:18] if packet.startswith(_ARP_OVER_ETHERNET) else b""
+    if len(packet) < _HEAD_BYTES:
+        return b""
+    return packet[48:64] if packet[40] == ADVERTISEMENT else packet[8:24]
+
+
+async def listen(protocol: int, clock: NodeClock, heed: Callable[[Claim], None]) -> None:
+    """Report the claims in `ETH_ARP` or `ETH_IPV6` until cancelled. Raises OSError."""
+    kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+    with socket.socket(socket.AF_PACKET, kind, socket.htons(protocol)) as frames:
+        frames.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+        if protocol == ETH_IPV6:
+            _filter(frames)
+        while True:
+            await trio.lowlevel.wait_readable(frames)
+            with suppress(BlockingIOError):
+                for _ in range(MAX_FRAMES_AT_ONCE):
+                    packet, (interface, *_, mac) = frames.recvfrom(_HEAD_BYTES)
+                    heed(Claim(claimed_in(protocol, packet), mac, interface))
+            await sleep(clock, PAUSE_SECONDS)
+
+
+def _filter(frames: socket.socket) -> None:
+    code = b"".join(struct.pack("HBBI", *each) for each in _NEIGHBOUR_DISCOVERY_ONLY)
+    buffer = ctypes.create_string_buffer(code)
+    program = struct.pack("HP", len(_NEIGHBOUR_DISCOVERY_ONLY), ctypes.addressof(buffer))
+    frames.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, program)

@@ -1,0 +1,308 @@
+"""Finds second owners of the virtual IPs: a copy on this node, or another machine's claim.
+
+A node removes a virtual IP that it has without running its service. The node that runs the service
+probes for other owners, and answers their claims. Both are logged, and stand in status for a while.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing, suppress
+
+import structlog
+import trio
+from attrs import define, field
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.config import ServiceConfig
+from nefia.config.schema.services import AddressConfig
+from nefia.guard.kinds.virtual_ip.address_table import (
+    AddressTable,
+    configured,
+    is_leased,
+    is_link_local,
+)
+from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, announce, probe
+from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
+from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
+from nefia.services.checks.links import Links
+from nefia.services.virtual_ip import claims as address_claims
+from nefia.services.virtual_ip.claims import Claim
+
+LOOK_SECONDS = 1.0
+RETRY_SECONDS = 60.0
+SETTLE_SECONDS = 0.25
+"""After a start, the previous leader's last announcement may still be on its way."""
+DEFEND_SECONDS = 10.0
+"""An address is defended at most so often, lest two owners flood the network (RFC 5227, 2.4)."""
+WARNING_SECONDS = 300.0
+PROBES_AT_ONCE = 50
+MAX_CLAIMS_WAITING = 1000
+
+_log = structlog.get_logger("nefia.services")
+
+
+@define(eq=False)
+class _Held:
+    """A virtual IP whose service runs here, on the interface with the index `link`."""
+
+    link: int
+    claims: trio.MemorySendChannel[tuple[Claim, int]]
+    defended_at: float = -math.inf
+
+
+@define(eq=False)
+class _Findings:
+    """The latest of each kind of finding, with its time."""
+
+    clock: NodeClock
+    _latest: dict[str, tuple[float, str]] = field(factory=dict)
+
+    def report(self, event: str, sentence: str) -> None:
+        """The same finding is logged once, for as long as it keeps recurring."""
+        if sentence not in self.sentences():
+            _log.error(event, what=sentence)
+        self._latest[event] = (self.clock.now(), sentence)
+
+    def sentences(self) -> list[str]:
+        since = self.clock.now() - WARNING_SECONDS
+        return [sentence for at, sentence in self._latest.values() if at > since]
+
+
+class AddressMonitor:
+    """`run` it in a nursery, and `defend` each address service while it runs."""
+
+    def __init__(self, clock: NodeClock, links: Links) -> None:
+        self._clock = clock
+        self._links = links
+        self._configs: list[AddressConfig] = []
+        self._taken = trio.Event()
+        self._findings = _Findings(clock)
+        self._held: dict[bytes, list[_Held]] = {}
+        self._running: dict[str, dict[bytes, int]] = {}
+        """For each service that runs here, when each of its addresses was created."""
+        self._wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
+        self._suspects: set[tuple[bytes, int]] = set()
+        """Copies with a short lifetime at the last look. The guard may have been removing them."""
+        self._chosen: dict[str, list[int] | str] = {}
+        """For each service without an `interface`: the indexes of its interfaces, or why none."""
+
+    def take(self, configs: Sequence[ServiceConfig]) -> None:
+        self._configs = [each for each in configs if isinstance(each, AddressConfig)]
+        self._taken.set()
+
+    @property
+    def warning(self) -> str:
+        """For the status; empty if nothing has been found lately."""
+        return "; ".join(self._findings.sentences())
+
+    def why_no_link(self, config: AddressConfig) -> str:
+        """Why a service without an `interface` has none that works; "" if it has."""
+        chosen = self._chosen.get(config.name, [])
+        if isinstance(chosen, str):
+            return chosen
+        return next(filter(None, (self._links.why_down(self._name(each)) for each in chosen)), "")
+
+    def _name(self, link: int) -> str:
+        return self._links.name_of(link) or f"with the index {link}"
+
+    # On every node.
+
+    async def run(self, is_serving: Callable[[], bool]) -> None:
+        """Look at this node's addresses until cancelled. `is_serving`: it has a tenure."""
+        async with trio.open_nursery() as nursery:
+            for protocol in self._wanted:
+                nursery.start_soon(self._listen, protocol)
+            while True:
+                self._taken = trio.Event()
+                await self._look(is_serving=is_serving())
+                pause = LOOK_SECONDS if self._configs else math.inf
+                with self._clock.deadline_scope(self._clock.now() + pause):
+                    await self._taken.wait()
+
+    async def _look(self, *, is_serving: bool) -> None:
+        # In a thread: the kernel answers only when nobody else is changing an interface.
+        try:
+            strays, put_back, chosen = await trio.to_thread.run_sync(
+                self._examine, self._configs, is_serving, abandon_on_cancel=True
+            )
+        except OSError as error:
+            self._findings.report("stray_service_stays", str(error))
+            return
+        if strays:
+            first, more = strays[0], f" and {len(strays) - 1} more" if strays[1:] else ""
+            self._findings.report(
+                "stray_service",
+                f"{self._name(first.link)} had the virtual IP {first}{more} although this node "
+                "did not run its service, so nefia removed it; find out what adds it, such as "
+                "keepalived or the network configuration",
+            )
+        if put_back:
+            self._findings.report(
+                "address_restored",
+                f"something else removed the virtual IP {put_back[0]}, and nefia put it back with "
+                "its `routes`; a route that a hook has added may be gone, so restart that hook",
+            )
+        for name in self._running.keys() & self._chosen.keys() & chosen.keys():
+            chosen[name] = self._chosen[name]  # A running service stays where it is.
+        if chosen != self._chosen:
+            self._chosen = chosen
+            self._links.notify()
+
+    def _examine(
+        self, configs: Sequence[AddressConfig], is_serving: bool
+    ) -> tuple[list[Address], list[Address], dict[str, list[int] | str]]:
+        """Remove the stray copies. Raises OSError.
+
+        Returns them, the addresses that the guard has had to put back, and the new `_chosen`.
+        """
+        if not is_serving and DIRECTORY.exists():
+            from nefia.guard.kinds.virtual_ip.service import (
+                remove_abandoned,  # It slows a start down.
+            )
+
+            remove_abandoned()
+        if not configs:
+            return [], [], {}
+        with closing(Netlink(NETLINK_ROUTE)) as netlink:
+            table = AddressTable(netlink.dump_addresses())
+            copies = [
+                each
+                for config in configs
+                if config.name not in self._running
+                for each in _copies(netlink, table, config)
+                if not (is_serving and is_leased(each))
+            ]
+            if copies:
+                live = in_use()
+                copies = [e for e in copies if not (is_leased(e) and unpacked(e.ip) in live)]
+            put_back = [
+                each
+                for config in configs
+                if (created := self._running.get(config.name)) is not None
+                for each in filter(is_leased, _copies(netlink, table, config))
+                if _is_new_again(each, created)
+            ]
+            strays = [e for e in copies if not is_leased(e) or (e.ip, e.link) in self._suspects]
+            self._suspects = {(each.ip, each.link) for each in copies if each not in strays}
+            try:
+                table.remove(netlink, strays)
+            except OSError as error:
+                raise OSError(
+                    f"this node has the virtual IP {strays[0]} without running its service, and "
+                    f"nefia cannot remove it ({error.strerror}); remove it with ip address delete"
+                ) from None
+        return (
+            strays,
+            put_back,
+            {each.name: _links_for(table, each) for each in configs if not each.interface},
+        )
+
+    # On the node that runs a service.
+
+    async def defend(self, config: AddressConfig) -> None:
+        """Probe for other owners and answer their claims.
+
+        The caller's deadline is the end of the lease. A process that was frozen may run for a
+        moment before it is cancelled, so that deadline is compared with the clock for each frame.
+        """
+
+        def has_lease() -> bool:
+            return trio.current_time() < trio.current_effective_deadline()
+
+        claims, waiting = trio.open_memory_channel[tuple[Claim, int]](MAX_CLAIMS_WAITING)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch, config, claims)
+            async for claim, link in waiting:
+                if has_lease():
+                    with suppress(OSError):  # The guard's next announcement may get through.
+                        announce(link, [claim.ip], has_lease)
+                    self._findings.report(
+                        "address_conflict",
+                        f"the machine with the MAC address {claim.mac.hex(':')} on "
+                        f"{claim.interface} has claimed the virtual IP {unpacked(claim.ip)}; "
+                        "remove the address there",
+                    )
+
+    async def _watch(
+        self, config: AddressConfig, claims: trio.MemorySendChannel[tuple[Claim, int]]
+    ) -> None:
+        self._running[config.name] = {}
+        held: dict[bytes, _Held] = {}
+        try:
+            await sleep(self._clock, SETTLE_SECONDS)
+            while True:
+                with suppress(OSError):  # The next round may get through.
+                    present, own = await trio.to_thread.run_sync(
+                        _whereabouts, config, abandon_on_cancel=True
+                    )
+                    for each in present:
+                        if each.ip not in held:
+                            held[each.ip] = _Held(each.link, claims)
+                            self._hold(each.ip, held[each.ip])
+                    await self._probe(present, own)
+                await sleep(self._clock, config.announce_interval)
+        finally:
+            self._running.pop(config.name, None)
+            for ip, entry in held.items():
+                self._held[ip].remove(entry)
+                if not self._held[ip]:
+                    del self._held[ip]
+
+    def _hold(self, ip: bytes, held: _Held) -> None:
+        self._held.setdefault(ip, []).append(held)
+        self._wanted[ETH_ARP if len(ip) == IPV4_BYTES else ETH_IPV6].set()
+
+    async def _probe(self, addresses: Sequence[Address], own: Iterable[Address]) -> None:
+        sources = {each.link: each.ip for each in own if is_link_local(each.ip)}
+        for link in {each.link for each in addresses}:
+            ips = [each.ip for each in addresses if each.link == link]
+            for start in range(0, len(ips), PROBES_AT_ONCE):
+                # The pause also lets the listener open its socket before the first answer.
+                await sleep(self._clock, address_claims.PAUSE_SECONDS)
+                probe(link, ips[start : start + PROBES_AT_ONCE], sources.get(link))
+
+    async def _listen(self, protocol: int) -> None:
+        """The socket stays open from the first tenure on: closing it would stall the event loop."""
+        await self._wanted[protocol].wait()
+        while True:
+            try:
+                await address_claims.listen(protocol, self._clock, self._heed)
+            except OSError as error:
+                _log.warning("address_claims_not_heard", reason=str(error))
+                await sleep(self._clock, RETRY_SECONDS)
+
+    def _heed(self, claim: Claim) -> None:
+        now = self._clock.now()
+        for held in self._held.get(claim.ip, ()):
+            is_foreign = claim.interface == self._name(held.link) and not self._links.has(claim.mac)
+            if is_foreign and now >= held.defended_at + DEFEND_SECONDS:
+                held.defended_at = now
+                with suppress(trio.WouldBlock):
+                    held.claims.send_nowait((claim, held.link))
+
+
+def _is_new_again(address: Address, created: dict[bytes, int]) -> bool:
+    """Whether the address was recreated since the last look, which `created` then remembers."""
+    before, created[address.ip] = created.get(address.ip), address.created
+    return before not in (None, address.created)
+
+
+def _copies(netlink: Netlink, table: AddressTable, config: AddressConfig) -> list[Address]:
+    link = netlink.find_link(config.interface) if config.interface else None
+    return [*table.copies((each.ip for each in configured(config)), link)]
+
+
+def _whereabouts(config: AddressConfig) -> tuple[list[Address], list[Address]]:
+    """The service's addresses as they are on this node, and the node's own. Raises OSError."""
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        table = AddressTable(netlink.dump_addresses())
+        return [*filter(is_leased, _copies(netlink, table, config))], table.own
+
+
+def _links_for(table: AddressTable, config: AddressConfig) -> list[int] | str:
+    try:
+        return sorted(set(map(table.link_for, configured(config))))
+    except OSError as error:
+        return str(error)

@@ -1,0 +1,228 @@
+"""Commands of the cluster's own: time, history, restores, tenures, a program's machine."""
+
+from __future__ import annotations
+
+import msgspec
+
+from nefia.base.commitment import PLEDGE_CHARACTERS
+from nefia.base.errors import InvalidArgument
+from nefia.state import limits
+from nefia.state.commands.command import Command
+from nefia.state.limits import (
+    at_most,
+    between,
+    event_terms,
+    lasts,
+    memory_terms,
+    not_empty,
+    text_bytes,
+)
+from nefia.state.records import Session, Task
+
+
+class AdvanceTime(Command, frozen=True, tag=12):
+    """Nothing but the time it is stamped with: expiries and garbage collection happen."""
+
+    action = "advance_time"
+
+    def check(self) -> None:
+        pass
+
+
+class SetRetention(Command, frozen=True, tag=14):
+    """How long finished tasks are kept, and how often expired sessions are collected.
+
+    Of the leader's own, from its configuration.
+    """
+
+    action = "set_retention"
+
+    task_retention_ms: int
+    session_gc_ms: int
+
+    def check(self) -> None:
+        least_ms = limits.MIN_RETENTION_MS
+        lasts("task retention", self.task_retention_ms, least_ms, limits.MAX_RETENTION_MS)
+        lasts("session gc interval", self.session_gc_ms, least_ms, limits.MAX_LIFETIME_MS)
+
+
+DEFAULT_RETENTION = SetRetention(limits.DEFAULT_RETENTION_MS, limits.DEFAULT_SESSION_GC_MS)
+
+
+class SetStateLimit(Command, frozen=True, tag=41):
+    """How much clients can make the state hold (see `budget`). Only the leader proposes it."""
+
+    action = "set_state_limit"
+    level = 3
+
+    limit_bytes: int
+
+    def check(self) -> None:
+        limits.state_limit(self.limit_bytes)
+
+
+class RecordEvent(Command, frozen=True, tag=13):
+    """An event for `history`, of the leader's own.
+
+    `term` is the leader's, `utc_ms` its wall clock's reading, `detail` a clause for people,
+    `reason` what the operator gave, and `asked_by` who that was.
+    """
+
+    action = "record_event"
+    may_differ = frozenset({"utc_ms"})
+
+    kind: str
+    node_id: str
+    term: int
+    detail: str
+    reason: str
+    utc_ms: int
+    asked_by: str = ""
+
+    def check(self) -> None:
+        event_terms(self)
+
+
+class BeginRestore(Command, frozen=True, tag=15):
+    """The state is going to be replaced by that of a saved snapshot (see `replacing`).
+
+    `restore_id` is random; the rest is what `records.Counters` of the snapshot say.
+    """
+
+    action = "begin_restore"
+    may_differ = frozenset(
+        {"time_ms", "last_task", "last_token", "ready_before_ms", "ready_before_task"}
+    )
+
+    restore_id: str
+    time_ms: int
+    last_task: int
+    last_token: int
+    ready_before_ms: int
+    ready_before_task: int
+
+    def check(self) -> None:
+        not_empty("restore_id", self.restore_id)
+        between("time_ms", self.time_ms, 0, limits.MAX_RESTORED_MS)
+        for label in ("last_task", "last_token"):
+            between(label, getattr(self, label), 0, limits.MAX_RESTORED)
+        limits.turns_had(self.time_ms, self.last_task, self.ready_before_ms, self.ready_before_task)
+
+
+class RestorePart(Command, frozen=True, tag=16):
+    """Some of its records, as lists in msgpack. `number` counts the parts from 0."""
+
+    action = "restore_part"
+    may_differ = frozenset({"sessions", "tasks"})
+
+    restore_id: str
+    number: int
+    sessions: bytes
+    tasks: bytes
+
+    def check(self) -> None:
+        not_empty("restore_id", self.restore_id)
+        at_most("sessions", len(self.sessions), limits.MAX_RESTORE_PART_BYTES)
+        at_most("tasks", len(self.tasks), limits.MAX_RESTORE_PART_BYTES)
+        between("number", self.number, 0, limits.MAX_RESTORED)
+        sessions, tasks = self.records()
+        for session in sessions:
+            session.check()
+        for task in tasks:
+            task.check()
+
+    def records(self) -> tuple[list[Session], list[Task]]:
+        """Raises InvalidArgument if that is not what the bytes are."""
+        try:
+            return _sessions_of(self.sessions), _tasks_of(self.tasks)
+        except (msgspec.MsgspecError, ValueError) as error:  # the latter: no UTF-8
+            raise InvalidArgument(f"These are no records of a snapshot: {error}") from error
+
+
+_sessions_of = msgspec.msgpack.Decoder(list[Session]).decode
+_tasks_of = msgspec.msgpack.Decoder(list[Task]).decode
+
+
+class EndRestore(Command, frozen=True, tag=17):
+    """That was all, `parts` of them. `first` is the smallest token of the epoch that begins.
+
+    It is larger than any term or token that was ever given out, here or where the snapshot is
+    from; the leader raises its term to that epoch too.
+    """
+
+    action = "end_restore"
+    may_differ = frozenset({"first"})
+
+    restore_id: str
+    parts: int
+    first: int
+
+    def check(self) -> None:
+        not_empty("restore_id", self.restore_id)
+        between("parts", self.parts, 0, limits.MAX_RESTORED)
+        between("first", self.first, 0, limits.MAX_COUNTED)
+
+
+class AcquireTenure(Command, frozen=True, tag=18):
+    """The leader of `term` is about to run the services (SPEC 9)."""
+
+    action = "acquire_tenure"
+
+    term: int
+
+    def check(self) -> None:
+        between("term", self.term, 1, limits.MAX_COUNTED)
+
+
+class ReleaseTenure(Command, frozen=True, tag=19):
+    """The leader of `term` has stopped all its services, so its successor need not wait."""
+
+    action = "release_tenure"
+
+    term: int
+
+    def check(self) -> None:
+        between("term", self.term, 1, limits.MAX_COUNTED)
+
+
+class Remember(Command, frozen=True, tag=20):
+    """Something that a service has learned and its successor elsewhere should know.
+
+    A WireGuard peer's endpoint, for instance. An empty `value` forgets it.
+    """
+
+    action = "remember"
+
+    service: str
+    key: str
+    value: str
+
+    def check(self) -> None:
+        memory_terms(self.service, self.key, self.value)
+
+
+class ApplicationCommand(Command, frozen=True, tag=21):
+    """`body` is for the state machine called `machine`, which a program has brought (embedding)."""
+
+    action = "apply"
+
+    machine: str
+    body: bytes
+
+    def check(self) -> None:
+        not_empty("machine", self.machine, limits.MAX_MACHINE_NAME_BYTES)
+        at_most("command", len(self.body), limits.MAX_APPLICATION_BYTES)
+
+
+class PledgeTenure(Command, frozen=True, tag=22):
+    """`AcquireTenure` with its guard's pledge for this tenure (`nefia.base.commitment`)."""
+
+    action = "pledge_tenure"
+    level = 2
+
+    term: int
+    pledge: str
+
+    def check(self) -> None:
+        between("term", self.term, 1, limits.MAX_COUNTED)
+        text_bytes("pledge", self.pledge, PLEDGE_CHARACTERS)

@@ -1,0 +1,254 @@
+"""Commands that change tasks (`state.queue.tasks`)."""
+
+from __future__ import annotations
+
+from msgspec.structs import astuple
+
+from nefia.base.errors import InvalidArgument, TooLarge
+from nefia.state import limits
+from nefia.state.commands.command import Command, CommandPart
+from nefia.state.limits import (
+    at_most,
+    between,
+    json_text,
+    lasts,
+    not_empty,
+    printable,
+    task_id,
+    task_terms,
+    text_bytes,
+)
+from nefia.state.records import TaskState
+
+DEFAULT_QUEUE = "default"
+OWN_QUEUE_PREFIX = "_"
+"""Of the names of nefia's own queues: only who asks for such a queue by its name gets of it."""
+NO_HOST = "\0"
+"""Among the hosts of a claim: the tasks that are for none. No host has this name."""
+DEFAULT_MAX_ATTEMPTS = 3
+DEFAULT_LEASE_MS = 30_000
+
+
+class NewTask(CommandPart, frozen=True):
+    """One task of a push. `key`, if not empty, makes the push idempotent within its queue."""
+
+    payload: bytes
+    queue: str = DEFAULT_QUEUE
+    host: str = ""
+    priority: int = 0
+    delay_ms: int = 0
+    key: str = ""
+    max_attempts: int = DEFAULT_MAX_ATTEMPTS
+
+    def check(self) -> None:
+        json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
+        printable("key", self.key, limits.MAX_KEY_BYTES)
+        task_terms(self.queue, self.host, self.priority, self.delay_ms, self.max_attempts)
+
+
+class PushTasks(Command, frozen=True, tag=5):
+    action = "queue_push"
+
+    tasks: tuple[NewTask, ...]
+
+    def check(self) -> None:
+        tasks = self.tasks
+        if not tasks:
+            raise InvalidArgument("There is no task to push.")
+        if len(tasks) > limits.MAX_PUSH_TASKS:
+            raise TooLarge(f"At most {limits.MAX_PUSH_TASKS} tasks can be pushed at once.")
+        size_bytes = 0
+        for task in tasks:
+            size_bytes += len(task.payload)
+        at_most("tasks", size_bytes, limits.MAX_PUSH_BYTES)
+        for task in tasks:
+            task.check()
+
+    @property
+    def weight(self) -> int:
+        return len(self.tasks)
+
+    def content(self) -> object:
+        return [("NewTask", astuple(new)) for new in self.tasks]
+
+
+class ClaimTasks(Command, frozen=True, tag=6):
+    """Lease up to `limit` of the best ready tasks to `worker`.
+
+    `queue` "" means any queue's and `host` "" any host's. `wait` says that the caller goes on
+    waiting if nothing is ready: an empty answer is then not the outcome of its request. `rotation`,
+    which the leader counts up, says which queue has the first turn.
+    """
+
+    action = "queue_claim"
+    may_differ = frozenset({"wait", "rotation"})
+
+    worker: str
+    queue: str
+    host: str
+    lease_ms: int
+    limit: int
+    wait: bool = False
+    or_no_host: bool = False
+    rotation: int = 0
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """Whose tasks it takes: "" is any host's or none's, `NO_HOST` those for none."""
+        if not self.or_no_host:
+            return (self.host,)
+        return (self.host, NO_HOST) if self.host else (NO_HOST,)
+
+    @property
+    def weight(self) -> int:
+        return self.limit
+
+    def check(self) -> None:
+        not_empty("worker", self.worker)
+        printable("queue", self.queue)
+        printable("host", self.host, limits.MAX_HOST_BYTES)
+        lasts("lease", self.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS)
+        between("limit", self.limit, 1, limits.MAX_CLAIM_TASKS)
+        between("rotation", self.rotation, 0, limits.MAX_COUNTED)
+
+    @property
+    def ends_later(self) -> bool:
+        return self.lease_ms > 0
+
+
+class ClaimOldestTasks(ClaimTasks, frozen=True, tag=45):
+    """A claim that takes the oldest tasks of the highest priority, whichever queue they are in.
+
+    The queues do not take turns, so `rotation` has no effect.
+    """
+
+    action = "queue_claim_oldest"
+    level = 3
+
+
+class ExtendTask(Command, frozen=True, tag=7):
+    action = "queue_extend"
+    ends_later = True
+
+    id: str
+    token: int
+    lease_ms: int
+
+    def check(self) -> None:
+        task_id(self.id)
+        between("token", self.token, 1, limits.MAX_COUNTED)
+        lasts("lease", self.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS)
+
+
+class AckTask(Command, frozen=True, tag=8):
+    action = "queue_ack"
+    ends_later = True
+
+    id: str
+    token: int
+    result: bytes
+
+    def check(self) -> None:
+        task_id(self.id)
+        between("token", self.token, 1, limits.MAX_COUNTED)
+        json_text("result", self.result, limits.MAX_RESULT_BYTES)
+
+
+class FailTask(Command, frozen=True, tag=9):
+    """`retry_after_ms` None: the machine's own backoff."""
+
+    action = "queue_fail"
+    ends_later = True
+
+    id: str
+    token: int
+    error: str
+    retry_after_ms: int | None
+
+    def check(self) -> None:
+        task_id(self.id)
+        between("token", self.token, 1, limits.MAX_COUNTED)
+        text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
+        if self.retry_after_ms is not None:
+            lasts("retry_after", self.retry_after_ms, 0, limits.MAX_DELAY_MS)
+
+
+class CancelTask(Command, frozen=True, tag=10):
+    action = "queue_cancel"
+    ends_later = True
+
+    id: str
+
+    def check(self) -> None:
+        task_id(self.id)
+
+
+class RetryTask(Command, frozen=True, tag=11):
+    """Give a dead or cancelled task another life."""
+
+    action = "queue_retry"
+    ends_later = True
+
+    id: str
+
+    def check(self) -> None:
+        task_id(self.id)
+
+
+class SweepTasks(Command, frozen=True, tag=40):
+    """Retry finished tasks, or cancel unfinished ones: those in `state`, behind `cursor`.
+
+    At most `limits.MAX_SWEPT_TASKS`. `queue` and `host` "" mean any.
+    """
+
+    action = "queue_sweep"
+    level = 2
+    ends_later = True
+    weight = limits.MAX_SWEPT_TASKS
+
+    state: str
+    queue: str = ""
+    host: str = ""
+    cursor: str = ""
+    dry_run: bool = False
+
+    def check(self) -> None:
+        printable("queue", self.queue)
+        printable("host", self.host, limits.MAX_HOST_BYTES)
+        if self.state not in {*TaskState} - {TaskState.DONE}:
+            raise InvalidArgument("Tasks in that state can be neither retried nor cancelled.")
+        if self.cursor:
+            task_id(self.cursor)
+
+
+class ReleaseClaim(Command, frozen=True, tag=23):
+    """Nobody has heard what the claim with the request id `claim` has brought: give it back."""
+
+    action = "queue_release"
+    level = 2
+    ends_later = True
+    weight = limits.MAX_CLAIM_TASKS
+
+    claim: str
+
+    def check(self) -> None:
+        not_empty("claim", self.claim, limits.MAX_REQUEST_ID_BYTES)
+
+
+class RemoveTasks(Command, frozen=True, tag=24):
+    """Tasks go for good, whatever became of them: those of a trial, for instance."""
+
+    action = "queue_remove"
+    level = 2
+
+    ids: tuple[str, ...]
+
+    @property
+    def weight(self) -> int:
+        return len(self.ids)
+
+    def check(self) -> None:
+        if len(self.ids) > limits.MAX_PUSH_TASKS:
+            raise TooLarge(f"At most {limits.MAX_PUSH_TASKS} tasks can be removed at once.")
+        for each in self.ids:
+            task_id(each)

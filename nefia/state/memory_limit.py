@@ -1,0 +1,279 @@
+"""The state limit: which changes there is room for. docs/memory.md describes it for operators.
+
+Sessions, tasks, request ids and the peers of tunnels count against the limit (see `footprint`).
+A change is admitted if what it adds fits below the ceiling of its class:
+
+| class       | commands                                            | ceiling                    |
+|-------------|-----------------------------------------------------|----------------------------|
+| new work    | push, retry, open, update, a program's own          | the limit                  |
+| begun work  | claim, extend, ack, fail, touch                     | a quarter more             |
+| essential   | deletions, tunnel changes, cluster operations       | none; their request ids    |
+|             |                                                     | have a sixteenth more      |
+
+A change that adds nothing is always admitted. A state can be larger than its limit, because the
+limit was lowered or the state was restored. The reserves then begin above the state, so that it can
+be drained, and come down with it (`StateLimit.excess_bytes`).
+
+Admission is part of applying. It depends only on the state and the command, never on the node.
+"""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from nefia.base.text import format_size
+from nefia.state import commands, footprint, limits
+from nefia.state.commands import Command, PushTasks
+from nefia.state.deduplication import RequestCache, without_payloads
+from nefia.state.footprint import MAX_NEW_TASK_BYTES
+from nefia.state.queue.tasks import Queue
+from nefia.state.records import Outcome, Refusal, Session, StateLimit, TaskState, TimeOutcome
+from nefia.state.sessions import Sessions, updated
+from nefia.state.tunnels.peers import Tunnels
+
+WORK_RESERVE_DIVISOR = 4
+ESSENTIAL_RESERVE_DIVISOR = 16
+
+_ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
+"""A request id whose outcome has one small task. The last one that is admitted may be larger."""
+_FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
+"""An ack with no larger result frees more than it adds, even with a request id."""
+
+_BEGUN_WORK = frozenset(
+    {
+        commands.ClaimTasks,
+        commands.ClaimOldestTasks,
+        commands.ExtendTask,
+        commands.AckTask,
+        commands.FailTask,
+        commands.TouchSession,
+    }
+)
+_NEW_WORK = frozenset(
+    {
+        PushTasks,
+        commands.RetryTask,
+        commands.OpenSession,
+        commands.UpdateSession,
+        commands.ApplicationCommand,
+    }
+)
+
+
+@frozen
+class Usage:
+    """What the state counts against `limit_bytes`, which is None if no limit was ever set.
+
+    `ratio` is how full the state is: 1 at the limit, or at a fixed bound if that is nearer.
+    """
+
+    limit_bytes: int | None
+    used_bytes: int
+    ratio: float
+    tasks_bytes: int
+    sessions_bytes: int
+    request_ids_bytes: int
+    tunnels_bytes: int
+
+    @property
+    def parts(self) -> str:
+        """For people: what takes how much, the largest first."""
+        sizes = {
+            "tasks": self.tasks_bytes,
+            "sessions": self.sessions_bytes,
+            "request ids": self.request_ids_bytes,
+            "tunnel peers": self.tunnels_bytes,
+        }
+        names = sorted(filter(sizes.get, sizes), key=sizes.__getitem__, reverse=True)
+        return ", ".join([f"{name} {format_size(sizes[name])}" for name in names]) or "empty"
+
+
+class Budget:
+    """Only `limit` is replicated state. `now` is always the time of the state."""
+
+    def __init__(
+        self,
+        limit: StateLimit | None,
+        sessions: Sessions,
+        queue: Queue,
+        requests: RequestCache,
+        tunnels: Tunnels,
+    ) -> None:
+        self.limit = limit
+        self.spare_bytes = 0
+        """If positive, no more than the room below the limit. Pushes and begun work spend it
+        without adding up the state; whatever else may make the state grow sets it to 0."""
+        self.was_full = False
+        """Whether a push was refused when the state was last added up for one."""
+        self._sessions = sessions
+        self._queue = queue
+        self._requests = requests
+        self._tunnels = tunnels
+
+    @property
+    def limit_bytes(self) -> int | None:
+        return self.limit.limit_bytes if self.limit else None
+
+    @property
+    def used_bytes(self) -> int:
+        self._queue.settle()
+        return (
+            self._queue.footprint_bytes
+            + self._sessions.footprint_bytes
+            + self._requests.footprint_bytes
+            + self._tunnels.networks * footprint.NETWORK_BYTES
+        )
+
+    def usage(self) -> Usage:
+        used_bytes = self.used_bytes
+        ratios = (
+            used_bytes / self.limit.limit_bytes if self.limit else 0.0,
+            self._queue.index.size_bytes / limits.MAX_TASKS_BYTES,
+            self._sessions.size_bytes / limits.MAX_SESSIONS_BYTES,
+            len(self._sessions.ids) / limits.MAX_SESSIONS,
+            self._requests.size_bytes / limits.MAX_REQUESTS_BYTES,
+            len(self._requests.table) / limits.MAX_REQUESTS,
+        )
+        return Usage(
+            limit_bytes=self.limit_bytes,
+            used_bytes=used_bytes,
+            ratio=max(ratios),
+            tasks_bytes=self._queue.footprint_bytes,
+            sessions_bytes=self._sessions.footprint_bytes,
+            request_ids_bytes=self._requests.footprint_bytes,
+            tunnels_bytes=self._tunnels.networks * footprint.NETWORK_BYTES,
+        )
+
+    # The limit.
+
+    def set_limit(self, command: commands.SetStateLimit, _: int) -> Outcome:
+        self.limit = StateLimit(command.limit_bytes)
+        self.excuse_excess()
+        return TimeOutcome()
+
+    def excuse_excess(self) -> None:
+        """Let the reserves begin above the state as it is now."""
+        if self.limit is not None:
+            self.limit = StateLimit(self.limit.limit_bytes, self._beyond_bytes(self.limit))
+
+    def end_entry(self) -> None:
+        """Lower the reserves with a state that shrinks towards its limit."""
+        limit = self.limit
+        if limit and limit.excess_bytes and self._beyond_bytes(limit) < limit.excess_bytes:
+            self.excuse_excess()
+
+    def _beyond_bytes(self, limit: StateLimit) -> int:
+        return max(0, self.used_bytes - limit.limit_bytes)
+
+    # Admission.
+
+    def refusal(self, command: Command, has_id: bool, now: int) -> Refusal | None:
+        """Why there is no room for `command`, or None if there is. `has_id`: with a new request id.
+
+        Every change comes by here, so the common ones do not add up a state that is far from full.
+        """
+        limit = self.limit
+        if limit is None:
+            return self._requests.refusal() if has_id else None
+        if type(command) is PushTasks:
+            most_bytes = 0
+            for new in command.tasks:
+                most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
+        elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
+            most_bytes = 0
+        elif type(command) in _BEGUN_WORK:
+            most_bytes = max(0, self._growth_bytes(command, has_id, now))
+        else:
+            self.spare_bytes = 0
+            if _is_essential(command):
+                return None
+            most_bytes = 1
+        if most_bytes <= self.spare_bytes:
+            self.spare_bytes -= most_bytes
+        elif refusal := self._exact_refusal(command, limit, has_id, now):
+            return refusal
+        return self._requests.refusal() if has_id else None
+
+    def foreseen_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
+        """As `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
+        return None if request_id in self._requests else self.refusal(push, bool(request_id), now)
+
+    def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
+        """Remember the outcome of an admitted change, unless no reserve is left for it."""
+        requests, limit = self._requests, self.limit
+        before_bytes = requests.footprint_bytes
+        if limit is None:
+            requests.remember(request_id, command, outcome, now)
+        elif type(command) is PushTasks:
+            requests.remember(request_id, command, without_payloads(outcome), now)
+        elif _must_be_remembered(command, outcome) or (
+            self.used_bytes < _last_ceiling(limit) and requests.refusal() is None
+        ):
+            requests.remember(request_id, command, outcome, now)
+        if requests.footprint_bytes > before_bytes:
+            self.spare_bytes -= requests.footprint_bytes - before_bytes
+
+    def _exact_refusal(
+        self, command: Command, limit: StateLimit, has_id: bool, now: int
+    ) -> Refusal | None:
+        used_bytes = self.used_bytes
+        growth_bytes = max(0, self._growth_bytes(command, has_id, now))
+        is_begun = type(command) in _BEGUN_WORK
+        ceiling_bytes = _work_ceiling(limit) if is_begun else limit.limit_bytes
+        fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
+        if type(command) is PushTasks:
+            self.was_full = not fits
+        if is_begun or type(command) is PushTasks:  # others may add more than is reckoned here
+            self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
+        if fits:
+            return None
+        more = ", and the reserve for claims, results and errors is used up" if is_begun else ""
+        usage = self.usage()
+        return Refusal(
+            "overloaded",
+            f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
+            f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
+            "Finished tasks count until task_retention ends, and request ids for an hour.",
+        )
+
+    def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
+        """What a change adds. The outcome of a request id repeats its texts."""
+        id_bytes, copies = (_ANSWER_BYTES, 2) if has_id else (0, 1)
+        if type(command) is commands.AckTask:
+            result_bytes = copies * footprint.weighted(len(command.result))
+            return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
+        if type(command) is commands.FailTask:
+            return id_bytes + copies * footprint.weighted(footprint.of_text(command.error))
+        if type(command) is PushTasks:
+            id_bytes = footprint.of_pushed_outcome(command.tasks) if has_id else 0
+            return id_bytes + self._queue.growth_bytes(command.tasks, now)
+        if type(command) is commands.OpenSession:
+            return id_bytes + copies * footprint.of_session(command)
+        if type(command) is commands.UpdateSession:
+            old = self._sessions.find(command.id, now)
+            if isinstance(old, Session):
+                new_bytes = footprint.of_session(updated(old, command, now))
+                return id_bytes + copies * new_bytes - footprint.of_session(old)
+        if type(command) is commands.RetryTask or type(command) is commands.SweepTasks:
+            return id_bytes + footprint.UNFINISHED_BYTES
+        return id_bytes
+
+
+def _is_essential(command: Command) -> bool:
+    if type(command) is commands.SweepTasks:
+        return command.dry_run or command.state in (TaskState.PENDING, TaskState.LEASED)
+    return type(command) not in _BEGUN_WORK and type(command) not in _NEW_WORK
+
+
+def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
+    """Whether it has changed something and was admitted with its id, however large that is."""
+    return not isinstance(outcome, Refusal) and not _is_essential(command)
+
+
+def _work_ceiling(limit: StateLimit) -> int:
+    base_bytes = limit.limit_bytes + limit.excess_bytes
+    return base_bytes + base_bytes // WORK_RESERVE_DIVISOR
+
+
+def _last_ceiling(limit: StateLimit) -> int:
+    return _work_ceiling(limit) + limit.limit_bytes // ESSENTIAL_RESERVE_DIVISOR

@@ -1,0 +1,530 @@
+"""The task queue: pending -> leased -> done | pending (again) | dead, and cancelled (SPEC 8).
+
+| from               | by                               | to                            |
+|--------------------|----------------------------------|-------------------------------|
+|                    | push                             | pending                       |
+| pending            | claim, when it is ready          | leased                        |
+| leased             | extend                           | leased                        |
+| leased             | ack                              | done                          |
+| leased             | fail, or the lease runs out      | pending; dead at max_attempts |
+| leased             | release, of what was not begun   | pending, with an attempt less |
+| pending, leased    | cancel                           | cancelled                     |
+| dead, cancelled    | retry                            | pending, with attempt 0       |
+| done, dead, canc.  | the retention after its end      |                               |
+| all but leased     | remove                           |                               |
+
+A task is ready when it is pending and its `run_at_ms` has come. Of those that are ready a claim
+takes the highest priority first, then the oldest: the smallest number, whenever it became ready.
+Where it may take of several queues, those with that priority take turns, so that a flooded one
+starves no other.
+
+A key names one task of its queue while that task lives and for `KEY_MEMORY_MS` after. A push under
+a key that is taken answers with that task, unchanged, even if what it pushes is different: whoever
+uses a key says that it is the same task. So a task with a key is kept that long in any case; one
+that is kept longer holds its key no more, and cannot be retried while another has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from hashlib import blake2b
+from sys import intern
+
+from msgspec.structs import replace
+
+from nefia.state import commands, footprint, format3
+from nefia.state.commands import DEFAULT_QUEUE, NewTask
+from nefia.state.limits import (
+    MAX_ANSWER_BYTES,
+    MAX_CLAIM_TASKS,
+    MAX_EXPIRIES_PER_APPLY,
+    MAX_GROWN_TASKS_BYTES,
+    MAX_NAMED_BYTES,
+    MAX_SWEPT_TASKS,
+    MAX_TASKS_BYTES,
+    effort,
+    task_number,
+)
+from nefia.state.queue.index import (
+    DELAYED,
+    KEY_MEMORY_MS,
+    READY,
+    TaskIndex,
+    next_to_claim,
+    oldest_to_claim,
+    turn_ms,
+    turn_number,
+)
+from nefia.state.records import (
+    CANCELLED,
+    DEAD,
+    DONE,
+    LEASED,
+    PENDING,
+    RECORD_OVERHEAD_BYTES,
+    Counters,
+    Outcome,
+    QueueStats,
+    Refusal,
+    SweepOutcome,
+    Task,
+    TasksOutcome,
+    TaskState,
+    TimeOutcome,
+)
+from nefia.state.tables import Numbered, page_of
+
+BACKOFF_MS = (10_000, 300_000, 600_000)
+"""After the first failure, the second, and every later one. A hiccup costs seconds, and the three
+attempts that a task has by default outlast a restart of what it talks to."""
+
+_NAMES_TOO_MUCH = Refusal(
+    "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
+)
+_NO_ROOM_FOR_TEXT = Refusal(
+    "overloaded", f"All tasks take {MAX_GROWN_TASKS_BYTES} bytes: no more results or errors fit."
+)
+
+
+def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS) -> int:
+    """How long a task waits after its failure at `attempt`, which counts from 1.
+
+    Half of its delay and a part of the other half that depends on task and attempt only: tasks
+    that failed together do not come back together, and all nodes agree.
+    """
+    delay_ms = delays_ms[min(attempt, len(delays_ms)) - 1]
+    jitter = blake2b(f"{number} {attempt}".encode(), digest_size=4).digest()
+    half_ms = delay_ms // 2
+    return half_ms + int.from_bytes(jitter) % (half_ms + 1)
+
+
+def shared(task: Task) -> Task:
+    """The same, with names that are kept once for all tasks that have them."""
+    queue, host, worker = intern(task.queue), intern(task.host), intern(task.worker)
+    return replace(task, queue=queue, host=host, worker=worker)
+
+
+class Queue:
+    """All tasks; everything but `table` and the two counters is derived from them.
+
+    `now` is always the time of the state. `last_task` and `last_token`: see `Counters`.
+    """
+
+    def __init__(self, tasks: Sequence[Task], counters: Counters) -> None:
+        self.table: Numbered[Task] = Numbered((task.number, task) for task in tasks)
+        self.last_task = counters.last_task
+        self.last_token = counters.last_token
+        self.retention_ms = counters.task_retention_ms
+        ready_before = (counters.ready_before_ms, counters.ready_before_task)
+        self.index = TaskIndex(tasks, ready_before)
+        self._pushed: list[Task] = []
+        """Not yet where it is found (see `settle`)."""
+        self.format3 = False
+        """True while an entry of the first release is applied (see `nefia.state.format3`)."""
+        self.removed: Callable[[Task], None] = lambda task: None
+        """Called with each task that goes for good."""
+
+    def insert(self, tasks: Sequence[Task]) -> None:
+        """Tasks whose numbers are not here yet."""
+        tasks = [shared(task) for task in tasks]
+        for task in tasks:
+            self.table.put(task.number, task, None)
+        self.index.insert(tasks)
+
+    @property
+    def footprint_bytes(self) -> int:
+        """What the tasks count against the state limit. Pushes must have been settled."""
+        index, count = self.index, len(self.table)
+        unfinished = count - len(index.finished[False]) - len(index.finished[True])
+        return footprint.of_tasks(count, unfinished, index.content_bytes, index.shelves)
+
+    def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
+        """What a push of these tasks would add to `footprint_bytes`, at most."""
+        added = [
+            new
+            for new in tasks
+            if not (new.key and self._holder(new.queue or DEFAULT_QUEUE, new.key, now))
+        ]
+        content_bytes = sum(map(footprint.of_new_content, added))
+        shelves = self.index.new_shelves(added)
+        return footprint.of_tasks(len(added), len(added), content_bytes, shelves)
+
+    # Commands.
+
+    def push(self, command: commands.PushTasks, now: int) -> Outcome:
+        """All tasks or none. Before anything but another push, `settle` has to follow."""
+        added_bytes = 0
+        for new in command.tasks:
+            added_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
+        if self.index.size_bytes + added_bytes > MAX_TASKS_BYTES:
+            return Refusal(
+                "overloaded",
+                f"All tasks, finished ones too, take {MAX_TASKS_BYTES} bytes, the most allowed.",
+            )
+        if len(command.tasks) == 1:
+            task, added = self._push_one(command.tasks[0], now)
+            return TasksOutcome((task,), (added,))
+        if not self.format3 and self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
+            return _NAMES_TOO_MUCH
+        pushed = [self._push_one(new, now) for new in command.tasks]
+        return TasksOutcome(
+            tuple([task for task, _ in pushed]), tuple([added for _, added in pushed])
+        )
+
+    def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
+        """Of the tasks with which those that have a key would be answered."""
+        sizes: dict[tuple[str, str], int] = {}
+        total_bytes = 0
+        for new in tasks:
+            if new.key:
+                name = new.queue or DEFAULT_QUEUE, new.key
+                holder = self._holder(*name, now)
+                size_bytes = holder.size_bytes if holder else len(new.payload)
+                total_bytes += sizes.setdefault(name, size_bytes)
+        return total_bytes
+
+    def _push_one(self, new: NewTask, now: int) -> tuple[Task, bool]:
+        queue = intern(new.queue or DEFAULT_QUEUE)
+        if new.key and (holder := self._holder(queue, new.key, now)) is not None:
+            return holder, False
+        self.last_task = number = self.last_task + 1
+        task = Task(
+            number,
+            queue,
+            intern(new.host),
+            new.payload,
+            new.priority,
+            now + new.delay_ms if new.delay_ms else now,
+            0,  # attempt
+            new.max_attempts,
+            new.key,
+            PENDING,
+            "",  # worker
+            0,  # token
+            0,  # lease_expires_ms
+            b"",  # result
+            "",  # error
+            now,
+            now,
+            0,  # finished_ms
+        )
+        self._pushed.append(task)
+        self.index.count(RECORD_OVERHEAD_BYTES + len(new.payload))
+        if new.key:
+            self.index.hold_key(task)
+        return task, True
+
+    def settle(self) -> None:
+        """Put what was pushed into the table and on its shelves: all at once costs half as much."""
+        if self._pushed:
+            self.table.extend(self._pushed[0].number, self._pushed)
+            self.index.add(self._pushed)
+            self._pushed = []
+
+    def _holder(self, queue: str, key: str, now: int) -> Task | None:
+        """The task that has this key now."""
+        number = self.index.by_key.get((queue, key))
+        if number is None:
+            return None
+        self.settle()
+        task = self.table[number]
+        released = task.is_finished and task.finished_ms + KEY_MEMORY_MS <= now
+        return None if released else task
+
+    def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
+        """Fewer than `limit` tasks where an answer would get too big, but at least one."""
+        among = [self.index.shelf(command.queue, host).ready for host in command.hosts]
+        worker = intern(command.worker)
+        claimed: list[Task] = []
+        claimed_bytes = 0
+        for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
+            if self.format3 or isinstance(command, commands.ClaimOldestTasks):
+                number = oldest_to_claim(among)
+            else:
+                number = next_to_claim(among, command.rotation + taken)
+            if number is None:
+                break
+            task = self.table[number]
+            leased = replace(
+                task,
+                state=LEASED,
+                attempt=task.attempt + 1,
+                worker=worker,
+                token=self.last_token + 1,
+                lease_expires_ms=now + command.lease_ms,
+                updated_ms=now,
+            )
+            claimed_bytes += task.size_bytes if self.format3 else leased.answer_bytes
+            if claimed and claimed_bytes > MAX_ANSWER_BYTES:
+                break
+            self.last_token += 1
+            self._replace(task, leased)
+            claimed.append(leased)
+        return TasksOutcome(tuple(claimed), (True,) * len(claimed))
+
+    def extend(self, command: commands.ExtendTask, now: int) -> Outcome:
+        """The lease lasts `lease_ms` from now on, or as long as it did if that is longer."""
+        task = self._leased(command.id, command.token, now)
+        if isinstance(task, Refusal):
+            return task
+        end_ms = max(task.lease_expires_ms, now + command.lease_ms)
+        return self._change(task, replace(task, lease_expires_ms=end_ms, updated_ms=now))
+
+    def ack(self, command: commands.AckTask, now: int) -> Outcome:
+        task = self._leased(command.id, command.token, now)
+        if isinstance(task, Refusal):
+            return task
+        if self._has_grown_too_much and command.result != b"null":
+            return _NO_ROOM_FOR_TEXT
+        return self._finish(task, DONE, now, result=command.result, error="")
+
+    def fail(self, command: commands.FailTask, now: int) -> Outcome:
+        task = self._leased(command.id, command.token, now)
+        if isinstance(task, Refusal):
+            return task
+        if self._has_grown_too_much and command.error:
+            return _NO_ROOM_FOR_TEXT
+        if task.attempt >= task.max_attempts:
+            return self._finish(task, DEAD, now, result=b"", error=command.error)
+        delay_ms = command.retry_after_ms
+        if delay_ms is None:
+            delays_ms = format3.BACKOFF_MS if self.format3 else BACKOFF_MS
+            delay_ms = backoff_ms(task.number, task.attempt, delays_ms)
+        waiting = replace(
+            task,
+            state=PENDING,
+            run_at_ms=now + delay_ms,
+            lease_expires_ms=0,
+            error=command.error,
+            updated_ms=now,
+        )
+        return self._change(task, waiting)
+
+    @property
+    def _has_grown_too_much(self) -> bool:
+        return self.index.size_bytes > MAX_GROWN_TASKS_BYTES and not self.format3
+
+    def release(self, claimed: Sequence[Task], now: int) -> TasksOutcome:
+        """Take tasks back that were claimed like this and not begun: it was no attempt."""
+        released: list[Task] = []
+        for was in claimed:
+            task = self._leased(was.id, was.token, now)
+            if isinstance(task, Task):
+                waiting = replace(
+                    task,
+                    state=PENDING,
+                    attempt=task.attempt - 1,
+                    lease_expires_ms=0,
+                    updated_ms=now,
+                )
+                self._replace(task, waiting)
+                released.append(waiting)
+        return TasksOutcome(tuple(released), (True,) * len(released))
+
+    def cancel(self, command: commands.CancelTask, now: int) -> Outcome:
+        """A task that is cancelled already stays as it is."""
+        task = self.find(command.id)
+        if isinstance(task, Refusal):
+            return task
+        if task.state is CANCELLED:
+            return TasksOutcome((task,), (False,))
+        if task.state in (DONE, DEAD):
+            return Refusal("conflict", f"Task {task.id} is {task.state.value} already.")
+        return self._finish(task, CANCELLED, now, result=b"", error=task.error)
+
+    def retry(self, command: commands.RetryTask, now: int) -> Outcome:
+        task = self.find(command.id)
+        if isinstance(task, Refusal):
+            return task
+        if task.state not in (DEAD, CANCELLED):
+            return Refusal(
+                "conflict", f"Task {task.id} is {task.state.value}, not dead or cancelled."
+            )
+        if task.key:
+            holder = self._holder(task.queue, task.key, now)
+            if holder is not None and holder is not task:
+                return Refusal("conflict", f"Task {holder.id} has the key of task {task.id} now.")
+            self.index.hold_key(task)
+        reborn = replace(
+            task,
+            state=PENDING,
+            run_at_ms=now,
+            attempt=0,
+            lease_expires_ms=0,
+            error="",
+            updated_ms=now,
+            finished_ms=0,
+        )
+        return self._change(task, reborn)
+
+    def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
+        """Each as if it were asked for alone; one whose key another has by now is passed over."""
+        after, state = task_number(command.cursor) or 0, TaskState(command.state)
+        numbers = self.index.numbers_after(after, command.queue, state, command.host)
+        tasks: list[Task] = []
+        left = MAX_SWEPT_TASKS
+        while left > 0 and (number := next(numbers, None)) is not None:
+            tasks.append(self.table[number])
+            left -= effort(tasks[-1].size_bytes)
+        cursor = None if next(numbers, None) is None else tasks[-1].id
+        if command.dry_run:
+            return SweepOutcome(len(tasks), 0, cursor)
+        outcomes = [
+            self.retry(commands.RetryTask(task.id), now)
+            if task.is_finished
+            else self.cancel(commands.CancelTask(task.id), now)
+            for task in tasks
+        ]
+        affected = sum(isinstance(outcome, TasksOutcome) for outcome in outcomes)
+        return SweepOutcome(len(tasks), affected, cursor)
+
+    def remove(self, command: commands.RemoveTasks, _: int) -> Outcome:
+        """Those that are there; none of them if a worker has one."""
+        numbers = dict.fromkeys(map(task_number, command.ids))
+        tasks = [task for number in numbers if (task := self.table.get(number or 0))]
+        if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
+            return _NAMES_TOO_MUCH
+        for task in tasks:
+            if task.state is LEASED:
+                return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
+        for task in tasks:
+            self._remove(task.number)
+        return TimeOutcome()
+
+    # Time.
+
+    def expire(self, now: int) -> bool:
+        """Delayed tasks get ready, lost leases end, finished tasks go; a bounded number of each.
+
+        Whether nothing is overdue any more.
+        """
+        later = self.index.later
+        all_ready, left = False, MAX_EXPIRIES_PER_APPLY
+        while left > 0:
+            if not later or turn_ms(turn := later[0]) > now:
+                self.index.ready_before = (now + 1, 0)  # never back: see `limits.turns_had`
+                all_ready = True
+                break
+            task = self.table[turn_number(turn)]
+            if task.state is LEASED:
+                self._lose_lease(task, now)
+                left -= self._effort(task)
+            else:
+                self.index.promote(task)
+                left -= 1
+        all_removed = [self._remove_finished(has_key, now) for has_key in self.index.finished]
+        return all_ready and all(all_removed)
+
+    def _effort(self, task: Task) -> int:
+        return 1 if self.format3 else effort(task.size_bytes)
+
+    def has_backlog(self, now: int) -> bool:
+        most = MAX_EXPIRIES_PER_APPLY // effort(self.index.largest_bytes)
+        kept = [(turns, self._kept_ms(has_key)) for has_key, turns in self.index.finished.items()]
+        return any(
+            len(turns) > most and turn_ms(turns[most]) + kept_ms <= now
+            for turns, kept_ms in ((self.index.later, 0), *kept)
+        )
+
+    def _kept_ms(self, has_key: bool) -> int:
+        return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms
+
+    def _remove_finished(self, has_key: bool, now: int) -> bool:
+        """Whether none is overdue any more."""
+        finished = self.index.finished[has_key]
+        kept_ms = self._kept_ms(has_key)
+        left = MAX_EXPIRIES_PER_APPLY
+        while left > 0:
+            if not finished or turn_ms(turn := finished[0]) + kept_ms > now:
+                return True
+            left -= self._effort(self._remove(turn_number(turn)))
+        return False
+
+    @property
+    def next_expiry_ms(self) -> int | None:
+        times = [turn_ms(self.index.later[0])] if self.index.later else []
+        for has_key, finished in self.index.finished.items():
+            if finished:
+                times.append(turn_ms(finished[0]) + self._kept_ms(has_key))
+        return min(times, default=None)
+
+    def _lose_lease(self, task: Task, now: int) -> None:
+        """Its attempt is counted. The token stays known, for the worker may yet be heard."""
+        error = f'The lease of worker "{task.worker}" has expired.'
+        if task.attempt >= task.max_attempts:
+            end = DEAD
+            self._replace(
+                task, replace(task, state=end, error=error, updated_ms=now, finished_ms=now)
+            )
+        else:
+            waiting = replace(task, state=PENDING, error=error, updated_ms=now)
+            self._replace(task, waiting)
+
+    # Reading.
+
+    def find(self, task_id: str) -> Task | Refusal:
+        number = task_number(task_id)
+        task = None if number is None else self.table.get(number)
+        return task or Refusal("not_found", f"There is no task {task_id}.")
+
+    def page(
+        self, queue: str, state: TaskState | None, host: str, limit: int, after: int
+    ) -> tuple[tuple[Task, ...], str | None]:
+        """See `Machine.list_tasks`; `after` is the number of the last task of the page before."""
+        numbers = self.index.numbers_after(after, queue, state, host)
+        page, more = page_of((self.table[number] for number in numbers), limit)
+        return page, page[-1].id if more else None
+
+    def stats(self, queue: str) -> QueueStats:
+        shelf = self.index.shelf(queue, "")
+        ready, delayed = shelf.at(READY), shelf.at(DELAYED)
+        oldest = [place.first() for place in (ready, delayed) if place]
+        return QueueStats(
+            **{state.value: shelf.count(state) for state in TaskState},
+            oldest_pending_ms=self.table[min(oldest)].created_ms if oldest else None,
+            ready=len(ready),
+            oldest_ready_ms=self.table[ready.first()].run_at_ms if ready else None,
+        )
+
+    # Keeping the records and what is derived from them together.
+
+    def _leased(self, task_id: str, token: int, now: int) -> Task | Refusal:
+        """The task, if `token` is that of its newest claim and the lease has not run out."""
+        task = self.find(task_id)
+        if isinstance(task, Refusal):
+            return task
+        if token != task.token or not task.lease_expires_ms:
+            return Refusal(
+                "conflict", f"Token {token} is not, or no longer, the one of task {task_id}."
+            )
+        if task.lease_expires_ms <= now or task.state is not LEASED:
+            return Refusal("lease_lost", f"The lease of task {task_id} has expired.")
+        return task
+
+    def _finish(
+        self, task: Task, state: TaskState, now: int, result: bytes, error: str
+    ) -> TasksOutcome:
+        finished = replace(
+            task,
+            state=state,
+            lease_expires_ms=0,
+            result=result,
+            error=error,
+            updated_ms=now,
+            finished_ms=now,
+        )
+        return self._change(task, finished)
+
+    def _remove(self, number: int) -> Task:
+        task = self.table.remove(number)
+        self.index.remove(task)
+        self.removed(task)
+        return task
+
+    def _change(self, old: Task, new: Task) -> TasksOutcome:
+        self._replace(old, new)
+        return TasksOutcome((new,), (True,))
+
+    def _replace(self, old: Task, new: Task) -> None:
+        self.table.put(new.number, new, old)
+        self.index.replace(old, new)

@@ -1,0 +1,208 @@
+"""Another state in place of this one, brought by the log piece by piece (`nefia snapshot restore`).
+
+The command makes the pieces of a saved snapshot and sends them with the action `snapshot_restore`.
+They build up a second state beside the first, entry by entry, on every node alike; the last step
+puts it in place of the first between two changes. It is all or nothing, whoever leads meanwhile,
+and a node that was away gets it like any other entries. What has come in so far is in no snapshot
+and no digest: while there is any, no snapshot is taken, so it is always in the log.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
+
+import msgspec
+
+from nefia.base.errors import InvalidArgument
+from nefia.state.commands import (
+    BeginRestore,
+    EndRestore,
+    RestorePart,
+    RestoreTunnelPeers,
+    RestoreTunnelPeersV3,
+)
+from nefia.state.consistency import Consistency, checked, heed_peer
+from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
+from nefia.state.queue.tasks import Queue
+from nefia.state.records import Counters, DisabledKey, Record, Session, Task, TunnelPeer
+from nefia.state.sessions import Sessions
+from nefia.state.tunnels.validation import (
+    MAX_ALL_KEYS,
+    MAX_KEPT_ADDRESSES,
+    MAX_LIVE_NETWORKS,
+    MAX_NETWORKS_TO_REMOVE,
+)
+
+Part: TypeAlias = RestorePart | RestoreTunnelPeers | RestoreTunnelPeersV3
+Step: TypeAlias = BeginRestore | Part | EndRestore
+
+PART_BYTES = 64 * 1024
+"""Of the records of a part, which takes one record more: some milliseconds to apply."""
+MAX_PART_TASKS = 500
+MAX_PART_PEERS = 200
+MAX_RESTORED_NETWORKS = (
+    MAX_LIVE_NETWORKS + MAX_NETWORKS_TO_REMOVE + MAX_KEPT_ADDRESSES * MAX_ALL_KEYS
+)
+MAX_RESTORED_BYTES = MAX_GROWN_TASKS_BYTES + MAX_SESSIONS_BYTES
+
+_pack = msgspec.msgpack.Encoder().encode
+_unpack_step = msgspec.msgpack.Decoder(Step).decode
+
+PATIENCE_MS = 10 * 60_000
+"""What has come in is dropped when nothing follows for so long."""
+
+
+def encode_step(step: Step) -> str:
+    return b64encode(_pack(step)).decode()
+
+
+def decode_step(text: str) -> Step:
+    """Raises InvalidArgument."""
+    try:
+        step: Step = _unpack_step(b64decode(text, validate=True))
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise InvalidArgument(f'"step" is no step of a restore: {error}') from error
+    return step
+
+
+def steps(
+    restore_id: str, records: Iterable[tuple[str, Record]], term: int, level: int = 2
+) -> Iterator[Step]:
+    """What brings the state of a snapshot, which was taken in `term`: sessions, tasks, peers.
+
+    Its history is that of another time or cluster, and its request ids are of changes that need
+    not have happened here; both stay behind. `level` is the cluster's feature level.
+    Raises DataDamaged.
+    """
+    source = checked(records)
+    _, counters = next(source)
+    assert isinstance(counters, Counters)
+    yield BeginRestore(
+        restore_id=restore_id,
+        time_ms=counters.time_ms,
+        last_task=counters.last_task,
+        last_token=counters.last_token,
+        ready_before_ms=counters.ready_before_ms,
+        ready_before_task=counters.ready_before_task,
+    )
+    number = 0
+    peers: list[TunnelPeer] = []
+    disabled: list[DisabledKey] = []
+    for sessions, tasks in _parts(source, peers, disabled):
+        yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
+        number += 1
+    needs_level_3 = level >= 3 or bool(disabled) or not _fit_level_2(peers)
+    for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
+        some = slice(first, first + MAX_PART_PEERS)
+        if needs_level_3:
+            yield RestoreTunnelPeersV3(
+                restore_id, number, tuple(peers[some]), tuple(disabled[some])
+            )
+        else:
+            yield RestoreTunnelPeers(restore_id, number, tuple(peers[some]))
+        number += 1
+    yield EndRestore(restore_id, number, max(term, counters.last_token))
+
+
+def _fit_level_2(peers: list[TunnelPeer]) -> bool:
+    try:
+        for peer in peers:
+            peer.check(level=2)
+    except InvalidArgument:
+        return False
+    return sum([max(len(peer.allowed_ips), 1) for peer in peers]) <= MAX_NETWORKS_TO_REMOVE
+
+
+def _parts(
+    records: Iterable[tuple[str, Record]], peers: list[TunnelPeer], disabled: list[DisabledKey]
+) -> Iterator[tuple[list[Session], list[Task]]]:
+    """The tunnels' records are put into `peers` and `disabled` meanwhile."""
+    sessions: list[Session] = []
+    tasks: list[Task] = []
+    size_bytes = 0
+    for _, record in records:
+        match record:
+            case Session():
+                sessions.append(record)
+                size_bytes += record.size_bytes
+            case Task():
+                tasks.append(record)
+                size_bytes += len(record.payload) + len(record.result) + len(record.error)
+            case TunnelPeer():
+                peers.append(record)
+            case DisabledKey():
+                disabled.append(record)
+            case _:
+                continue
+        if size_bytes >= PART_BYTES or len(tasks) >= MAX_PART_TASKS:
+            yield sessions, tasks
+            sessions, tasks, size_bytes = [], [], 0
+    if sessions or tasks:
+        yield sessions, tasks
+
+
+class PendingRestore:
+    """`parts` have come in, the last at `touched_ms`. `queue` and `sessions` are what they held."""
+
+    def __init__(self, begin: BeginRestore, now: int) -> None:
+        self.begin = begin
+        self.touched_ms = now
+        self.parts = self._size_bytes = 0
+        counters = Counters(
+            applied_index=0,
+            time_ms=begin.time_ms,
+            last_task=begin.last_task,
+            last_token=begin.last_token,
+            ready_before_ms=begin.ready_before_ms,
+            ready_before_task=begin.ready_before_task,
+        )
+        self.sessions = Sessions(())
+        self.queue = Queue((), counters)
+        self.peers: dict[tuple[str, str], TunnelPeer] = {}
+        self.disabled: set[DisabledKey] = set()
+        self.level = 2
+        """The feature level by whose limits the tunnels are restored."""
+        self._peers_networks = 0
+        self._consistency = Consistency(begin.time_ms, begin.last_task, begin.last_token)
+
+    def is_next(self, part: Part) -> bool:
+        return (part.restore_id, part.number) == (self.begin.restore_id, self.parts)
+
+    def add(self, part: Part, now: int) -> None:
+        """Raises InvalidArgument for what cannot be part of a state; then no other can follow."""
+        if isinstance(part, RestorePart):
+            self._add_records(part)
+        else:
+            self._add_peers(part)
+        self.parts += 1
+        self.touched_ms = now
+
+    def _add_peers(self, part: RestoreTunnelPeers) -> None:
+        for peer in part.peers:
+            heed_peer(peer, self.peers, part.level)
+            self._peers_networks += len(peer.allowed_ips)
+        most = MAX_NETWORKS_TO_REMOVE
+        if isinstance(part, RestoreTunnelPeersV3):
+            most, self.level = MAX_RESTORED_NETWORKS, part.level
+            for key in part.disabled:
+                key.check()
+            self.disabled.update(part.disabled)
+        if max(len(self.peers), len(self.disabled), self._peers_networks) > most:
+            raise InvalidArgument("The tunnels have more peers than those of any state.")
+
+    def _add_records(self, part: RestorePart) -> None:
+        sessions, tasks = part.records()
+        if self._size_bytes > MAX_RESTORED_BYTES:
+            raise InvalidArgument(f"No state has more than {MAX_RESTORED_BYTES} bytes.")
+        self._size_bytes += sum([each.size_bytes for some in (sessions, tasks) for each in some])
+        self._consistency.heed(sessions, tasks)
+        for session in sessions:
+            self.sessions.insert(session)
+        self.queue.insert(tasks)
+
+    @property
+    def end_ms(self) -> int:
+        """When it is given up."""
+        return self.touched_ms + PATIENCE_MS

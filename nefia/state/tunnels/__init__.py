@@ -1,0 +1,1 @@
+"""The replicated peers of the WireGuard tunnels."""

@@ -1,0 +1,317 @@
+"""The peers of the tunnels: added, given addresses, disabled, removed for good, last seen.
+
+No peer's record ever goes: that is how a key stays out which a file still names, and how no address
+is given twice. Among the active peers of one tunnel no two have the same name or any address.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import merge
+from itertools import pairwise
+from typing import Any
+
+from sortedcontainers import SortedList
+
+from nefia.base.errors import Conflict, InvalidArgument, TooLarge
+from nefia.state.commands import AddTunnelPeer, RecordSightings, RemoveTunnelPeer, SetKeyDisabled
+from nefia.state.records import (
+    DisabledKey,
+    Outcome,
+    PeerSighting,
+    PeerState,
+    Refusal,
+    TimeOutcome,
+    TunnelOutcome,
+    TunnelPeer,
+    TunnelRecord,
+)
+from nefia.state.tables import Table
+from nefia.state.tunnels.validation import (
+    MAX_ALL_KEYS,
+    MAX_KEPT_ADDRESSES,
+    MAX_KEYS,
+    MAX_LIVE_NETWORKS,
+    MAX_NETWORKS,
+    MAX_NETWORKS_TO_REMOVE,
+    Span,
+    host_at,
+    is_host,
+    span_of,
+)
+
+
+class _Index:
+    """The public keys of one tunnel's records, whatever their state, by name and by network."""
+
+    def __init__(self) -> None:
+        self.spans: SortedList[Span] = SortedList()
+        self._keys: defaultdict[str | Span, set[str]] = defaultdict(set)
+
+    def add(self, peer: TunnelPeer) -> None:
+        self.spans.update(map(span_of, peer.allowed_ips))
+        for claim in _claims(peer):
+            self._keys[claim].add(peer.public_key)
+
+    def remove(self, peer: TunnelPeer) -> None:
+        for ip in peer.allowed_ips:
+            self.spans.remove(span_of(ip))
+        for claim in _claims(peer):
+            self._keys[claim].remove(peer.public_key)
+            if not self._keys[claim]:
+                del self._keys[claim]
+
+    def rivals(self, peer: TunnelPeer) -> set[str]:
+        """The others that have its name, or any of its addresses."""
+        claims = _claims(peer)
+        for first, last in map(span_of, peer.allowed_ips):
+            claims.update(self.spans.irange((first, first), (last, last)), _networks_with(first))
+        return {key for each in claims for key in self._keys.get(each, ())} - {peer.public_key}
+
+
+def _claims(peer: TunnelPeer) -> set[str | Span]:
+    return {peer.name, *map(span_of, peer.allowed_ips)}
+
+
+def _networks_with(address: int) -> Iterator[Span]:
+    for host_bits in range(address.bit_length() + 1):
+        mask = (1 << host_bits) - 1
+        yield address & ~mask, address | mask
+
+
+class Tunnels:
+    """The state is `table` and `sightings`, by service and public key, and `disabled`, by key.
+
+    `now` is always the time of the state: to expire changes no record.
+    """
+
+    def __init__(self, records: Iterable[TunnelRecord] = ()) -> None:
+        self.table: Table[tuple[str, str], TunnelPeer] = Table()
+        self.disabled: Table[str, DisabledKey] = Table()
+        self.sightings: Table[tuple[str, str], PeerSighting] = Table()
+        self._expiries: SortedList[int] = SortedList()
+        self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
+        self._networks = self._live_networks = 0
+        for record in records:
+            match record:
+                case TunnelPeer():
+                    self._put(record)
+                case DisabledKey():
+                    self.disabled.put(record.public_key, record)
+                case PeerSighting():
+                    self.sightings.put((record.service, record.public_key), record)
+
+    def digest(self) -> int:
+        return self.table.digest() + self.disabled.digest() + self.sightings.digest()
+
+    def records(self) -> Iterator[tuple[str, TunnelRecord]]:
+        """For a snapshot: as they are now, however they change while they are read."""
+        kinds: dict[str, Mapping[Any, TunnelRecord]] = {
+            "tunnel_peer": self.table.records,
+            "disabled_key": self.disabled.records,
+            "peer_sighting": self.sightings.records,
+        }
+        return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
+
+    def add(self, command: AddTunnelPeer, now: int) -> Outcome:
+        try:
+            command.check()
+            return self._add(command, now)
+        except (Conflict, InvalidArgument, TooLarge) as error:
+            return Refusal(error.code, error.message)
+
+    def _add(self, command: AddTunnelPeer, now: int) -> Outcome:
+        """A key that is there already, under this name, keeps what is not given, but its expiry."""
+        former = self.table.records.get((command.service, command.public_key))
+        if former is not None:
+            _require_same(former, command)
+        index = self._indexes.get(command.service) or _Index()
+        kept = former or command
+        called = command if command.endpoint else kept
+        peer = TunnelPeer(
+            service=command.service,
+            name=command.name,
+            public_key=command.public_key,
+            allowed_ips=command.allowed_ips or kept.allowed_ips or _free_addresses(command, index),
+            sealed_key=command.sealed_key or kept.sealed_key,
+            endpoint=called.endpoint,
+            keepalive_seconds=command.keepalive_seconds or called.keepalive_seconds,
+            expires_ms=now + command.lifetime_ms if command.lifetime_ms else 0,
+        )
+        rivals = [self.table.records[peer.service, key] for key in index.rivals(peer)]
+        if clash := clash_among([*rivals, peer], now):
+            raise Conflict(clash)
+        self._require_room(peer, former, command.level)
+        self._put(peer)
+        return TunnelOutcome(peer, peer != former)
+
+    def remove(self, command: RemoveTunnelPeer, _: int) -> Outcome:
+        former = self.table.records.get((command.service, command.public_key))
+        of = former or command
+        kept = of.allowed_ips
+        if command.level >= 3:
+            kept = tuple(filter(is_host, kept))[:MAX_KEPT_ADDRESSES]
+        peer = TunnelPeer(of.service, of.name, of.public_key, kept, is_removed=True)
+        try:
+            command.check()
+            self._require_room(peer, former, command.level)
+        except (InvalidArgument, TooLarge) as error:
+            return Refusal(error.code, error.message)
+        self._put(peer)
+        return TunnelOutcome(peer, peer != former)
+
+    def set_disabled(self, command: SetKeyDisabled, _: int) -> Outcome:
+        key, disabled = command.public_key, self.disabled
+        if refusal := _refusal(command):
+            return refusal
+        if not command.is_disabled and key in disabled.records:
+            disabled.remove(key)
+        elif command.is_disabled and key not in disabled.records:
+            if len(disabled.records) >= MAX_ALL_KEYS:
+                return Refusal("too_large", f"{MAX_ALL_KEYS} keys are disabled already.")
+            disabled.put(key, DisabledKey(key))
+        return TimeOutcome()
+
+    def record_sightings(self, command: RecordSightings, _: int) -> Outcome:
+        table, most = self.sightings, MAX_ALL_KEYS
+        if refusal := _refusal(command):
+            return refusal
+        if len(table.records) + len(_new_among(command.sightings, table.records)) > most:
+            return Refusal("too_large", f"The endpoints of {most} peers are remembered already.")
+        for sighting in command.sightings:
+            place = sighting.service, sighting.public_key
+            if sighting.endpoint:
+                table.put(place, sighting)
+            elif place in table.records:
+                table.remove(place)
+        return TimeOutcome()
+
+    def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2) -> Tunnels:
+        """Those of a restored snapshot. But what was removed or disabled since stays so, and
+        addresses that were given since stay taken, as far as there is room."""
+        present = self.table.records
+        removed = [each for each in present.values() if each.is_removed]
+        kept = (*removed, *self.disabled.records.values(), *self.sightings.records.values())
+        new = Tunnels([*records, *kept])
+        for place in sorted(present):
+            of = present[place]
+            has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))
+            if place not in new.table.records and has_room:
+                new._put(
+                    TunnelPeer(of.service, of.name, of.public_key, of.allowed_ips, is_undone=True)
+                )
+        return new
+
+    @property
+    def networks(self) -> int:
+        """Of all peers, removed ones too. A peer without any counts as one."""
+        return self._networks
+
+    def next_expiry_ms(self, now: int) -> int | None:
+        return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)
+
+    def usage(self, level: int) -> list[tuple[int, int, str]]:
+        """For each limit on additions at this feature level: the count, the limit, and of what."""
+        if level < 3:
+            return [(self._networks, MAX_NETWORKS, "networks, those of removed peers too")]
+        return [
+            (self._live_networks, MAX_LIVE_NETWORKS, "networks"),
+            (len(self.table.records), MAX_KEYS, "keys, removed ones too"),
+        ]
+
+    def _require_room(self, peer: TunnelPeer, former: TunnelPeer | None, level: int) -> None:
+        """Raises TooLarge. There is room to remove a peer when there is none to add one."""
+        if level < 3:
+            most = MAX_NETWORKS_TO_REMOVE if peer.is_removed else MAX_NETWORKS
+            more = _counted(peer) - _counted(former)
+            if more > 0 and self._networks + more > most:
+                raise TooLarge(f"The tunnels' peers, removed ones too, may have {most} networks.")
+            return
+        more = _live(peer) - _live(former)
+        if more > 0 and self._live_networks + more > MAX_LIVE_NETWORKS:
+            raise TooLarge(f"The tunnels' peers may have {MAX_LIVE_NETWORKS} networks together.")
+        most = MAX_ALL_KEYS if peer.is_removed else MAX_KEYS
+        if former is None and len(self.table.records) >= most:
+            raise TooLarge(f"The tunnels may have {most} peers together, removed ones too.")
+
+    def _put(self, peer: TunnelPeer) -> None:
+        place = peer.service, peer.public_key
+        former = self.table.records.get(place)
+        if former is not None:
+            self._expiries.remove(former.expires_ms)
+            self._indexes[peer.service].remove(former)
+        self._indexes[peer.service].add(peer)
+        self._expiries.add(peer.expires_ms)
+        self._networks += _counted(peer) - _counted(former)
+        self._live_networks += _live(peer) - _live(former)
+        self.table.put(place, peer)
+
+
+def _refusal(command: SetKeyDisabled | RecordSightings) -> Refusal | None:
+    """All of it comes to wg as root, so it is checked again whatever the leader has checked."""
+    try:
+        command.check()
+    except (InvalidArgument, TooLarge) as error:
+        return Refusal(error.code, error.message)
+    return None
+
+
+def _new_among(
+    sightings: Iterable[PeerSighting], known: Mapping[tuple[str, str], PeerSighting]
+) -> list[PeerSighting]:
+    return [s for s in sightings if s.endpoint and (s.service, s.public_key) not in known]
+
+
+def _live(peer: TunnelPeer | None) -> int:
+    return 0 if peer is None or peer.is_removed else _counted(peer)
+
+
+def _counted(peer: TunnelPeer | None) -> int:
+    return 0 if peer is None else max(len(peer.allowed_ips), 1)
+
+
+def _require_same(former: TunnelPeer, command: AddTunnelPeer) -> None:
+    if former.is_removed:
+        raise Conflict(f"This key was removed for good, with {former.name}. Make a new one.")
+    if former.name != command.name and not former.is_undone:
+        raise Conflict(f"This is the key of {former.name}.")
+
+
+def clash_among(peers: Iterable[TunnelPeer], now: int) -> str:
+    """Why they cannot be together, in words that do not depend on their order; "" if they can."""
+    active = [each for each in peers if each.state(now) is PeerState.ACTIVE]
+    for (service, name), other in pairwise(sorted([(each.service, each.name) for each in active])):
+        if (service, name) == other:
+            return f"{service} has a peer {name} already. Remove it, or choose another name."
+    claims = [(p.service, *span_of(ip), ip, p.name) for p in active for ip in p.allowed_ips]
+    for before, (service, first, _, ip, name) in pairwise(sorted(claims)):
+        its_service, _, its_last, its_ip, its_name = before
+        if service == its_service and first <= its_last:
+            return f"{ip} of {name} overlaps {its_ip} of {its_name}."
+    return ""
+
+
+def _free_addresses(command: AddTunnelPeer, index: _Index) -> tuple[str, ...]:
+    """Of each IP version the first that nobody has or had. Raises Conflict."""
+    reserved = sorted(map(span_of, command.reserved))
+    by_version: dict[bool, str] = {}
+    for network in command.networks:
+        is_ipv6, taken = ":" in network, merge(reserved, index.spans)
+        by_version[is_ipv6] = by_version.get(is_ipv6) or _first_free(span_of(network), taken)
+    if not by_version or not all(by_version.values()):
+        raise Conflict(
+            f"{command.service} has no address left that was never given. Add a network to the "
+            "Address in its file, or name that of a removed peer as allowed IPs."
+        )
+    return tuple(by_version.values())
+
+
+def _first_free(network: Span, taken: Iterable[Span]) -> str:
+    """Neither the network's own address nor its last; "" if there is none. `taken` in order."""
+    number = network[0] + 1
+    for first, last in taken:
+        if first > number:
+            break
+        number = max(number, last + 1)
+    return host_at(number) if number < network[1] else ""

@@ -1,0 +1,293 @@
+"""Reading survivors' data directories, dialling who is left out, and beginning the new lineage."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import trio
+from attrs import evolve, frozen
+
+from nefia.base.errors import DataDamaged, InvalidArgument, NotInitialized, RecoveryRefused
+from nefia.base.streams import TcpNetwork
+from nefia.config import Config
+from nefia.raft.configuration import Member
+from nefia.raft.effects import Write
+from nefia.raft.entries import NOTHING, Healing
+from nefia.raft.repair import GENERATION_BITS
+from nefia.storage import files
+from nefia.storage.file_store import FileStore, open_store
+from nefia.storage.recovery.plan import RecoveryPlan, Summary, Ticket, from_json, make_plan
+from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY
+from nefia.storage.snapshot.format import SnapshotInfo
+from nefia.storage.snapshot.interface import read_through
+from nefia.storage.startup import (
+    NOTHING_REPAIRED,
+    SnapshotMissing,
+    begin_behind_snapshot,
+    log_of,
+    missing_from,
+    newest_sound_snapshot,
+    note_damage,
+    salvage,
+)
+from nefia.storage.wal import set_aside
+from nefia.storage.wal.log_files import DIRECTORY
+from nefia.storage.wal.stable_store import IDENTITY_FILE, read_identity, write_identity
+
+SCRATCH = ".recover"
+LINEAGE_BYTES = 8
+DIAL_SECONDS = 2.0
+MAX_SUMMARY_BYTES = 1024 * 1024
+
+
+@frozen
+class RecoveryRequest:
+    """What the command line says: other survivors as data directories and as summary files."""
+
+    lost: Collection[str] = ()
+    data_dirs: Sequence[Path] = ()
+    summaries: Sequence[Path] = ()
+    reason: str = ""
+
+
+@frozen
+class RecoveryOutcome:
+    """`answering`: members that still answer, which forbids it. `ticket`: None if nothing was
+    written."""
+
+    plan: RecoveryPlan
+    answering: tuple[Member, ...]
+    ticket: Ticket | None
+
+
+async def export(config: Config) -> Summary:
+    """The summary of this node, whose daemon must not run.
+
+    Raises NotInitialized, DataInUse, and what opening a damaged or foreign directory raises.
+    """
+    store = await _open(config)
+    try:
+        return await _summary(store, config.cluster.data_dir)
+    finally:
+        await store.close()
+
+
+async def recover(
+    config: Config,
+    request: RecoveryRequest,
+    *,
+    plan_only: bool,
+    show: Callable[[Sequence[Summary]], None] = lambda _: None,
+) -> RecoveryOutcome:
+    """Plan, and unless `plan_only` make this node the beginning of a new lineage of its cluster.
+
+    `show` is given the survivors before anything is decided. The change is one transaction: after a
+    crash at any moment either all of it is there or nothing. Raises as `export` and `make_plan` do,
+    and RecoveryRefused if a member that is to stay off answers.
+    """
+    others = [await _read_directory(path) for path in request.data_dirs]
+    others += [_read_file(path) for path in request.summaries]
+    store = await _open(config)
+    try:
+        me = await _summary(store, config.cluster.data_dir)
+        show((me, *others))
+        plan = make_plan(
+            me,
+            others,
+            request.lost,
+            address=config.cluster.advertise_addr,
+            reason=request.reason,
+            utc_ms=time.time_ns() // 1_000_000,
+        )
+        answering = await _answering(plan.absent)
+        if plan_only:
+            return RecoveryOutcome(plan, answering, None)
+        if answering:
+            first = answering[0]
+            raise RecoveryRefused(
+                f"{first.id} is not off: something answers at {first.address}",
+                hint=f"if the cluster's majority lives, nothing has to be recovered; else stop "
+                f"{first.id} and keep it off",
+            )
+        # As at every start: should what follows fail, the node heals in the cluster that there was.
+        if await _repair(store) != me:
+            raise RecoveryRefused(
+                f"the disk of {me.node_id} gave other data at the second reading",
+                hint="check the disk, and run this again",
+            )
+        await store.snapshots.discard_beyond(me.last_index)
+        if me.needs_index:
+            if me.uses_discarded and (last_resort := await _last_resort(store)):
+                await store.snapshots.reinstate_discarded(last_resort)
+            elif not me.uses_discarded:
+                await _discard_log(store)
+            await begin_behind_snapshot(store, read_through)
+        lineage = secrets.token_hex(LINEAGE_BYTES)
+        await store.recover(lineage, plan.write)
+        return RecoveryOutcome(plan, (), Ticket(lineage, *plan.winner.position))
+    finally:
+        await store.close()
+
+
+async def follow(config: Config, ticket: Ticket) -> Summary:
+    """Have this node, another survivor, take part in the lineage that the winner has begun.
+
+    Its own log stays; the new leader replaces what differs, as after any election. Raises as
+    `export` does, and RecoveryRefused if this node's log is newer than the one that has won.
+    """
+    store = await _open(config)
+    try:
+        summary = await _summary(store, config.cluster.data_dir)
+        if summary.lineage != ticket.lineage:
+            ticket.check(summary)
+            if 0 < summary.needs_index <= ticket.last_index:  # The winner can supply its snapshot.
+                summary = Summary.of(store.identity, await store.load(0))
+                ticket.check(summary)
+            await _repair(store)
+            await store.snapshots.discard_beyond(ticket.last_index)
+            if summary.needs_index:
+                await _discard_log(store)
+            stored = await store.load(0)
+            if summary.last_index < stored.last_index:
+                raise RecoveryRefused(
+                    f"from entry {summary.last_index + 1} on {summary.node_id} has terms that no "
+                    "leader can have had",
+                    hint="empty its data directory, and add the node anew on the new leader",
+                )
+            hard_state = None  # it stays, unless its term is none
+            if summary.term < stored.hard_state.term:
+                hard_state = evolve(stored.hard_state, term=summary.term, vote=None)
+            await store.recover(ticket.lineage, Write(sequence=0, hard_state=hard_state))
+        return summary
+    finally:
+        await store.close()
+
+
+async def _open(config: Config) -> FileStore:
+    cluster = config.cluster
+    _require_log(cluster.data_dir)
+    return await open_store(cluster.data_dir, cluster.node_id)
+
+
+async def _summary(store: FileStore, data_dir: Path) -> Summary:
+    """What `_repair` would return. It works on a scratch copy, so the node's files do not change.
+
+    The copy consists of hard links, and no store writes to a file that it has not made.
+    """
+    scratch = data_dir / SCRATCH
+    try:
+        await store.snapshots.do(partial(_link_data, data_dir, scratch))
+        copy = await open_store(scratch, node_id=None)
+        try:
+            return await _repair(copy)
+        finally:
+            await copy.close()
+    finally:
+        files.remove(scratch)
+
+
+def _link_data(data_dir: Path, scratch: Path) -> None:
+    files.remove(scratch)
+    files.make_directory(scratch)
+    log, snapshots = data_dir / DIRECTORY, data_dir / SNAPSHOTS_DIRECTORY
+    logs = set_aside.kept_logs(log, files.ASIDE_PREFIX)
+    for path in (log, *logs, snapshots, *snapshots.iterdir()):
+        if path.is_dir():
+            set_aside.link_files(path, scratch / path.relative_to(data_dir))
+    if identity := read_identity(log):
+        write_identity(scratch / DIRECTORY, identity)
+
+
+async def _repair(store: FileStore) -> Summary:
+    """Repair what a start would, with the files that were set aside, and summarize the result.
+
+    Raises DataDamaged if nothing is left.
+    """
+    missing = missing_from(await store.load(0))
+    await note_damage(store, Random())
+    await store.snapshots.reinstate()
+    has_snapshot = True
+    try:
+        await begin_behind_snapshot(store, read_through)
+    except SnapshotMissing:
+        has_snapshot = False
+    await salvage(store)
+    stored = await store.load(0)
+    if not stored.last_index and missing:
+        raise DataDamaged(f"nothing is left here: {missing}", hint=NOTHING_REPAIRED)
+    if not store.identity.cluster_id or not stored.last_index:
+        raise NotInitialized(
+            f"{store.identity.node_id} belongs to no cluster, so there is nothing to recover"
+        )
+    for info in store.snapshots.found:
+        if info.place.index > stored.last_index:  # It was passed over as undecodable: say so.
+            await store.snapshots.restore(info, read_through)
+    summary = Summary.of(store.identity, stored)
+    if has_snapshot:
+        return evolve(summary, missing=missing or summary.missing)
+    if await _last_resort(store):
+        missing = "only a snapshot that was discarded as wrong reaches it"
+        return evolve(summary, needs_index=stored.first_index - 1, missing=missing)
+    older, _ = await newest_sound_snapshot(store, 0, read_through)
+    return summary.without_log(older)
+
+
+async def _last_resort(store: FileStore) -> SnapshotInfo | None:
+    """The newest discarded snapshot that the log continues."""
+    log, discarded = log_of(await store.load(0)), await store.snapshots.discarded()
+    return next((it for it in discarded if log.term_at(it.place.index) == it.place.term), None)
+
+
+async def _discard_log(store: FileStore) -> None:
+    """Set aside a log that no snapshot reaches. The node then counts for nothing until repaired."""
+    stored = await store.load(0)
+    healing = Healing(secrets.randbits(GENERATION_BITS) + 1)
+    await store.write(Write(0, evolve(stored.hard_state, healing=healing), snapshot=NOTHING))
+
+
+async def _read_directory(data_dir: Path) -> Summary:
+    _require_log(data_dir)
+    store = await open_store(data_dir, node_id=None)
+    try:
+        return await _summary(store, data_dir)
+    finally:
+        await store.close()
+
+
+def _require_log(data_dir: Path) -> None:
+    if not any((data_dir / name).exists() for name in (DIRECTORY, IDENTITY_FILE)):
+        raise NotInitialized(f"there is no {DIRECTORY} in {data_dir}")
+
+
+def _read_file(path: Path) -> Summary:
+    try:
+        with path.open("rb") as file:
+            text = file.read(MAX_SUMMARY_BYTES)
+        return from_json(text.decode(), str(path))
+    except (OSError, UnicodeDecodeError) as error:
+        raise InvalidArgument(f"{path} cannot be read: {error}") from error
+
+
+async def _answering(members: Sequence[Member]) -> tuple[Member, ...]:
+    """Those at whose address a connection is accepted, by a stopped process too."""
+    network = TcpNetwork(DIAL_SECONDS)
+    found: set[str] = set()
+
+    async def dial(member: Member) -> None:
+        with trio.move_on_after(DIAL_SECONDS):
+            try:
+                stream = await network.dial(member.address)
+            except OSError:
+                return
+            found.add(member.id)
+            await trio.aclose_forcefully(stream)
+
+    async with trio.open_nursery() as nursery:
+        for member in members:
+            nursery.start_soon(dial, member)
+    return tuple(member for member in members if member.id in found)

@@ -1,0 +1,337 @@
+"""What the logs of the survivors hold, which of them must win, and what is to be written there."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from attrs import asdict, evolve, frozen
+from cattrs import Converter
+
+from nefia.base.errors import DataDamaged, InvalidArgument, NotMember, OtherCluster, RecoveryRefused
+from nefia.raft.configuration import RECOVERED, Configuration, Member, Note
+from nefia.raft.effects import Write
+from nefia.raft.entries import Entry, HardState, SnapshotMeta
+from nefia.raft.quorum import majority
+from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_next_epoch
+from nefia.state.limits import MAX_REASON_CHARACTERS
+from nefia.storage.interface import Identity, Stored
+from nefia.storage.startup import NOTHING_REPAIRED, missing_from
+
+SUMMARY_FORMAT = 2
+"""Format 1 lacks `needs_index`. It is still written where that is 0, for older releases."""
+
+_converter = Converter(forbid_extra_keys=True)
+
+
+@frozen
+class Summary:
+    """One survivor's log, as far as it decides, with the newest configuration in it."""
+
+    node_id: str
+    instance_id: str
+    cluster_id: str
+    lineage: str
+    term: int
+    first_index: int
+    last_index: int
+    last_term: int
+    configuration_index: int
+    configuration: Configuration
+    missing: str = ""
+    """What a damage has taken from this log, a clause; empty if it is whole."""
+    needs_index: int = 0
+    """If not 0, the log needs a snapshot of this entry and has no trusted one. The other fields
+    describe what is left: the log if a discarded snapshot reaches it, else an older snapshot."""
+
+    @classmethod
+    def of(cls, identity: Identity, stored: Stored) -> Summary:
+        """Of a store as it was opened; `stored.tail` is not looked at."""
+        base = stored.snapshot
+        index, configuration = (
+            (base.configuration_index, base.configuration) if base else (0, Configuration())
+        )
+        last_index, last_term = _credible_end(stored)
+        credible = [each for each in stored.configurations if each[0] <= last_index]
+        if credible:
+            index, configuration = credible[-1]
+        term, missing = stored.hard_state.term, missing_from(stored)
+        if not _follows(term, last_term):
+            term, missing = last_term, missing or "it has come to a term that no leader can have"
+        return cls(
+            node_id=identity.node_id,
+            instance_id=identity.instance_id,
+            cluster_id=identity.cluster_id,
+            lineage=identity.lineage,
+            term=term,
+            first_index=stored.first_index,
+            last_index=last_index,
+            last_term=last_term,
+            configuration_index=index,
+            configuration=configuration,
+            missing=missing,
+        )
+
+    def beginning_behind(self, place: SnapshotMeta) -> Summary:
+        """Of the log that a start will make of this one, since the snapshot is ahead of it."""
+        return evolve(
+            self,
+            term=max(self.term, place.term),
+            first_index=place.index + 1,
+            last_index=place.index,
+            last_term=place.term,
+            configuration_index=place.configuration_index,
+            configuration=place.configuration,
+        )
+
+    def without_log(self, place: SnapshotMeta | None) -> Summary:
+        """Of this node if no snapshot reaches its log. `place` is that of an older snapshot."""
+        base_index, index = self.first_index - 1, place.index if place else 0
+        left = evolve(self, first_index=1, last_index=0, last_term=0)
+        return evolve(
+            self.beginning_behind(place) if place else left,
+            missing=f"no sound snapshot has entries {index + 1} to {base_index}, so the log after "
+            f"them, up to entry {self.last_index}, cannot be applied",
+            needs_index=base_index,
+        )
+
+    @property
+    def uses_discarded(self) -> bool:
+        """Whether the log is usable only with a snapshot that was discarded."""
+        return 0 < self.needs_index <= self.last_index
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """By this logs are compared: the larger one is the more up-to-date (paper 5.4.1)."""
+        return self.last_term, self.last_index
+
+
+def _follows(term: int, before: int) -> bool:
+    """Whether leaders can have come to `term` from `before`. Nobody believes what a liar has made
+    of it now (`raft.validation`), but a log of before may hold it, and no term comes after the
+    last."""
+    return epoch_of(term) <= epoch_of(before) + MAX_EPOCHS_AHEAD
+
+
+def _credible_end(stored: Stored) -> tuple[int, int]:
+    """(index, term) of the last entry before any whose term cannot be; see `_follows`."""
+    last_term = stored.snapshot.term if stored.snapshot else 0
+    for index, term in stored.term_starts:
+        if not _follows(term, last_term):
+            return index - 1, last_term
+        last_term = term
+    return stored.last_index, last_term
+
+
+def to_json(summary: Summary) -> str:
+    """The text of an exported summary."""
+    fields = asdict(summary)
+    if not summary.needs_index:
+        del fields["needs_index"]
+    version = SUMMARY_FORMAT if summary.needs_index else 1
+    return json.dumps({"format": version} | fields, indent=2) + "\n"
+
+
+def from_json(text: str, source: str) -> Summary:
+    """Raises InvalidArgument, which names `source`, for anything but what `to_json` has made."""
+    try:
+        raw = json.loads(text)
+        if (found := raw.pop("format")) not in (1, SUMMARY_FORMAT):
+            raise ValueError(f"format {found}, and this nefia knows up to {SUMMARY_FORMAT}")
+        return _converter.structure(raw, Summary)
+    except MemoryError:
+        raise
+    except Exception as error:  # whatever else is wrong with it, it is the file's fault
+        raise InvalidArgument(
+            f"{source} is no summary of a node: {error}",
+            hint="make one on that node with nefia cluster recover --export FILE",
+        ) from error
+
+
+@frozen
+class Ticket:
+    """What another survivor needs to follow: the new lineage, and where the winner's log ended."""
+
+    lineage: str
+    last_term: int
+    last_index: int
+
+    def __str__(self) -> str:
+        return f"{self.lineage}:{self.last_term}:{self.last_index}"
+
+    @classmethod
+    def parse(cls, text: str) -> Ticket:
+        """Raises InvalidArgument."""
+        lineage, *position = text.split(":")
+        if not lineage.isalnum() or len(position) != 2 or not all(map(str.isdecimal, position)):
+            raise InvalidArgument(
+                f'"{text}" is not what nefia cluster recover has printed for the other survivors'
+            )
+        return cls(lineage, int(position[0]), int(position[1]))
+
+    def check(self, summary: Summary) -> None:
+        """Raises RecoveryRefused unless `summary` is of a node that may follow."""
+        if summary.position > (self.last_term, self.last_index):
+            raise RecoveryRefused(
+                f"the log of {summary.node_id} is newer than the one that has won: it ends with "
+                f"entry {summary.last_index} of term {summary.last_term}, the other with "
+                f"{self.last_index} of {self.last_term}",
+                hint="following would throw away what only this node has; recover the cluster "
+                "here instead, with the summaries of all survivors",
+            )
+
+
+@frozen
+class RecoveryPlan:
+    """`survivors`, this node among them, the newest log first; `lost`: voters that are left out.
+
+    `dropped`: learners that are left out. `write` makes the winner's log the beginning of the new
+    lineage, and is to be made durable together with that.
+    """
+
+    survivors: tuple[Summary, ...]
+    lost: tuple[str, ...]
+    dropped: tuple[str, ...]
+    configuration: Configuration
+    write: Write
+
+    @property
+    def winner(self) -> Summary:
+        return self.survivors[0]
+
+    @property
+    def absent(self) -> tuple[Member, ...]:
+        """Every other member as the winner knows it: none of them may answer now."""
+        members = self.winner.configuration.members
+        return tuple(member for member in members if member.id != self.winner.node_id)
+
+
+def make_plan(
+    me: Summary,
+    others: Sequence[Summary],
+    lost: Collection[str],
+    *,
+    address: str,
+    reason: str,
+    utc_ms: int,
+) -> RecoveryPlan:
+    """What recovering on this node, `me`, comes to. `address`: where it is dialled from now on.
+
+    Raises InvalidArgument, OtherCluster, NotMember, DataDamaged and RecoveryRefused.
+    """
+    survivors = tuple(sorted((me, *others), key=lambda each: each.position, reverse=True))
+    _check_survivors(me, survivors)
+    _check_repairs(survivors)
+    winner = survivors[0] if survivors[0].position > me.position else me
+    shown = {each.node_id: each for each in survivors}
+    _check_lost(winner.configuration, shown, lost)
+    if winner is not me:
+        raise RecoveryRefused(
+            f"{winner.node_id} must win: its log ends with entry {winner.last_index} of term "
+            f"{winner.last_term}, that of {me.node_id} with {me.last_index} of {me.last_term}",
+            hint=f"run the same on {winner.node_id}, with the summary of {me.node_id}",
+        )
+    kept = tuple(_kept(me, shown, address))
+    told = f"without {', '.join(sorted(lost))}" if lost else "from a damaged log"
+    note = Note(
+        kind=RECOVERED,
+        node_id=me.node_id,
+        reason=(f"{reason} ({told})" if reason else told)[:MAX_REASON_CHARACTERS],
+        utc_ms=utc_ms,
+    )
+    configuration = me.configuration.with_members(kept, note)
+    term = first_of_next_epoch(*(each.term for each in survivors), me.last_term)
+    return RecoveryPlan(
+        survivors=(me, *(each for each in survivors if each is not me)),
+        lost=tuple(sorted(lost)),
+        dropped=tuple(sorted(me.configuration.ids - configuration.ids - set(lost))),
+        configuration=configuration,
+        write=Write(
+            sequence=0,
+            hard_state=HardState(term),
+            entries=(Entry(me.last_index + 1, term, configuration),),
+        ),
+    )
+
+
+def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
+    if len({each.node_id for each in survivors}) < len(survivors):
+        raise InvalidArgument("the same node is given twice, or this node beside itself")
+    for each in survivors:
+        if (each.cluster_id, each.lineage) != (me.cluster_id, me.lineage):
+            raise OtherCluster(
+                f"{each.node_id} is of the cluster {each.cluster_id}, lineage "
+                f"{each.lineage or 'original'}, and {me.node_id} of {me.cluster_id}, "
+                f"lineage {me.lineage or 'original'}",
+                hint="a node that a recovery has left behind is emptied and added again",
+            )
+
+
+def _check_repairs(survivors: Sequence[Summary]) -> None:
+    """No log is given up that another survivor's snapshot can repair, and some state is left."""
+    best = next((each for each in survivors if not each.uses_discarded), None)
+    for each in survivors:
+        if best is not None and 0 < each.needs_index <= best.last_index:
+            raise RecoveryRefused(
+                f"{each.node_id} has no sound snapshot, but {best.node_id} can supply one, and "
+                f"the log of {each.node_id} may be the newer",
+                hint="start both daemons, wait for log_healed in the log of "
+                f"{each.node_id}, stop them, and run this again",
+            )
+    if not (best := survivors[0]).last_index:
+        raise DataDamaged(
+            f"nothing is left on {best.node_id}: {best.missing}", hint=NOTHING_REPAIRED
+        )
+
+
+def _check_lost(
+    configuration: Configuration, shown: Mapping[str, Summary], lost: Collection[str]
+) -> None:
+    """Each voter is either shown to be here or said to be lost, and whole logs are no majority."""
+    if strangers := sorted(set(shown) - configuration.ids):
+        raise NotMember(
+            f"{strangers[0]} is no member of the cluster, by the newest log of the survivors",
+            hint="leave it out; it is emptied and added once the cluster runs again",
+        )
+    if unknown := sorted(set(lost) - configuration.voters):
+        raise InvalidArgument(
+            f"--lost {unknown[0]}: there is no such voter; "
+            f"the voters are {', '.join(sorted(configuration.voters))}"
+        )
+    if both := sorted(set(shown) & set(lost)):
+        raise InvalidArgument(f"{both[0]} is given as a survivor and as lost")
+    whole = {node_id for node_id, summary in shown.items() if not summary.missing}
+    here = whole & configuration.voters
+    needed = majority(configuration.voters)
+    if len(here) >= needed:
+        raise RecoveryRefused(
+            f"{', '.join(sorted(here))} are a majority of the {len(configuration.voters)} voters, "
+            "so that nothing is lost",
+            hint="start their daemons: the cluster goes on by itself",
+        )
+    if missing := sorted(configuration.voters - set(shown) - set(lost)):
+        raise RecoveryRefused(
+            f"nothing is said of the voter {missing[0]}",
+            hint=f"if it is gone for good add --lost {missing[0]}; if its disk is there give its "
+            "data directory or its summary: its log may be newer",
+        )
+
+
+def _kept(me: Summary, shown: dict[str, Summary], address: str) -> Iterator[Member]:
+    """The members that go on: this node as a voter, the other survivors as what they were.
+
+    Whose log is damaged heals as a learner first: nothing could be decided if its vote were needed.
+    """
+    for member in me.configuration.members:
+        if member.id == me.node_id:
+            yield evolve(
+                member, address=address, voter=True, promote=False, instance=me.instance_id
+            )
+        elif member.id in shown:
+            heals = bool(shown[member.id].missing)
+            yield evolve(
+                member,
+                instance=shown[member.id].instance_id,
+                voter=member.voter and not heals,
+                promote=member.promote or (member.voter and heals),
+            )

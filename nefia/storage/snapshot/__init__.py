@@ -1,0 +1,1 @@
+"""Snapshot files: their format, their directory and saved copies."""

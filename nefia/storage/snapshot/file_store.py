@@ -1,0 +1,531 @@
+"""The snapshots of a real node: `<data-dir>/snapshots/<term>-<index>/`, metadata.json and data.
+
+A directory under such a name is whole and durable: it is written beside, synced, renamed, and the
+rename is synced too. Names that begin with a dot are of what is not, or no longer, a snapshot, and
+are removed when the store is opened, but for `.incoming`, which a broken transfer goes on with.
+
+A corrupt snapshot is renamed to `damaged-<term>-<index>`, a sound one that must not be used to
+`discarded-<term>-<index>`. One that the disk fails to read keeps its name, since that may pass.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import structlog
+
+from nefia.base import errors
+from nefia.storage import files
+from nefia.storage.io_thread import IoThread
+from nefia.storage.snapshot.format import (
+    Described,
+    KindSize,
+    Sealer,
+    SnapshotInfo,
+    damaged,
+    data_hasher,
+    encode_metadata,
+    gone,
+    read_metadata,
+    read_records,
+)
+from nefia.storage.snapshot.interface import (
+    MAX_SET_ASIDE,
+    Build,
+    SnapshotReader,
+    SnapshotWriter,
+    collector_off,
+)
+
+SNAPSHOTS_DIRECTORY = "snapshots"
+DATA_FILE = "data"
+METADATA_FILE = "metadata.json"
+NEW_PREFIX, OLD_PREFIX, DAMAGED_PREFIX = ".new-", ".old-", files.ASIDE_PREFIX
+INCOMING = ".incoming"
+
+SYNC_BYTES = 8 * 1024 * 1024
+"""Data are synced in such pieces while they are written: one sync of all of them at the end would
+hold up those of the log, which share the disk."""
+READ_BUFFER_BYTES = 1024 * 1024
+
+_ID = re.compile(r"[0-9]+-[0-9]+")
+_UNUSABLE = (FileNotFoundError, errors.DataDamaged, errors.NewerFormat, errors.Undecodable)
+_log = structlog.get_logger("nefia.storage")
+
+T = TypeVar("T")
+
+
+class _Descriptor:
+    """It is closed once, since another file may have the number by then; and at the latest when
+    nobody has it any more: whoever waited for it may have been cancelled."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+
+    def close(self) -> None:
+        fd, self.fd = self.fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+    def __del__(self) -> None:
+        self.close()
+
+
+class _DataFile(_Descriptor):
+    """Data that are being written. `size_bytes` counts what was there before too."""
+
+    def __init__(self, fd: int) -> None:
+        super().__init__(fd)
+        self.size_bytes = os.fstat(fd).st_size
+        self._unsynced_bytes = 0
+
+    def append(self, data: bytes) -> None:
+        files.append(self.fd, data)
+        self.size_bytes += len(data)
+        self._unsynced_bytes += len(data)
+        if self._unsynced_bytes >= SYNC_BYTES:
+            self.sync()
+
+    def sync(self) -> None:
+        files.sync(self.fd)
+        self._unsynced_bytes = 0
+
+
+class SnapshotDirectory:
+    """Blocking calls, for one thread; the data directory's lock keeps others out.
+
+    Raises DataDamaged, NewerFormat and OSError.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Creates the directory if there is none, and removes what a crash has left."""
+        self._path = path
+        self._incoming: tuple[SnapshotInfo, _DataFile] | None = None
+        self.found: tuple[SnapshotInfo, ...] = ()
+        """Replaced, never changed: any thread may read it."""
+        self._unreadable: set[Path] = set()
+        if not path.is_dir():
+            files.make_directory(path)
+            files.sync_directory(path.parent)
+        for each in path.iterdir():
+            if each.name.startswith((NEW_PREFIX, OLD_PREFIX)):
+                files.remove(each)
+        for each in sorted(path.iterdir()):
+            if _ID.fullmatch(each.name):
+                self._find(each)
+
+    def close(self) -> None:
+        self._drop_incoming()
+
+    def _find(self, path: Path) -> None:
+        try:
+            info = self._described_in(path)
+            if info.id != path.name or _size_of(path / DATA_FILE) != info.data_bytes:
+                raise damaged(str(path), "its data are not those that its metadata describe")
+        except (FileNotFoundError, errors.DataDamaged) as error:
+            self._set_aside(path, str(error))
+        else:
+            self._add(info)
+
+    def _add(self, info: SnapshotInfo) -> None:
+        others = [each for each in self.found if each.id != info.id]
+        self.found = tuple(sorted([*others, info], key=lambda each: each.order, reverse=True))
+
+    def place_of(self, info: SnapshotInfo) -> Path:
+        return self._path / info.id
+
+    # Making one.
+
+    def begin(self, snapshot_id: str) -> tuple[Path, _DataFile]:
+        path = self._path / f"{NEW_PREFIX}{snapshot_id}"
+        files.remove(path)
+        files.make_directory(path)
+        return path, _DataFile(files.open_new(path / DATA_FILE))
+
+    def complete(self, path: Path, info: SnapshotInfo) -> None:
+        """`path` holds the synced data of `info`: make it a snapshot."""
+        _write_metadata(path, info)
+        files.sync_directory(path)
+        self._unreadable.discard(self.place_of(info))
+        if os.path.lexists(self.place_of(info)):
+            self._rename_aside(self.place_of(info), files.DISCARDED_PREFIX)
+        files.rename(path, self.place_of(info))
+        files.sync_directory(self._path)
+        self._add(info)
+
+    def prune(self, retain: int) -> None:
+        for info in self.found[retain:]:
+            old = self._path / f"{OLD_PREFIX}{info.id}"
+            self.found = tuple([each for each in self.found if each.id != info.id])
+            files.remove(old)
+            files.rename(self.place_of(info), old)  # so that no half of it is ever found
+            files.remove(old)
+        self._prune_aside(DAMAGED_PREFIX)
+        self._prune_aside(files.DISCARDED_PREFIX)
+
+    # Those that count no more.
+
+    def set_aside(self, info: SnapshotInfo) -> None:
+        if self._forget(info):
+            self._set_aside(self.place_of(info), "its data are damaged")
+
+    def discard(self, info: SnapshotInfo) -> None:
+        if self._forget(info):
+            kept = self._rename_aside(self.place_of(info), files.DISCARDED_PREFIX)
+            _log.warning("snapshot_discarded", snapshot=info.id, kept_as=str(kept))
+            self._prune_aside(files.DISCARDED_PREFIX)
+
+    def _named_with(self, prefix: str) -> list[Path]:
+        """The directories that are named by `prefix` and an id, the newest first."""
+        named = [each for each in self._path.iterdir() if each.name.startswith(prefix)]
+        named = [each for each in named if _ID.fullmatch(each.name.removeprefix(prefix))]
+        return sorted(named, key=_index_of, reverse=True)
+
+    def _prune_aside(self, prefix: str) -> None:
+        for path in self._named_with(prefix)[MAX_SET_ASIDE:]:
+            files.remove(path)
+
+    def _forget(self, info: SnapshotInfo) -> bool:
+        """False if it was no longer there."""
+        before, self.found = self.found, tuple([each for each in self.found if each != info])
+        return self.found != before
+
+    def _set_aside(self, path: Path, reason: str) -> None:
+        kept = path if path in self._unreadable else self._rename_aside(path, DAMAGED_PREFIX)
+        _log.error("snapshot_damaged", snapshot=path.name, kept_as=str(kept), reason=reason)
+
+    def _rename_aside(self, path: Path, prefix: str) -> Path:
+        kept = path.with_name(f"{prefix}{path.name}")
+        files.remove(kept)  # It was an earlier copy of the same snapshot.
+        files.rename(path, kept)
+        return kept
+
+    def sound_among(self, prefix: str) -> list[SnapshotInfo]:
+        """Those that count no more, are named with `prefix`, and match their checksums."""
+        sound = []
+        for path in self._named_with(prefix):
+            snapshot_id = path.name.removeprefix(prefix)
+            if any(each.id == snapshot_id for each in self.found):
+                continue
+            with suppress(files.Lost, *_UNUSABLE):
+                info = self._described_in(path)
+                if info.id == snapshot_id and _is_whole(path / DATA_FILE, info):
+                    sound.append(info)
+        return sound
+
+    def reinstate(self) -> bool:
+        before = self.found
+        for prefix in ("", DAMAGED_PREFIX):
+            for info in self.sound_among(prefix):
+                self.take_back(prefix, info)
+        return self.found != before
+
+    def take_back(self, prefix: str, info: SnapshotInfo) -> None:
+        """One of `sound_among(prefix)` counts again."""
+        place = self.place_of(info)
+        self._unreadable.discard(place)
+        if prefix:
+            files.remove(place)  # Any copy there is unreadable.
+            files.rename(place.with_name(f"{prefix}{info.id}"), place)
+            files.sync_directory(self._path)
+        self._add(info)
+        _log.info("snapshot_reinstated", snapshot=info.id)
+
+    def discard_beyond(self, index: int) -> None:
+        self.found = tuple([each for each in self.found if each.place.index <= index])
+        for prefix in (DAMAGED_PREFIX, ""):
+            for path in self._named_with(prefix):
+                if _index_of(path) > index:
+                    kept = path.with_name(files.DISCARDED_PREFIX + path.name.removeprefix(prefix))
+                    files.remove(kept)  # It was an earlier copy of the same snapshot.
+                    files.rename(path, kept)
+        files.sync_directory(self._path)
+
+    # Reading one.
+
+    def open_data(self, info: SnapshotInfo) -> _Descriptor:
+        path = self.place_of(info) / DATA_FILE
+        try:
+            return _Descriptor(files.open_regular(path))
+        except FileNotFoundError:
+            raise gone(info) from None
+
+    def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+        where = self.place_of(info) / DATA_FILE
+
+        def read() -> T:
+            data = self.open_data(info)
+            with open(data.fd, "rb", READ_BUFFER_BYTES, closefd=False) as file, collector_off():
+                try:
+                    return build(read_records(file, info, str(where)))
+                except errors.DataDamaged as error:
+                    # The checksum alone decides that data are corrupt, never a decoder.
+                    os.posix_fadvise(data.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                    if _is_whole(where, info):
+                        reason = error.message.removeprefix(f"{where} is damaged: ")
+                        raise files.undecodable(str(where), reason) from error
+                    raise
+
+        return self.read(read, where)
+
+    def read(self, read: Callable[[], T], path: Path) -> T:
+        """What `read` returns. Raises DataDamaged if the disk has lost just that."""
+        try:
+            return files.read_surely(read, path.parent)
+        except files.Lost as error:
+            self._unreadable.add(path.parent)
+            raise damaged(str(path), "the disk does not give all of it back") from error
+
+    def _described_in(self, path: Path) -> SnapshotInfo:
+        def read() -> SnapshotInfo:
+            with open(files.open_regular(path / METADATA_FILE), "rb") as file:
+                try:
+                    return read_metadata(file, str(path))
+                except errors.DataDamaged as error:
+                    if error.details.get("checksum_holds"):
+                        raise files.undecodable(str(path), error.__cause__) from error
+                    raise
+
+        return self.read(read, path / METADATA_FILE)
+
+    # Taking one in.
+
+    def stage(self, info: SnapshotInfo) -> int:
+        if any(each == info for each in self.found):
+            self._drop_incoming()
+            return info.data_bytes
+        path = self._path / INCOMING
+        if self._incoming is None or self._incoming[0] != info:
+            self._drop_incoming()
+            if not self._is_staged(path, info):
+                files.remove(path)
+                files.make_directory(path)
+                _write_metadata(path, info)
+                files.sync_directory(path)
+            self._incoming = info, _DataFile(files.open_end(path / DATA_FILE))
+        return self._incoming[1].size_bytes
+
+    def _is_staged(self, path: Path, info: SnapshotInfo) -> bool:
+        data = path / DATA_FILE
+        with suppress(*_UNUSABLE):
+            return self._described_in(path) == info and (
+                data.is_file() or not os.path.lexists(data)
+            )
+        return False
+
+    def add_staged(self, data: bytes) -> int:
+        with self._receiving() as file:
+            file.append(data)
+            return file.size_bytes
+
+    def adopt(self, info: SnapshotInfo) -> None:
+        if any(each == info for each in self.found):
+            return
+        with self._receiving() as file:
+            assert self._incoming is not None
+            assert self._incoming[0] == info, "something else is staged"
+            file.sync()
+        self._drop_incoming()
+        path = self._path / INCOMING
+        if not _is_whole(path / DATA_FILE, info):
+            files.remove(path)
+            raise damaged(f"the snapshot {info.id} from another node", "its checksum does not fit")
+        self.complete(path, info)
+
+    @contextmanager
+    def _receiving(self) -> Iterator[_DataFile]:
+        """After an error nobody knows what the file holds, and it is begun anew."""
+        assert self._incoming is not None, "nothing is staged"
+        try:
+            yield self._incoming[1]
+        except OSError:
+            self._drop_incoming()
+            with suppress(OSError):
+                files.remove(self._path / INCOMING)
+            raise
+
+    def _drop_incoming(self) -> None:
+        """The file is closed; what it holds stays."""
+        if self._incoming is not None:
+            self._incoming[1].close()
+            self._incoming = None
+
+
+def _index_of(path: Path) -> int:
+    return int(path.name.rpartition("-")[2])
+
+
+def _size_of(data: Path) -> int:
+    fd = files.open_regular(data)
+    try:
+        return os.fstat(fd).st_size
+    finally:
+        os.close(fd)
+
+
+def _is_whole(data: Path, info: SnapshotInfo) -> bool:
+    """On the disk itself: of a file that was synced once, and failed, the cache says nothing."""
+    hasher, size_bytes = data_hasher(), 0
+    for part in files.read_past_cache(data):
+        hasher.update(part)
+        size_bytes += len(part)
+    return size_bytes == info.data_bytes and hasher.digest() == info.data_checksum
+
+
+def _write_metadata(path: Path, info: SnapshotInfo) -> None:
+    fd = files.open_new(path / METADATA_FILE)
+    try:
+        files.append(fd, encode_metadata(info))
+        files.sync(fd)
+    finally:
+        os.close(fd)
+
+
+class FileSnapshots:
+    """A `SnapshotStore`. One thread does its work, one job after the other."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._thread = IoThread("snapshots")
+        self._opened: SnapshotDirectory | None = None
+
+    async def open(self) -> None:
+        """To be awaited first. Raises NewerFormat and OSError."""
+        self._opened = await self._thread.run(partial(SnapshotDirectory, self._path))
+
+    @property
+    def _directory(self) -> SnapshotDirectory:
+        assert self._opened is not None, "not opened yet"
+        return self._opened
+
+    async def do(self, job: Callable[[], T]) -> T:
+        """What `job` returns or raises, done in the thread; OSError becomes DiskFailed."""
+        try:
+            return await self._thread.run(job)
+        except (OSError, MemoryError) as error:
+            raise files.disk_failed(self._path, error) from error
+
+    @property
+    def found(self) -> tuple[SnapshotInfo, ...]:
+        return self._directory.found
+
+    async def create(self, described: Described) -> SnapshotWriter:
+        snapshot_id = f"{described.place.term}-{described.place.index}"
+        path, file = await self.do(partial(self._directory.begin, snapshot_id))
+        return _FileWriter(self, self._directory, described, path, file)
+
+    async def reader(self, info: SnapshotInfo) -> SnapshotReader:
+        data = await self.do(partial(self._directory.open_data, info))
+        return _FileReader(self, self._directory, info, data)
+
+    async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+        return await self.do(lambda: self._directory.restore(info, build))
+
+    async def set_aside(self, info: SnapshotInfo) -> None:
+        await self.do(partial(self._directory.set_aside, info))
+
+    async def discard(self, info: SnapshotInfo) -> None:
+        await self.do(partial(self._directory.discard, info))
+
+    async def reinstate(self) -> bool:
+        return await self.do(self._directory.reinstate)
+
+    async def discarded(self) -> list[SnapshotInfo]:
+        """Those that were discarded and match their checksums."""
+        return await self.do(partial(self._directory.sound_among, files.DISCARDED_PREFIX))
+
+    async def reinstate_discarded(self, info: SnapshotInfo) -> None:
+        """For `recover`, when no other snapshot is left."""
+        await self.do(partial(self._directory.take_back, files.DISCARDED_PREFIX, info))
+
+    async def discard_beyond(self, index: int) -> None:
+        """For `recover`: no snapshot after `index` is ever used, even if it becomes readable."""
+        await self.do(partial(self._directory.discard_beyond, index))
+
+    async def prune(self, retain: int) -> None:
+        await self.do(partial(self._directory.prune, retain))
+
+    async def stage(self, info: SnapshotInfo) -> int:
+        return await self.do(partial(self._directory.stage, info))
+
+    async def add_staged(self, data: bytes) -> int:
+        return await self.do(partial(self._directory.add_staged, data))
+
+    async def adopt(self, info: SnapshotInfo) -> None:
+        await self.do(partial(self._directory.adopt, info))
+
+    async def close(self) -> None:
+        """Ends after the jobs that it has; a caller that is cancelled does not wait for them."""
+        try:
+            if self._opened is not None:
+                await self._thread.run(self._opened.close)
+        finally:
+            self._thread.stop()
+
+    def wait_until_closed(self) -> None:
+        """For a thread: until nothing here is written any more, though the disk may hang."""
+        self._thread.join()
+
+
+class _FileWriter:
+    def __init__(
+        self,
+        store: FileSnapshots,
+        directory: SnapshotDirectory,
+        described: Described,
+        path: Path,
+        file: _DataFile,
+    ) -> None:
+        self._store = store
+        self._directory = directory
+        self._described = described
+        self._path = path
+        self._file = file
+        self._sealer = Sealer()
+
+    async def add(self, records: bytes) -> None:
+        await self._store.do(lambda: self._file.append(self._sealer.seal(records)))
+
+    async def finish(self, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
+        return await self._store.do(partial(self._finish, kinds))
+
+    def _finish(self, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
+        self._file.sync()
+        self._file.close()
+        info = self._sealer.info(self._described, kinds)
+        self._directory.complete(self._path, info)
+        return info
+
+    async def abandon(self) -> None:
+        await self._store.do(self._abandon)
+
+    def _abandon(self) -> None:
+        self._file.close()
+        files.remove(self._path)
+
+
+class _FileReader:
+    def __init__(
+        self,
+        store: FileSnapshots,
+        directory: SnapshotDirectory,
+        info: SnapshotInfo,
+        data: _Descriptor,
+    ) -> None:
+        self._store = store
+        self._directory = directory
+        self._path = directory.place_of(info) / DATA_FILE
+        self._data = data
+
+    async def read(self, offset: int, size_bytes: int) -> bytes:
+        read = partial(os.pread, self._data.fd, size_bytes, offset)
+        return await self._store.do(partial(self._directory.read, read, self._path))
+
+    def close(self) -> None:
+        self._data.close()

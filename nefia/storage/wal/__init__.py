@@ -1,0 +1,1 @@
+"""The write-ahead log and the stable store for term and vote."""

@@ -1,0 +1,228 @@
+"""Where each entry of the log stands on the disk, and what is asked of all of them. No I/O."""
+
+from __future__ import annotations
+
+import threading
+from array import array
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import dropwhile, pairwise
+from typing import NamedTuple
+
+from nefia.raft.configuration import Configuration
+from nefia.raft.entries import Entry, Gap, SnapshotMeta
+from nefia.storage.wal.format import Head
+
+
+class Place(NamedTuple):
+    """Where a piece begins."""
+
+    segment: int
+    sector: int
+
+
+class Span(NamedTuple):
+    """Entries `first`..`last` are in the piece at `place`."""
+
+    place: Place
+    first: int
+    last: int
+
+
+class Runs:
+    """The log up to its first gap, and `behind` each gap what there is up to the next."""
+
+    def __init__(self, base: SnapshotMeta | None) -> None:
+        self.log = LogIndex(base.index, base.term) if base else LogIndex()
+        self.behind: list[LogIndex] = []
+        self.terms_before: dict[tuple[int, int], int] = {}
+        """By the index and term of an entry behind a gap: the term of the lost entry before it,
+        where the head of the corrupt piece is readable."""
+
+    @property
+    def last(self) -> LogIndex:
+        return self.behind[-1] if self.behind else self.log
+
+    def add(self, place: Place, head: Head, entries: Sequence[Entry]) -> None:
+        """See `LogIndex.add`."""
+        self.cut(head.first)
+        if head.first > self.last.last_index + 1:
+            self.behind.append(LogIndex(head.first - 1))
+        self.last.add(place, head, entries)
+
+    def cut(self, first: int) -> None:
+        """Forget the entries from `first` on."""
+        while self.behind and first <= self.behind[-1].first_index:
+            self.behind.pop()
+        self.last.cut(first)
+
+    def spans_after(self, place: SnapshotMeta) -> list[Span]:
+        """The entries behind a gap that come after the snapshot at `place`, unless they conflict.
+
+        If the entry at `place` is itself missing, only an older term shows a conflict. Any other
+        entries that do not descend from `place` are harmless: they are older than the term that
+        committed it, so they win no election, and a leader replaces them.
+        """
+        later = [run for run in self.behind if run.last_index >= place.index]
+        if not later:
+            return []
+        if later[0].first_index <= place.index:
+            conflicts = later[0].term_at(place.index) != place.term
+        else:
+            conflicts = later[0].first_place[1] < place.term
+        if conflicts:
+            return []
+        return [span for run in later for span in run.spans(max(place.index + 1, run.first_index))]
+
+    def continuation(self, log: LogIndex, through: tuple[int, int] | None) -> list[Span]:
+        """The entries here that continue `log`, which is another copy of the same log.
+
+        With `through`, an index and its term, they must lead to that entry, and end with it.
+        """
+        index, term = log.last_place
+        for run in (self.log, *self.behind):
+            if not run.first_index <= index + 1 <= run.last_index:
+                continue
+            # Neighbouring entries of one term are of one leader. For a snapshot see `spans_after`.
+            nearest = run.term_at(max(index, run.first_index))
+            follows_base = run.first_index == log.first_index == index + 1 and nearest > term
+            if nearest != term and not follows_base:
+                return []
+            if through is None:
+                return run.spans(index + 1)
+            if through[0] <= run.last_index and run.term_at(through[0]) == through[1]:
+                return run.spans(index + 1, through[0])
+        return []
+
+    def gap(self, reached: tuple[int, int]) -> Gap | None:
+        """What is missing, if the log once went on to `reached`, an index and its term."""
+        if not self.behind and self.log.last_place[::-1] >= reached[::-1]:
+            return None
+        behind = self.behind[0].first_place if self.behind else reached
+        return Gap(self.log.last_index + 1, reached, behind)
+
+
+class LogIndex:
+    """Entries from `first_index` to `last_index`, without a gap.
+
+    One thread at a time changes it, and any may ask for `spans`.
+    """
+
+    def __init__(self, base_index: int = 0, base_term: int = 0) -> None:
+        self._base_index, self._base_term = base_index, base_term
+        self.last_index, self.last_term = base_index, base_term
+        self._term_starts: list[tuple[int, int]] = []
+        self._configurations: list[tuple[int, Configuration]] = []
+        self._lock = threading.Lock()
+        self._firsts = array("Q")
+        self._segments = array("Q")
+        self._sectors = array("Q")
+
+    @property
+    def first_index(self) -> int:
+        return self._base_index + 1
+
+    @property
+    def first_place(self) -> tuple[int, int]:
+        """Index and term of the first entry, of which there is one."""
+        return self.term_starts[0]
+
+    @property
+    def last_place(self) -> tuple[int, int]:
+        return self.last_index, self.last_term
+
+    @property
+    def term_starts(self) -> tuple[tuple[int, int], ...]:
+        """(index, term) at each index where the term is new, and at the first."""
+        if self.last_index < self.first_index:
+            return ()
+        starts = [(max(index, self.first_index), term) for index, term in self._term_starts]
+        return tuple([s for s, after in pairwise([*starts, (0, 0)]) if s[0] != after[0]])
+
+    def term_at(self, index: int) -> int:
+        """Of an entry that is there."""
+        return [term for first, term in self.term_starts if first <= index][-1]
+
+    @property
+    def configurations(self) -> tuple[tuple[int, Configuration], ...]:
+        return tuple(dropwhile(lambda each: each[0] <= self._base_index, self._configurations))
+
+    def add(self, place: Place, head: Head, entries: Sequence[Entry]) -> None:
+        """A piece replaces everything from its first entry on.
+
+        `entries` are looked at only if they hold a configuration or are of several terms.
+        """
+        self.cut(head.first)
+        starts = entries if head.first_term != head.last_term else ()
+        terms = [(head.first, head.first_term), *[(each.index, each.term) for each in starts]]
+        for index, term in terms:
+            if not self._term_starts or self._term_starts[-1][1] != term:
+                self._term_starts.append((index, term))
+        if head.configured:
+            self._configurations += [
+                (each.index, each.payload)
+                for each in entries
+                if isinstance(each.payload, Configuration)
+            ]
+        with self._lock:
+            self._firsts.append(head.first)
+            self._segments.append(place.segment)
+            self._sectors.append(place.sector)
+            self.last_index, self.last_term = head.last, head.last_term
+
+    def cut(self, first: int) -> None:
+        """Forget the entries from `first` on."""
+        if first > self.last_index:
+            return
+        with self._lock:
+            while self._firsts and self._firsts[-1] >= first:
+                self._drop(slice(-1, None))
+            while self._term_starts and self._term_starts[-1][0] >= first:
+                self._term_starts.pop()
+            while self._configurations and self._configurations[-1][0] >= first:
+                self._configurations.pop()
+            self.last_index = max(first - 1, self._base_index)
+            self.last_term = self._term_starts[-1][1] if self._term_starts else self._base_term
+
+    def compact(self, base_index: int, base_term: int) -> None:
+        """The log begins behind `base_index`."""
+        with self._lock:
+            self._base_index, self._base_term = base_index, base_term
+            if base_index >= self.last_index:
+                self._drop(slice(None))
+                self._term_starts.clear()
+                self.last_index, self.last_term = base_index, base_term
+            else:
+                self._drop(slice(max(0, bisect_right(self._firsts, base_index + 1) - 1)))
+                begins = [index for index, _ in self._term_starts]
+                del self._term_starts[: bisect_right(begins, base_index + 1) - 1]
+            self._configurations = list(self.configurations)
+
+    def _drop(self, pieces: slice) -> None:
+        for column in (self._firsts, self._segments, self._sectors):
+            del column[pieces]
+
+    @property
+    def first_segment(self) -> int | None:
+        """Where the oldest entry is; None if there is none."""
+        return self._segments[0] if self._segments else None
+
+    def first_in(self, segment: int) -> int:
+        """The index from which on all entries are in `segment`, the last one in use."""
+        count = self._segments.count(segment)
+        return max(self._firsts[-count], self.first_index) if count else self.last_index + 1
+
+    def spans(self, first: int | None = None, last: int | None = None) -> list[Span]:
+        """Where the entries from `first` to `last` are; nothing if `first` is not there."""
+        with self._lock:
+            first = self.first_index if first is None else first
+            last = self.last_index if last is None else min(last, self.last_index)
+            if not self.first_index <= first <= last:
+                return []
+            some = slice(bisect_right(self._firsts, first) - 1, bisect_right(self._firsts, last))
+            places = map(Place, self._segments[some], self._sectors[some])
+            firsts = [*self._firsts[some], last + 1]
+        return [
+            Span(place, max(begin, first), after - 1)
+            for place, (begin, after) in zip(places, pairwise(firsts), strict=True)
+        ]

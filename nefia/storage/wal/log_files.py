@@ -1,0 +1,524 @@
+"""The log of one node on its disk, as blocking calls, which `file_store` makes in threads (SPEC 6).
+
+`<data-dir>/raft.db/` holds segments, files of one length for ever, to which pieces are added
+(`pieces`), and the two files of the state (`state_files`), which name the segments that count. So a
+change is one more piece or one more state, and after a crash it is there whole or not at all.
+
+Nothing is written to a file of an earlier process, nor to one that a write has failed on. Whoever
+opens the log copies the entries of the last segment in use, which alone may hold what never became
+durable, to a new one, and goes on there.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from attrs import evolve
+from outcome import Outcome, Value
+
+from nefia.base import errors
+from nefia.raft.effects import Write
+from nefia.raft.entries import NOTHING, Damage, Entry, Gap, SnapshotMeta
+from nefia.raft.repair import gap_before
+from nefia.state import codec
+from nefia.storage import files
+from nefia.storage.interface import Identity, Stored
+from nefia.storage.wal import format as pieces
+from nefia.storage.wal import set_aside, stable_store
+from nefia.storage.wal.direct_writer import File, open_file
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES, Head
+from nefia.storage.wal.index import Place, Runs
+from nefia.storage.wal.reader import STATE_MISSING, LogReader, is_foreign, replay, replay_set_aside
+from nefia.storage.wal.set_aside import MAX_LOGS
+from nefia.storage.wal.stable_store import FORMAT_VERSION, Segment, State, StateFiles, name_of
+
+DIRECTORY = "raft.db"
+
+SEGMENT_BYTES = 4 * 1024 * 1024
+"""So much room a new segment has. It is of zeros, not of blocks that are only set aside: a sync of
+those has to write the file system's journal too, and takes two thirds more time, at times ten times
+as much (measured on ext4)."""
+COPIED_BYTES = 64 * 1024
+"""A piece of copied entries is full with so many, or one entry more."""
+COPIED_SHARE = 8
+"""One in so many bytes is set aside for what pieces add to their entries: a hundredth for the
+checksums of sectors, and up to a block at the end of each piece."""
+FIRST_SECTOR = BLOCK_BYTES // SECTOR_BYTES
+"""Where pieces begin: behind a block with the head of the segment."""
+MAX_QUICK_BYTES = 1024 * 1024
+"""More than so many bytes of entries are not encoded in the event loop."""
+
+
+class Addition(NamedTuple):
+    """A piece on its way to the disk: `data` go to `offset` of `file`."""
+
+    file: File
+    offset: int
+    data: bytes
+    place: Place
+    head: Head
+    entries: Sequence[Entry]
+
+
+class _Open(NamedTuple):
+    """A segment that can be written to: from one multiple of `unit` sectors to another."""
+
+    segment: Segment
+    file: File
+
+    def close(self) -> None:
+        os.close(self.file.fd)
+
+
+def create(path: Path, identity: Identity) -> None:
+    """Make the log of a new node, whole and durable before it stands under its name."""
+    unfinished = path.with_suffix(".new")
+    files.remove(unfinished)
+    files.make_directory(unfinished)
+    StateFiles(unfinished, State(identity)).close()
+    files.rename(unfinished, path)
+    files.sync_directory(path.parent)
+
+
+class LogFiles:
+    """One writing and one reading thread at most. Methods raise `DiskFailed` or `DataDamaged`.
+
+    After a failed write all further ones are refused, for nobody knows what the disk has kept; a
+    new `LogFiles` reads it again.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Reads and checks all there is, and changes nothing. To be followed by `begin`."""
+        self._path = path
+        self._failure: errors.DiskFailed | None = None
+        self._noted = stable_store.read_identity(path)
+        state = stable_store.read(path)
+        if state is not None and self._noted is not None and is_foreign(path, state, self._noted):
+            state = None
+        identity = state.identity if state is not None else self._noted
+        if identity is None:
+            raise errors.DataDamaged(f"{path} is damaged or missing, and nothing says whose it was")
+        self._state = state or State(identity)
+        self._state_files: StateFiles | None = None
+        self._open: _Open | None = None
+        self._spare: _Open | None = None
+        self._spare_refused = False
+        self._sector = 0
+        """Where in the open segment the next piece begins, at the earliest."""
+        self._reader = LogReader(path, self.identity.instance_id)
+        self._runs, self._course, found, is_corrupt = replay(self._reader, self._state)
+        self._found = found if state is not None else STATE_MISSING
+        self._terms_before: dict[tuple[int, int], int] | None = None
+        self._must_set_aside = state is None or (found is not None and is_corrupt)
+
+    @property
+    def identity(self) -> Identity:
+        return self._state.identity
+
+    @property
+    def damage(self) -> Damage | None:
+        """What was missing when the files were read, and is still. If anything was, they stay as
+        they are until the first write."""
+        if isinstance(self._found, Gap):
+            return self._runs.gap(self._found.place)
+        return self._found
+
+    # Opening.
+
+    @property
+    def may_begin(self) -> bool:
+        """Whether nothing is missing, or that stands in the state already (`HardState.healing`)."""
+        damage, healing = self.damage, self._state.hard_state.healing
+        if isinstance(damage, Gap):
+            return healing is not None and healing.place >= damage.place[::-1]
+        return damage is None
+
+    def begin(self, added: Sequence[Entry] = (), **changes: Any) -> None:
+        """Go on in new files, with what is `added` to the log, and with `changes` of the state.
+
+        Of a damaged log all that can be read goes there, that behind a gap too, and its files are
+        set aside first.
+        """
+        with self._writing():
+            if not self._path.is_dir():
+                files.make_directory(self._path)
+                files.sync_directory(self._path.parent)
+            if self._must_set_aside:
+                set_aside.keep_log(self._path, files.ASIDE_PREFIX)
+            log, behind = self._runs.log, self._runs.behind
+            in_use = [each for each in self._state.segments if each.number in self._course.begun]
+            kept = in_use[:-1] if self.damage is None else []
+            spans = log.spans(log.first_in(in_use[-1].number) if kept else log.first_index)
+            there = tuple(self._reader.entries(spans))
+            rest = self._reader.entries([span for run in behind for span in run.spans()])
+            self._renew(kept, (*there, *added, *rest), **changes)
+            if self._must_set_aside:
+                self._must_set_aside = False
+                set_aside.prune_logs(self._path, files.ASIDE_PREFIX)
+        if self._runs.behind and not isinstance(self._found, Gap):
+            # The state records what is forgotten. What remains to be repaired here is a gap.
+            self._found = self._runs.gap(self._runs.last.last_place)
+
+    def _renew(self, kept: Sequence[Segment], entries: Sequence[Entry], **changes: Any) -> None:
+        """Write `entries` to a new segment behind those that are `kept`. From one moment on these
+        are the log, and `changes` of the state count too."""
+        course = self._course
+        begun = {each.number: course.begun.pop(each.number) for each in kept}
+        course.sequence = min(course.begun.values(), default=course.sequence)
+        course.begun = begun
+        course.replaced = min(course.replaced[0], course.sequence), course.replaced[1]
+        if course.end and course.end[0] not in begun:
+            course.end = ()
+        if entries:
+            self._runs.cut(entries[0].index)
+        self._close_segments()
+        self._open = self._new_segment(sum([entry.size_bytes for entry in entries]))
+        self._sector = FIRST_SECTOR
+        for batch in _batches(entries):
+            addition = self._addition(batch)
+            assert addition is not None, "a new segment has room for all"
+            self.add(addition)
+        segments = *kept, self._open.segment
+        first_sequence = begun.get(segments[0].number, course.sequence)
+        self._change(segments=segments, first_sequence=first_sequence, end=course.end, **changes)
+        self._remove_others()
+
+    def _new_segment(self, needed_bytes: int, *, gently: bool = False) -> _Open:
+        """An empty one with room for so much, and some more, all of which is there."""
+        taken = [each.number for each in self._state.segments]
+        if self._must_set_aside:  # Sound segments that the state does not name stay for now.
+            taken += self._reader.numbers()
+        number = 1 + max(taken, default=0)
+        needed_bytes += needed_bytes // COPIED_SHARE
+        size_bytes = SEGMENT_BYTES + needed_bytes + -needed_bytes % BLOCK_BYTES
+        segment = Segment(number, size_bytes)
+        path = self._path / name_of(number)
+        fd = files.open_new(path)
+        try:
+            head = f"nefia log {FORMAT_VERSION}\nsegment {number} of {self.identity.node_id}\n"
+            files.append(fd, head.encode().ljust(BLOCK_BYTES, b"\0"))
+            files.append_zeros(fd, size_bytes - BLOCK_BYTES, gently=gently)
+        except OSError:
+            files.remove(path)  # what it took is needed elsewhere
+            raise
+        finally:
+            os.close(fd)
+        files.sync_directory(self._path)
+        return _Open(segment, open_file(path))
+
+    def _change(self, **changes: Any) -> None:
+        """Of the state, durably."""
+        state = evolve(self._state, **changes)
+        with self._writing():
+            if self._state_files is None:
+                self._state_files = StateFiles(self._path, state)
+            else:
+                self._state_files.write(state)
+        self._state = self._state_files.state
+        if self._noted != self.identity:
+            with self._writing():
+                stable_store.write_identity(self._path, self.identity)
+            self._noted = self.identity
+
+    def _remove_others(self) -> None:
+        """Files that do not count, or no longer. No directory there is ours."""
+        names = {name_of(each.number) for each in self._state.segments}
+        for each in self._path.iterdir():
+            if each.name not in names and each.name not in stable_store.NAMES and not each.is_dir():
+                files.remove(each)
+
+    def _close_segments(self) -> None:
+        for opened in (self._open, self._spare):
+            if opened is not None:
+                opened.close()
+        self._open = self._spare = None
+
+    def close(self) -> None:
+        """What is durable is so without it."""
+        self._close_segments()
+        if self._state_files is not None:
+            self._state_files.close()
+
+    # Reading.
+
+    def load(self, tail_bytes: int) -> Stored:
+        """See `LogStore.load`."""
+        index = self._runs.log
+        tail: deque[Entry] = deque()
+        for entry in self._reader.newest(index.spans()):
+            tail_bytes -= entry.size_bytes
+            if tail_bytes < 0:
+                break
+            tail.appendleft(entry)
+        self._reader.forget()
+        return Stored(
+            hard_state=self._state.hard_state,
+            snapshot=self._state.base,
+            first_index=index.first_index,
+            last_index=index.last_index,
+            term_starts=index.term_starts,
+            configurations=index.configurations,
+            tail=tuple(tail),
+            damage=self.damage,
+        )
+
+    def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
+        """See `LogStore.read`."""
+        found: list[Entry] = []
+        index = self._runs.log
+        try:
+            for entry in self._reader.entries(index.spans(first, last)):
+                limit_bytes -= entry.size_bytes
+                if found and limit_bytes < 0:
+                    break
+                found.append(entry)
+        except errors.DataDamaged:
+            if index is self._runs.log and first >= index.first_index:
+                raise
+            # It was compacted away meanwhile, or a snapshot has taken the place of all.
+        self._reader.forget(1)
+        if not found:
+            raise KeyError(first)
+        return tuple(found)
+
+    # Writing.
+
+    def write(self, write: Write) -> None:
+        """See `LogStore.write`."""
+        with self._writing():
+            changes: dict[str, Any] = (
+                {} if write.hard_state is None else {"hard_state": write.hard_state}
+            )
+            if self._state_files is None:  # there is damage, which stood until now
+                self.begin(**changes)
+            if write.snapshot is not None:
+                if write.snapshot == NOTHING and self._runs.last.last_index:
+                    self._discard()
+                if write.entries:
+                    self._runs.cut(write.entries[0].index)
+                behind = tuple(self._reader.entries(self._runs.spans_after(write.snapshot)))
+                self._runs = Runs(write.snapshot)
+                self._renew((), behind + write.entries, base=write.snapshot, **changes)
+                set_aside.prune_logs(self._path, files.DISCARDED_PREFIX)
+            else:
+                if changes:
+                    self._change(**changes)
+                if write.entries:
+                    self._append(write.entries)
+            if write.compact is not None:
+                self._compact(write.compact)
+
+    def _discard(self) -> None:
+        """Set the whole log aside. The next state goes to new files, since these are kept."""
+        set_aside.keep_log(self._path, files.DISCARDED_PREFIX)
+        self.close()
+        self._state_files = None
+        self._runs.cut(self._runs.log.first_index)
+
+    def addition(self, write: Write) -> Addition | None:
+        """What has to be added to a file, and nothing else, to make `write` durable.
+
+        None if it takes more, which is up to `write`. For the event loop too, while no thread
+        writes: it waits for nothing.
+        """
+        if (
+            self._failure is not None
+            or self._open is None
+            or not write.entries
+            or write.hard_state is not None
+            or write.snapshot is not None
+            or write.compact is not None
+            or sum([entry.size_bytes for entry in write.entries]) > MAX_QUICK_BYTES
+        ):
+            return None
+        return self._addition(write.entries)
+
+    def _addition(self, entries: Sequence[Entry]) -> Addition | None:
+        """None if there is no room for it."""
+        assert entries[-1].index - entries[0].index == len(entries) - 1, "a gap"
+        body = codec.encode_entries(entries)
+        head = pieces.head_of(entries, self._course.sequence, self._course.replaced, len(body))
+        if not self._find_room(head.sectors):
+            return None
+        assert self._open is not None
+        segment, file = self._open
+        seed = pieces.seed_of(self.identity.instance_id, segment.number)
+        sealed = pieces.seal(head, body, seed, self._sector)
+        sealed += bytes(-len(sealed) % (file.unit * SECTOR_BYTES))
+        place = Place(segment.number, self._sector)
+        return Addition(file, self._sector * SECTOR_BYTES, sealed, place, head, entries)
+
+    def _find_room(self, sectors: int) -> bool:
+        """Have it in the open segment; in the spare one, if that has to take its place."""
+        assert self._open is not None
+        if self._sector + sectors <= self._open.segment.sectors:
+            return True
+        if self._spare is None or FIRST_SECTOR + sectors > self._spare.segment.sectors:
+            return False
+        self._open.close()
+        self._open, self._spare, self._sector = self._spare, None, FIRST_SECTOR
+        return True
+
+    def _append(self, entries: Sequence[Entry]) -> None:
+        addition = self._addition(entries)
+        if addition is None:
+            self._make_spare(sum([entry.size_bytes for entry in entries]))
+            addition = self._addition(entries)
+            assert addition is not None
+        self.add(addition)
+
+    def add(self, addition: Addition) -> None:
+        """Durable when it returns."""
+        with self._writing():
+            addition.file.write(addition.data, addition.offset)
+        self.added(Value(None), addition)
+
+    def added(self, result: Outcome[None], addition: Addition) -> None:
+        """Whoever has written it says how that ended. Raises as `add` would."""
+        with self._writing():
+            result.unwrap()
+        head, place = addition.head, addition.place
+        self._course.add(place, head, self._runs.last.last_index)
+        self._runs.add(place, head, addition.entries)
+        self._sector += len(addition.data) // SECTOR_BYTES
+
+    def _compact(self, base: SnapshotMeta) -> None:
+        """The log begins behind `base`. Segments that only hold what was before go."""
+        assert self._open is not None
+        self._runs.log.compact(base.index, base.term)
+        course = self._course
+        newest = course.end[0] if course.end else self._open.segment.number
+        first = self._runs.log.first_segment or newest
+        kept = tuple([each for each in self._state.segments if each.number >= first])
+        course.begun = {number: begun for number, begun in course.begun.items() if number >= first}
+        first_sequence = course.begun.get(first, course.sequence)
+        self._change(base=base, segments=kept, first_sequence=first_sequence, end=course.end)
+        self._remove_others()
+
+    def join(self, cluster_id: str, lineage: str) -> None:
+        """See `LogStore.join`."""
+        with self._writing():
+            joined = evolve(self.identity, cluster_id=cluster_id, lineage=lineage)
+            self._change(identity=joined)
+
+    def fill(self, entries: Sequence[Entry]) -> None:
+        """See `LogStore.fill`."""
+        log, behind = self._runs.log, self._runs.behind
+        end = behind[0].first_index if behind else math.inf
+        added = [each for each in entries if log.last_index < each.index < end]
+        hard_state = self._state.hard_state
+        if added and added[-1].term > hard_state.term:  # The node has forgotten its term too.
+            hard_state = evolve(hard_state, term=added[-1].term, vote=None)
+        self.begin(added, hard_state=hard_state)
+
+    def salvageable(self) -> Sequence[Entry]:
+        """See `LogStore.salvageable`."""
+        healing, log = self._state.hard_state.healing, self._runs.log
+        gap = self.damage if isinstance(self.damage, Gap) else gap_before(healing, log.last_index)
+        if healing is None or not (gap or healing.forgotten):
+            return ()
+        # Without a known entry to lead to, an older log could bring back replaced entries.
+        for reader, runs in self._set_aside_logs(MAX_LOGS if gap else 1):
+            if spans := runs.continuation(log, gap.behind if gap else None):
+                return tuple(reader.entries(spans))
+        return ()
+
+    def term_before(self, place: tuple[int, int]) -> int | None:
+        """See `LogStore.term_before`."""
+        if self._terms_before is None:
+            found = [runs.terms_before.items() for _, runs in self._set_aside_logs(MAX_LOGS)]
+            self._terms_before = dict(chain(*found))
+        return self._terms_before.get(place)
+
+    def _set_aside_logs(self, count: int) -> Iterator[tuple[LogReader, Runs]]:
+        """The newest `count` corrupt predecessors of this log, as far as they can be read."""
+        for path in set_aside.kept_logs(self._path, files.ASIDE_PREFIX)[:count]:
+            with suppress(files.Lost, errors.NewerFormat, errors.Undecodable):
+                yield replay_set_aside(path, self.identity)
+
+    def recover(self, lineage: str, write: Write) -> None:
+        """See `FileStore.recover`: all of it from one moment on."""
+        changes: dict[str, Any] = {"identity": evolve(self.identity, lineage=lineage)}
+        if write.hard_state is not None:
+            changes["hard_state"] = write.hard_state
+        if write.entries:
+            self._runs.cut(write.entries[0].index)
+        self.begin(write.entries, **changes)
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """Refuse whatever comes after a failure."""
+        if self._failure is not None:
+            raise type(self._failure)(
+                f"Refused, since an earlier write failed. {self._failure.message}",
+                full=self._failure.details["full"],
+            )
+        try:
+            yield
+        except (OSError, MemoryError) as error:
+            self._failure = files.disk_failed(self._path, error)
+            raise self._failure from error
+        except errors.DiskFailed:
+            raise  # An inner block has recorded it.
+        except Exception as error:
+            # The index in memory may be ahead of the files, and must not be written to the state.
+            self._failure = errors.DiskFailed(str(error), full=False)
+            raise
+
+    # Chores, for the writing thread while the event loop may go on with additions.
+
+    def note_end(self) -> None:
+        """Have the state say how far the log goes, so that an end that goes missing is missed."""
+        end = self._course.end
+        if end != self._state.end and self._state_files is not None:
+            self._change(end=end)
+
+    @property
+    def wants_spare(self) -> bool:
+        """Whether `have_spare` is due."""
+        if self._open is None or self._spare is not None or self._spare_refused:
+            return False
+        return self._sector > self._open.segment.sectors // 2
+
+    def have_spare(self) -> None:
+        """Have the next segment ready, so that what is added meets no full disk.
+
+        If there is no room for it, that is met by the write that would need it.
+        """
+        try:
+            self._make_spare(0)
+        except (OSError, MemoryError):
+            self._spare_refused = True
+
+    def _make_spare(self, needed_bytes: int) -> None:
+        """In place of another that is too small."""
+        spare = self._new_segment(needed_bytes, gently=not needed_bytes)
+        too_small, self._spare = self._spare, None
+        if too_small is not None:
+            too_small.close()
+        kept = [each for each in self._state.segments if not too_small or each != too_small.segment]
+        try:
+            self._change(segments=(*kept, spare.segment))
+        except BaseException:
+            spare.close()
+            raise
+        self._spare = spare  # only now: what is in a segment that does not count yet is lost
+        self._spare_refused = False
+
+
+def _batches(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    """A piece each. None goes over a gap."""
+    begin = size_bytes = 0
+    for end, entry in enumerate(entries, 1):
+        size_bytes += entry.size_bytes
+        is_last = end == len(entries) or entries[end].index > entry.index + 1
+        if size_bytes >= COPIED_BYTES or is_last:
+            yield entries[begin:end]
+            begin, size_bytes = end, 0

@@ -1,0 +1,181 @@
+"""A real guard process, and the daemon's end of its connection in the test's hands."""
+
+from __future__ import annotations
+
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from nefia.config import ServiceConfig
+from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.guard.ipc import (
+    MAX_MESSAGE_BYTES,
+    SOCKET_NAME,
+    Answered,
+    Begin,
+    Configure,
+    End,
+    FromGuard,
+    GuardHello,
+    Over,
+    Renew,
+    Start,
+    Stop,
+    ToGuard,
+    decode_from_guard,
+    encode,
+)
+from nefia.guard.kinds.factory import to_section
+from nefia.guard.linux.syscalls import boottime
+from tests.waiting import LIMIT_SECONDS, until
+
+PROGRAM = ("-m", "nefia.guard")
+LEADER = {"NEFIA_ROLE": "leader", "NEFIA_TERM": "1", "NEFIA_REASON": "it was elected"}
+
+M = TypeVar("M", bound=FromGuard)
+
+
+def shell(script: str, *, name: str = "app", **settings: Any) -> CommandConfig:
+    return CommandConfig(name=name, run=("sh", "-c", script), **settings)
+
+
+def hook(on_promote: str, on_demote: str = "true", *, name: str = "hook") -> HookConfig:
+    return HookConfig(
+        name=name, on_promote=("sh", "-c", on_promote), on_demote=("sh", "-c", on_demote)
+    )
+
+
+class GuardProcess:
+    """Without `listens`, one that a daemon has started, and that daemon's end of the connection."""
+
+    def __init__(self, state_dir: Path, *, listens: bool = False) -> None:
+        self.state_dir = state_dir
+        self.log = state_dir / "guard.log"
+        self._seq = 0
+        self._unread: list[FromGuard] = []
+        command = [sys.executable, *PROGRAM, "--state-dir", str(state_dir)]
+        self.connection, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.connection.settimeout(LIMIT_SECONDS)
+        if not listens:
+            command += ["--connection", str(theirs.fileno())]
+        with theirs, self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                command, stderr=log, pass_fds=[theirs.fileno()], start_new_session=True
+            )
+        if listens:
+            self.connection.close()
+
+    def connect(self) -> None:
+        """To one that listens."""
+        path = self.state_dir / SOCKET_NAME
+
+        def connected() -> bool:
+            connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            connection.settimeout(LIMIT_SECONDS)
+            try:
+                connection.connect(str(path))
+            except OSError:
+                connection.close()
+                return False
+            self.connection = connection
+            return True
+
+        until(connected, "a guard that listens")
+
+    # What is said.
+
+    def send(self, message: ToGuard) -> None:
+        self.connection.send(encode(message))
+
+    def receive(self, kind: type[M]) -> M:
+        """The next of that kind; others are kept."""
+        for message in self._unread:
+            if isinstance(message, kind):
+                self._unread.remove(message)
+                return message
+        while True:
+            data = self.connection.recv(MAX_MESSAGE_BYTES)
+            assert data, "the guard has closed its end"
+            message = decode_from_guard(data)
+            if isinstance(message, kind):
+                return message
+            self._unread.append(message)
+
+    def next_seq(self) -> int:
+        self._seq += 1
+        return self._seq
+
+    def ask(self, make: Callable[[int], ToGuard]) -> str:
+        """The error in the answer."""
+        seq = self.next_seq()
+        self.send(make(seq))
+        while (answer := self.receive(Answered)).seq != seq:
+            pass
+        return answer.error
+
+    def welcome(self) -> GuardHello:
+        hello = self.receive(GuardHello)
+        self.send(Configure(self.next_seq(), []))
+        self._wait_until_over()
+        return hello
+
+    def end(self) -> None:
+        self.send(End(self.next_seq(), "planned"))
+        self._wait_until_over()
+
+    def _wait_until_over(self) -> None:
+        while self.receive(Over).seq != self._seq:
+            pass
+
+    def begin(self, term: int = 1, *, lease: float = 60.0, budget: float = 0.5) -> str:
+        """Durations in seconds."""
+        return self.ask(lambda seq: Begin(seq, term, boottime() + lease, budget))
+
+    def renew(self, lease: float) -> None:
+        self.send(Renew(boottime() + lease))
+
+    def begin_start(self, config: ServiceConfig) -> int:
+        seq = self.next_seq()
+        self.send(Start(seq, to_section(config), LEADER))
+        return seq
+
+    def start(self, config: ServiceConfig) -> str:
+        return self.ask(lambda seq: Start(seq, to_section(config), LEADER))
+
+    def stop(self, name: str) -> str:
+        return self.ask(lambda seq: Stop(seq, name, "planned"))
+
+    def wait(self) -> int:
+        return self.process.wait(LIMIT_SECONDS)
+
+    def kill(self) -> None:
+        with suppress(ProcessLookupError):
+            self.process.send_signal(signal.SIGKILL)
+        self.process.wait(LIMIT_SECONDS)
+        self.connection.close()
+
+
+@contextmanager
+def guard(state_dir: Path, *, listens: bool = False) -> Iterator[GuardProcess]:
+    """Ready for a tenure; gone in the end, with all that it has started."""
+    running = GuardProcess(state_dir, listens=listens)
+    try:
+        if listens:
+            running.connect()
+        running.welcome()
+        yield running
+    finally:
+        with suppress(OSError):
+            running.send(End(running.next_seq(), "the test is over"))
+        running.connection.close()
+        if listens:
+            running.process.terminate()
+        try:
+            running.process.wait(LIMIT_SECONDS)
+        finally:
+            running.kill()

@@ -1,0 +1,141 @@
+"""The safety rules of the guard's machine, each taken away by a change of its source."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+from attrs import frozen
+
+from nefia.guard import lifecycle, state_machine
+from nefia.guard.state_machine import TenureMachine
+
+_MODULES = {"tenure": state_machine, "lives": lifecycle}
+
+
+@frozen
+class Mutant:
+    """In `module` every `old` becomes `new`."""
+
+    rule: str
+    module: str
+    old: str
+    new: str
+
+
+MUTANTS = (
+    Mutant(
+        "the end of the lease ends the tenure",
+        "tenure",
+        "if tenure and not tenure.has_ended and now >= tenure.lease_end:",
+        "if False:",
+    ),
+    Mutant(
+        "the end of the connection ends the tenure",
+        "tenure",
+        'self._end("the daemon has gone")',
+        "pass",
+    ),
+    Mutant(
+        "the daemon's word ends the tenure",
+        "tenure",
+        "        self._end(reason)\n        if self.is_idle:",
+        "        if self.is_idle:",
+    ),
+    Mutant(
+        "what is left at half of the budget is ended by force",
+        "tenure",
+        "if tenure and not tenure.is_fenced and now >= tenure.fence_at:",
+        "if False:",
+    ),
+    Mutant(
+        "the time for manners counts from the lease's end, not from when it is noticed",
+        "tenure",
+        "ended_at = min(self._out.now, tenure.lease_end)",
+        "ended_at = self._out.now + 0.1",
+    ),
+    Mutant(
+        "at the end by force, strangers die too",
+        "tenure",
+        "self._out.add(KillAll())",
+        "pass",
+    ),
+    Mutant("a term never begins again", "tenure", "if term <= self.newest_term:", "if False:"),
+    Mutant(
+        "a term begins only when the one before is over",
+        "tenure",
+        "if self._tenure is not None:\n            return f",
+        "if False:\n            return f",
+    ),
+    Mutant(
+        "a term begins only with a lease",
+        "tenure",
+        "if not 0.0 < ahead <= MAX_LEASE_SECONDS:",
+        "if False:",
+    ),
+    Mutant(
+        "only a census ends a tenure",
+        "tenure",
+        "elif not self._lives and census.is_empty:",
+        "elif not self._lives:",
+    ),
+    Mutant("one daemon at a time", "tenure", "if self._out.connected:", "if False:"),
+    Mutant("nothing starts without a lease", "lives", "self._out.now >= self.lease_end", "False"),
+    Mutant(
+        "the last look before a step is at the clock",
+        "lives",
+        "return math.inf if is_ending else self.lease_end",
+        "return math.inf",
+    ),
+    Mutant(
+        "a start that the tenure's end breaks off goes no further",
+        "lives",
+        "                life.steps.clear()\n            case Phase.RUNNING:\n",
+        "                pass\n            case Phase.RUNNING:\n",
+    ),
+    Mutant(
+        "a service is gone only when nothing is left of it",
+        "lives",
+        "case Phase.FENCED | Phase.CLEANING if census.has(life.run):",
+        "case Phase.FENCED | Phase.CLEANING if False:",
+    ),
+    Mutant(
+        "what is no process is ended by force too",
+        "lives",
+        "Kill(life.run), FenceOff(life.run, life.plan)",
+        "Kill(life.run)",
+    ),
+)
+
+
+def mutated(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> type[TenureMachine]:
+    """The machine without that rule."""
+    broken = _compiled(mutant.module, (mutant.old, mutant.new))
+    if mutant.module == "tenure":
+        return _machine(broken)
+    monkeypatch.setitem(sys.modules, "nefia.guard.lifecycle", broken)
+    return _machine(_compiled("tenure", ("", "")))
+
+
+def _machine(module: ModuleType) -> type[TenureMachine]:
+    kind: type[TenureMachine] = module.TenureMachine
+    return kind
+
+
+def _compiled(name: str, change: tuple[str, str]) -> ModuleType:
+    original = _MODULES[name]
+    assert original.__file__
+    source = Path(original.__file__).read_text()
+    if change[0]:
+        assert change[0] in source
+    module = ModuleType(original.__name__)
+    monkey = sys.modules.get(original.__name__)
+    sys.modules[original.__name__] = module  # attrs looks its classes' module up
+    try:
+        exec(compile(source.replace(*change), f"<{name} without a rule>", "exec"), module.__dict__)
+    finally:
+        if monkey is not None:
+            sys.modules[original.__name__] = monkey
+    return module

@@ -1,0 +1,151 @@
+"""Performs one plan on a host of a test, step by step as it is told: a guard without judgement.
+
+python -m tests.guard.plan_runner '{"kind": "address", ...}' reads words from its input
+and writes one JSON value for each. The kinds' own values stand where the network of a test is.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import trio
+from attrs import evolve
+
+from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.config.tunnel.wg_quick import read_hub
+from nefia.guard.kinds import wireguard
+from nefia.guard.kinds.virtual_ip import service as address
+from nefia.guard.linux.syscalls import boottime
+from nefia.guard.plan import Do, Plan, Step
+from nefia.services.tunnel.device import Device
+from nefia.services.tunnel.execute import execute
+from nefia.services.tunnel.routes import Routes, routes_of
+from nefia.services.tunnel.script import facts_of
+from tests.hosts import Host
+from tests.opened import Opened
+
+RENEWAL_SECONDS = 0.1
+
+
+class Runner(Opened):
+    """A plan on a host, in a process there."""
+
+    def __init__(self, host: Host, **values: Any) -> None:
+        self.process = host.start(
+            sys.executable, "-m", "tests.guard.plan_runner", json.dumps(values)
+        )
+
+    def open(self, stack: ExitStack) -> None:
+        stack.callback(self._end)
+
+    def _end(self) -> None:
+        self.process.kill()
+        self.process.communicate()
+
+    def __call__(self, *words: str) -> Any:
+        """What the word gave; for steps, the seconds they took."""
+        assert self.process.stdin is not None
+        assert self.process.stdout is not None
+        self.process.stdin.write(" ".join(words) + "\n")
+        self.process.stdin.flush()
+        line = self.process.stdout.readline()
+        assert line, "the runner has died"
+        answer = json.loads(line)
+        assert not isinstance(answer, str), answer
+        return answer
+
+
+def _perform(steps: Iterable[Step]) -> float:
+    began = time.monotonic()
+    for step in steps:
+        try:
+            if isinstance(step, Do):
+                step.action()
+            else:
+                done = subprocess.run(step.argv, capture_output=True, text=True, check=False)
+                if done.returncode:
+                    raise OSError(f"{step.argv}: {done.stdout}{done.stderr}")
+        except OSError:
+            if not step.may_fail:
+                raise
+    return time.monotonic() - began
+
+
+def _plan(values: dict[str, Any]) -> Plan:
+    kind = values.pop("kind")
+    if kind == "address":
+        return address.plan_of(msgspec.convert({"name": "floating", **values}, AddressConfig))
+    endpoints = values.pop("endpoints", {})
+    config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
+    hub = read_hub(config.config)
+    device = Device(config.interface, round(config.keepalive))
+
+    async def give_peers() -> None:
+        wanted = {peer.public_key: peer for peer in read_hub(config.config).peers}
+        await Routes(config.interface, hub, execute).route(routes_of(hub, wanted.values()))
+        await device.set_peers(wanted, await device.figures(), endpoints)
+
+    link_comes_up = Do("the daemon's part", lambda: trio.run(device.bring_up, hub))
+    peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
+    plan = wireguard.plan_of(config, facts_of(config, hub))
+
+    def fence() -> None:
+        """As a guard does: again and again, until nothing is there."""
+        while plan.fence() or plan.is_present():
+            time.sleep(0.005)
+
+    start = (*plan.start, link_comes_up, *plan.finish, peers_come)
+    return evolve(plan, start=start, stop=(*plan.stop, Do("fence", fence)), fence=fence)
+
+
+def _obey(plan: Plan, words: list[str]) -> Any:
+    match words:
+        case ["renew", seconds]:
+            return plan.renew(boottime() + float(seconds))
+        case ["status"]:
+            return plan.status()
+        case ["present"]:
+            return plan.is_present()
+        case ["fence"]:
+            return _perform([Do("fence", plan.fence)])
+        case ["reload"]:
+            return _perform(plan.start[-1:])  # the daemon's part, again
+        case [name]:
+            return _perform(getattr(plan, name))
+    raise OSError(f"what is {words}?")
+
+
+def main() -> None:
+    """`lease SECONDS` renews by itself from then on; `lease 0` no more."""
+    plan = _plan(json.loads(sys.argv[1]))
+    lease = 0.0
+    while True:
+        if lease:
+            plan.renew(boottime() + lease)
+        readable, _, _ = select.select([0], [], [], RENEWAL_SECONDS)
+        if readable:
+            words = sys.stdin.readline().split()
+            if not words:
+                return
+            try:
+                if words[0] == "lease":
+                    lease = float(words[1])
+                    answer = None
+                else:
+                    answer = _obey(plan, words)
+            except OSError as error:
+                answer = str(error)
+            print(json.dumps(answer), flush=True)
+
+
+if __name__ == "__main__":
+    main()

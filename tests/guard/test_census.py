@@ -1,0 +1,74 @@
+"""What the guard concludes from /proc, which is not read in one instant."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from unittest.mock import Mock
+
+import pytest
+from attrs import evolve
+
+from nefia.guard.linux import processes
+
+
+def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As one does that is forked after the list was made, by a parent that has ended since."""
+    monkeypatch.setattr(processes, "_read_processes", lambda names: ())
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
+        assert processes.Children("mark").census() == (frozenset(), True)
+
+
+def test_and_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of a process that forks and ends again and again, the list has only those that have ended."""
+    forks = ["sh", "-c", "(sleep 10; echo survived) & exit"]
+    with subprocess.Popen(forks, stdout=subprocess.PIPE, start_new_session=True) as first:
+        os.waitid(os.P_PID, first.pid, os.WEXITED | os.WNOWAIT)
+        listed = [each for each in processes._processes() if each.pid == first.pid]
+        monkeypatch.setattr(processes, "_read_processes", lambda names: listed)
+        processes.Children("mark").kill_all()
+        assert first.communicate()[0] == b""
+
+
+@pytest.mark.parametrize("lists", {False, processes._LISTS_CHILDREN})
+def test_the_child_of_any_thread_is_found(monkeypatch: pytest.MonkeyPatch, lists: bool) -> None:
+    monkeypatch.setattr(processes, "_LISTS_CHILDREN", lists)
+    code = "import os, threading; threading.Thread(target=os.system, args=['echo $$; cat']).start()"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", code], stdin=pipe, stdout=pipe) as child:
+        assert child.stdout is not None
+        grandchild = int(child.stdout.readline())
+        found = [each.pid for each in processes.Children("mark")._descendants()]
+        assert found.index(child.pid) < found.index(grandchild)
+
+
+@pytest.mark.parametrize(("parent", "group"), [(0, -1), (4711, 4711)], ids=["reaped", "reused"])
+def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
+    monkeypatch: pytest.MonkeyPatch, parent: int, group: int
+) -> None:
+    """/proc gives one that is being reaped the group -1: to kill that is to kill process 1."""
+    signalled: list[int] = []
+    (own,) = processes._read_processes([str(os.getpid())])
+    listed = evolve(own, pid=4712, parent=parent, group=group)
+    monkeypatch.setattr(processes, "_read_processes", lambda names: [listed])
+    monkeypatch.setattr(processes, "_signal", lambda pid, number: signalled.append(pid))
+    processes.Children("mark").kill_all()
+    assert signalled == []
+
+
+def test_one_look_does_for_the_signals_to_all_services(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one for each, 30 services of nine processes outlive the stop budget four times over."""
+    below = processes.Children("mark")
+    look = Mock(wraps=below._descendants)
+    monkeypatch.setattr(below, "_descendants", look)
+    pipe, marked = subprocess.PIPE, os.environ | {processes.MARK: "mark/29"}
+    stubborn = ["sh", "-c", "trap '' TERM; echo; read line"]
+    with subprocess.Popen(stubborn, stdin=pipe, stdout=pipe, env=marked) as last:
+        assert last.stdout is not None
+        last.stdout.readline()
+        for run in range(30):
+            below.send(signal.SIGTERM, run)
+            below.kill(run)
+    assert (last.returncode, look.call_count) == (-signal.SIGKILL, 1)

@@ -1,0 +1,127 @@
+"""Each service has a cgroup, which holds the processes that nobody could find in /proc."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from nefia.config.schema.top_level import MAX_SERVICES
+from nefia.guard.ipc import Ask, Statuses
+from nefia.guard.linux import cgroups
+from nefia.guard.linux.processes import recorded_cgroup
+from nefia.services.guard_client.fallback_fencing import fence_after
+from tests.guard.guard_driver import GuardProcess, guard, hook, shell
+from tests.guard.test_guard_loop import NO_CGROUPS, detaching, without
+from tests.processes import lives, pid_in
+from tests.waiting import until
+
+
+def why_no_cgroups() -> str:
+    try:
+        cgroups.ServiceGroups(f"test-{os.getpid()}")
+    except OSError as error:
+        return str(error)
+    return ""
+
+
+needs_cgroups = pytest.mark.skipif(bool(why_no_cgroups()), reason="needs a writable cgroup v2")
+pytestmark = needs_cgroups
+
+
+@pytest.fixture(params=[True, False], ids=["with", "without"])
+def has_cgroups(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    if not request.param:
+        without(monkeypatch, NO_CGROUPS)
+    return request.param
+
+
+@pytest.fixture
+def other_cgroup() -> Iterator[Path]:
+    group = cgroups.directory_of(os.getpid()) / f"nefia-test-{os.getpid()}"
+    group.mkdir()
+    yield group
+    cgroups.kill(group)
+    until(lambda: not cgroups.is_populated(group), "it is empty")
+    cgroups.remove(group)
+
+
+def start_hidden(process: GuardProcess) -> int:
+    """A process that has left its session and parent and has cleared its environment."""
+    assert process.begin() == ""
+    assert process.start(shell(detaching(process.state_dir / "pid", "unmarked"))) == ""
+    pid_in(process.state_dir / "pid.main")
+    return pid_in(process.state_dir / "pid")
+
+
+def survives(pid: int) -> bool:
+    if found := lives(pid):
+        os.kill(pid, signal.SIGKILL)
+    return found
+
+
+def test_a_hidden_process_ends_with_its_service(tmp_path: Path, has_cgroups: bool) -> None:
+    with guard(tmp_path) as process:
+        pid = start_hidden(process)
+        assert process.stop("app") == ""
+        assert survives(pid) != has_cgroups
+        process.send(Ask())
+        assert bool(process.receive(Statuses).means.no_cgroup) != has_cgroups
+
+
+def test_a_hidden_process_is_gone_before_the_next_guard(tmp_path: Path, has_cgroups: bool) -> None:
+    with guard(tmp_path) as process:
+        pid = start_hidden(process)
+        process.kill()
+    with guard(tmp_path):
+        assert survives(pid) != has_cgroups
+
+
+def test_the_next_guard_may_run_in_another_cgroup(
+    tmp_path: Path, other_cgroup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as first:
+        without(first, f"launch.cgroups.join(launch.Path({str(other_cgroup)!r}))")
+        with guard(tmp_path) as process:
+            pid = start_hidden(process)
+            process.kill()
+    with guard(tmp_path):
+        assert not survives(pid)
+    assert not [each for each in other_cgroup.iterdir() if each.is_dir()]
+
+
+def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
+    with guard(tmp_path) as process:
+        pid = start_hidden(process)
+        process.kill()
+    fence_after(tmp_path, [])
+    until(lambda: not lives(pid), "its end")
+
+
+def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: Path) -> None:
+    """As `su` does. Its parent stays inside."""
+    moves = f"echo 0 > {other_cgroup}/cgroup.procs; echo $$ > {tmp_path}/pid; exec sleep 100"
+    with guard(tmp_path) as process:
+        assert process.begin() == ""
+        assert process.start(shell(f"sh -c '{moves}'; true", stop_timeout=0.1)) == ""
+        pid = pid_in(tmp_path / "pid")
+        assert process.stop("app") == ""
+        assert not survives(pid)
+
+
+def test_all_services_fit_and_leave_no_cgroup(tmp_path: Path) -> None:
+    with guard(tmp_path) as process:
+        group = recorded_cgroup(tmp_path)
+        assert process.begin(budget=30) == ""
+        assert process.start(hook("true")) == ""
+        for number in range(1, MAX_SERVICES):
+            process.begin_start(shell("exec sleep 100", name=f"cgroup.procs{number}"))
+        until(lambda: len(cgroups.members(group)) == MAX_SERVICES - 1, "all run")
+        pids = cgroups.members(group)
+        assert len(set(map(cgroups.path_of, pids))) == len(pids)
+        process.end()
+        assert not any(map(lives, pids))
+        assert not group.exists()

@@ -1,0 +1,28 @@
+"""What the guard's log may hold, beside that of the daemon (tests/daemon/test_logs.py)."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from nefia.guard import logger
+
+
+@pytest.mark.parametrize("environ", [{}, {"JOURNAL_STREAM": "8:1"}, {"NEFIA_LOG": "json"}])
+def test_nothing_that_a_command_prints_speaks_to_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, environ: dict[str, str]
+) -> None:
+    read_end, write_end = os.pipe()
+    monkeypatch.setattr(logger, "_start_writer", lambda: write_end)
+    logger.GuardLog(environ).info("output", line="\x1b[2J\x9b31mred\u202e", count=1)
+    told = os.read(read_end, 4096).decode()
+    os.close(read_end)
+    os.close(write_end)
+    assert told.removesuffix("\n").isprintable()
+    if "JOURNAL_STREAM" in environ:
+        assert told.startswith("<6>output process=guard line=")
+    if "NEFIA_LOG" in environ:
+        fields = json.loads(told)
+        assert (fields["line"], fields["count"]) == ("\ufffd[2J\ufffd31mred\ufffd", 1)

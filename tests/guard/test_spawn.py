@@ -1,0 +1,33 @@
+"""Between the fork of a command and its program."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.guard.guard_driver import guard, hook
+from tests.guard.test_guard_loop import without
+
+
+def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As when a stop follows its start at once. It still has the guard's handlers then."""
+    without(monkeypatch, "children.die_with = lambda _: children.signal.raise_signal(15)")
+    with guard(tmp_path) as process:
+        assert process.begin() == ""
+        assert "killed by SIGTERM" in process.start(hook("true"))
+        process.end()
+        assert process.begin(2) == ""
+
+
+def test_on_demote_runs_whatever_a_failed_start_has_printed(tmp_path: Path) -> None:
+    """That becomes its NEFIA_REASON, and no variable can hold a zero byte."""
+    with guard(tmp_path) as process:
+        assert process.begin() == ""
+        assert "exit code 1" in process.start(
+            hook(r"printf 'a\0'; false", f"touch {tmp_path}/down")
+        )
+        assert process.stop("hook") == ""
+        assert (tmp_path / "down").exists()

@@ -1,0 +1,482 @@
+"""Tunnels of real WireGuard: what a host at the other end notices of starts, stops and force."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_hub
+from nefia.guard.kinds import wireguard
+from nefia.guard.kinds.wireguard_lease import KernelLease
+from nefia.guard.linux.netlink import Netlink
+from nefia.guard.plan import Do, Plan, Run, Step
+from nefia.services.tunnel.script import facts_of
+from tests.end_to_end.tunnels import (
+    FLOATING,
+    HUB_IN_TUNNEL,
+    PORT,
+    Network,
+    Ping,
+    longest_gap,
+    needs_wireguard,
+    new_pair,
+    write_tunnel,
+)
+from tests.guard.plan_runner import Runner
+from tests.hosts import Host
+
+NOWHERE = "10.231.8.99"
+LEASE_SECONDS = 0.5
+LONG_LEASE = "60"
+"""Seconds. The runner, other than a guard, renews none while it starts a tunnel."""
+SLACK_SECONDS = 0.25
+"""How late the kernel's timer, and a ping on a busy machine, may be."""
+SOON_SECONDS = 5.0
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> Iterator[Network]:
+    """Two hubs and two hosts whose tunnels are down."""
+    with Network(tmp_path, hubs=2, with_nat=False) as made:
+        yield made
+
+
+def plan_of(path: Path, **values: Any) -> Plan:
+    config = WireguardConfig(name="tunnel", config=path, **values)
+    return wireguard.plan_of(config, facts_of(config, read_hub(path)))
+
+
+def hub(network: Network, number: int = 0, **values: object) -> Runner:
+    config = {"kind": "wireguard", "config": str(network.hub_file)} | values
+    return Runner(network.hubs[number], **config)
+
+
+def reaches(host: Host, seconds: float = SOON_SECONDS) -> bool:
+    """Whether the hub answers through the tunnel soon."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        if ", 0% packet loss" in host.run("ping", "-nc1", "-W0.2", HUB_IN_TUNNEL, check=False):
+            return True
+    return False
+
+
+def processes(host: Host) -> list[int]:
+    """Those of wireguard-go there, if it is used at all."""
+    return [pid for pid in host.processes() if name_of(pid).startswith("wireguard")]
+
+
+def name_of(pid: int) -> str:
+    try:
+        return Path(f"/proc/{pid}/comm").read_text()
+    except OSError:
+        return ""
+
+
+def until_no_process(host: Host) -> None:
+    deadline = time.monotonic() + SOON_SECONDS
+    while processes(host) and time.monotonic() < deadline:
+        time.sleep(0.01)
+    assert processes(host) == []
+
+
+def commands(steps: tuple[Step, ...]) -> list[tuple[str, ...]]:
+    return [step.argv for step in steps if isinstance(step, Run)]
+
+
+@needs_wireguard
+@pytest.mark.parametrize("end", ["stop", "fence"])
+def test_a_tunnel_comes_and_goes(network: Network, tmp_path: Path, end: str) -> None:
+    log = tmp_path / "hooks"
+    lines = "".join(f"{hook} = echo {hook} %i >> {log}\n" for hook in ("PreDown", "PostDown"))
+    text = network.hub_file.read_text()
+    network.hub_file.write_text(text.replace("[Interface]\n", f"[Interface]\n{lines}"))
+    with hub(network) as run:
+        run("leftovers")
+        assert run("present") is False
+        run("lease", LONG_LEASE)
+        run("start")
+        assert run("present") is True
+        assert run("status") == {"lease_in_kernel": True}
+        network.bring_up_remotes("10.231.8.1")
+        assert reaches(network.remotes[0])
+        run(end)
+        assert run("present") is False
+        assert not reaches(network.remotes[0], 0.3)
+        assert log.exists() == (end == "stop"), "force does not wait for PreDown"
+        run("after")
+        assert log.read_text().splitlines() == ["PreDown wg0", "PostDown wg0"]
+        assert network.hubs[0].run("nft", "list", "tables") == ""
+        until_no_process(network.hubs[0])
+        run("start")
+        assert run("present") is True
+
+
+@needs_wireguard
+def test_a_fence_takes_the_tunnel_of_a_broken_start(network: Network) -> None:
+    """wg-quick is killed after the link was made and before it is done."""
+    with hub(network) as run:
+        text = network.hub_file.read_text()
+        hold = "[Interface]\nPostUp = sleep 60\n"
+        network.hub_file.write_text(text.replace("[Interface]\n", hold))
+        argv = (*network.hubs[0].prefix, "wg-quick", "up", str(network.hub_file))
+        up = subprocess.Popen(argv, stderr=subprocess.DEVNULL)
+        deadline = time.monotonic() + SOON_SECONDS
+        while not run("present"):
+            assert time.monotonic() < deadline
+        up.kill()
+        up.wait()
+        run("fence")
+        assert run("present") is False
+        until_no_process(network.hubs[0])
+
+
+@needs_wireguard
+def test_what_an_earlier_guard_left_is_removed(network: Network, tmp_path: Path) -> None:
+    """With its PostDown, which nobody ran. A link that is no WireGuard's goes too."""
+    text = network.hub_file.read_text()
+    hook = f"[Interface]\nPostDown = touch {tmp_path}/cleaned\n"
+    network.hub_file.write_text(text.replace("[Interface]\n", hook))
+    with hub(network) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+    with hub(network) as run:
+        assert run("present") is True
+        run("leftovers")
+        assert run("present") is False
+        assert (tmp_path / "cleaned").exists()
+        assert network.hubs[0].run("nft", "list", "tables") == ""
+        network.hubs[0].run("ip", "link", "add", "wg0", "type", "bridge")
+        run("leftovers")
+        assert run("present") is False
+        run("start")
+
+
+@needs_wireguard
+def test_it_starts_again_after_its_processes_were_killed(network: Network) -> None:
+    """As a fence does: wireguard-go leaves its socket behind then."""
+    with hub(network) as run:
+        run("lease", LONG_LEASE)
+        for _ in range(2):
+            run("start")
+            for pid in processes(network.hubs[0]):
+                os.kill(pid, signal.SIGKILL)
+            run("fence")
+            assert run("present") is False
+            until_no_process(network.hubs[0])  # as a guard does, before anything starts again
+        run("start")
+        network.bring_up_remotes("10.231.8.1")
+        assert reaches(network.remotes[0])
+
+
+@needs_wireguard
+@pytest.mark.parametrize("has_table", [True, False])
+def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
+    """By the lease in the kernel, since neither daemon nor guard can do anything; without it the
+    tunnel speaks on. wireguard-go is left running: WireGuard in the kernel cannot be frozen."""
+    with hub(network) as run:
+        run("lease", str(LEASE_SECONDS))
+        run("start")
+        network.bring_up_remotes("10.231.8.1")
+        assert reaches(network.remotes[0])
+        ping = Ping(network.remotes[0])
+        time.sleep(0.3)
+        run.process.send_signal(signal.SIGSTOP)
+        frozen_at = time.time()
+        if not has_table:
+            network.hubs[0].run("nft", "delete", "table", "inet", "nefia_wg0")
+        time.sleep(2 * LEASE_SECONDS)
+        replies = ping.end()
+        assert len(replies) > 3
+        lasted = replies[-1] - frozen_at
+        if has_table:
+            assert lasted < LEASE_SECONDS + SLACK_SECONDS
+        else:
+            assert lasted > LEASE_SECONDS + SLACK_SECONDS
+
+
+@needs_wireguard
+@pytest.mark.parametrize("are_known", [True, False])
+def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -> None:
+    """The hosts know an address where nobody is, so that only the hub can begin."""
+    ports = {}
+    network.bring_up_remotes(NOWHERE)
+    for number, host in enumerate(network.remotes):
+        port = host.run("wg", "show", "wg0", "listen-port").strip()
+        ports[network.remote_keys[number].public] = f"10.231.8.{21 + number}:{port}"
+    stranger = {new_pair().public: "10.231.8.98:1"}
+    with hub(network, endpoints=ports | stranger if are_known else {}) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+        assert reaches(network.remotes[0], SOON_SECONDS if are_known else 1.0) == are_known
+        assert network.endpoints(0) == (ports if are_known else {})
+
+
+def with_hooks(network: Network, hooks: str) -> None:
+    text = network.hub_file.read_text()
+    network.hub_file.write_text(text.replace("[Interface]\n", f"[Interface]\n{hooks}\n"))
+
+
+@needs_wireguard
+def test_hooks_find_what_wg_quick_gives_them(network: Network, tmp_path: Path) -> None:
+    log = tmp_path / "hooks"
+    hook = f'cmd echo "#1" $INTERFACE %i $MTU ${{ADDRESSES[0]}} >> {log}; x=1 # a comment'
+    names = ("PreUp", "PostUp", "PreDown", "PostDown")
+    hooks = [f"{name} = {line}" for name in names for line in (hook, f'echo "x=$x" >> {log}')]
+    with_hooks(network, "\n".join(["MTU = 1300", "PostDown = false", *hooks]))
+    with hub(network) as run:
+        for steps in ("start", "stop", "after"):
+            run(steps)
+    assert log.read_text() == "#1 wg0 wg0 1300 10.77.0.1/24\nx=\n" * len(names)
+    assert not network.hubs[0].run("ls", "/run/nefia-tunnels")
+
+
+@needs_wireguard
+def test_a_hook_that_fails_ends_the_start(network: Network, tmp_path: Path) -> None:
+    with_hooks(network, f"PostUp = false; touch {tmp_path}/went-on")
+    with hub(network) as run, pytest.raises(AssertionError, match=r"PostUp 1 of 1 failed"):
+        run("start")
+    assert not (tmp_path / "went-on").exists()
+
+
+@needs_wireguard
+def test_the_lease_follows_a_port_that_a_hook_sets(network: Network) -> None:
+    with_hooks(network, "PostUp = wg set %i listen-port 4711")
+    with hub(network) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+        assert "udp sport 4711 udp sport != @lease" in network.hubs[0].run("nft", "list ruleset")
+
+
+@needs_wireguard
+@pytest.mark.parametrize("by", ["fence", "the next guard"])
+def test_a_renamed_link_goes_too(network: Network, by: str) -> None:
+    host = network.hubs[0]
+    with hub(network) as run, hub(network) as next_guard:
+        run("start")
+        host.run(
+            "sh", "-c", "ip link set wg0 down; ip link set wg0 name other; ip link set other up"
+        )
+        assert run("present") is True
+        run("fence") if by == "fence" else next_guard("leftovers")
+        assert "other" not in host.run("ip", "link")
+
+
+@needs_wireguard
+def test_post_down_runs_after_a_guard_that_died_with_its_link(
+    network: Network, tmp_path: Path
+) -> None:
+    """It is the PostDown that belongs to the PostUp that ran, and it runs once."""
+    with_hooks(network, f"PostDown = echo old >> {tmp_path}/ran")
+    with hub(network) as run:
+        run("start")
+        run("fence")
+    network.hub_file.write_text(network.hub_file.read_text().replace("echo old", "echo new"))
+    with hub(network) as run:
+        run("leftovers")
+        run("leftovers")
+    assert (tmp_path / "ran").read_text() == "old\n"
+
+
+@needs_wireguard
+def test_post_down_runs_for_a_link_of_wg_quick(network: Network, tmp_path: Path) -> None:
+    with_hooks(network, f"PostDown = touch {tmp_path}/cleaned")
+    network.hubs[0].run("wg-quick", "up", str(network.hub_file))
+    with hub(network) as run:
+        run("leftovers")
+        assert run("present") is False
+    assert (tmp_path / "cleaned").exists()
+
+
+@needs_wireguard
+@pytest.mark.parametrize(
+    ("route", "mtu"),
+    [("", 1420), ("default dev eth0", 1320), ("default via 10.231.8.21 mtu 1380", 1300)],
+)
+def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) -> None:
+    host = network.hubs[0]
+    host.run("ip", "link", "set", "eth0", "mtu", "1400")
+    if route:
+        host.run("ip", "route", "add", *route.split())
+    with hub(network) as run:
+        run("start")
+        assert f" mtu {mtu} " in host.run("ip", "link", "show", "wg0")
+
+
+@needs_wireguard
+@pytest.mark.parametrize(
+    ("floating", "own", "of_host"),
+    [("10.231.8.10/24", "10.231.8.1", "10.231.8.21"), ("fd08::10/64", "fd08::1", "fd08::21")],
+)
+@pytest.mark.parametrize("is_pinned", [True, False])
+def test_packets_leave_from_the_floating_address(
+    network: Network, floating: str, own: str, of_host: str, is_pinned: bool
+) -> None:
+    """Otherwise from whichever the kernel prefers, which a NAT before the peer would not let in."""
+    host, address = network.remotes[0], floating.partition("/")[0]
+    for member, ip in ((network.hubs[0], own), (host, of_host)):
+        if ":" in ip:
+            member.run("ip", "address", "add", f"{ip}/64", "dev", "eth0", "nodad")
+    network.bring_up_remotes(NOWHERE)
+    at = with_port(of_host, int(host.run("wg", "show", "wg0", "listen-port")))
+    known = {network.remote_keys[0].public: at}
+    service = {"kind": "address", "address": floating, "interface": "eth0"}
+    with (
+        Runner(network.hubs[0], **service) as moves,
+        hub(network, endpoints=known, source=address if is_pinned else None) as run,
+    ):
+        moves("lease", LONG_LEASE)
+        moves("start")
+        if not is_pinned:
+            prefer(network.hubs[0], own, of_host)
+        run("lease", LONG_LEASE)
+        run("start")
+        assert reaches(host)
+        heard_from = host.run("wg", "show", "wg0", "endpoints").split()[1]
+        assert heard_from == with_port(address if is_pinned else own, PORT)
+
+
+def with_port(ip: str, port: int) -> str:
+    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
+
+def prefer(host: Host, source: str, target: str) -> None:
+    """Of two addresses that fit, the kernel may take either."""
+    host.run("ip", "route", "add", target, "dev", "eth0", "src", source)
+
+
+@needs_wireguard
+def test_a_reload_drops_nobody(network: Network) -> None:
+    new_keys = new_pair()
+    with hub(network) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+        network.bring_up_remotes("10.231.8.1")
+        assert reaches(network.remotes[0])
+        ping = Ping(network.remotes[0])
+        time.sleep(0.3)
+        with network.hub_file.open("a") as file:
+            file.write(f"[Peer]\nPublicKey = {new_keys.public}\nAllowedIPs = 10.77.0.99/32\n")
+        run("reload")
+        reloaded_at = time.time()
+        time.sleep(0.5)
+        replies = ping.end()
+        assert replies[0] < reloaded_at < replies[-1]
+        assert longest_gap(replies) < 2 * SLACK_SECONDS
+        assert new_keys.public in network.hubs[0].run("wg", "show", "wg0", "peers")
+
+
+@needs_wireguard
+def test_while_the_link_is_there_the_kernel_keeps_it_silent(network: Network) -> None:
+    """A link that cannot be removed must not speak because the table went."""
+    with hub(network) as run:
+        run("start")
+        run("after")
+        assert "nefia_wg0" in network.hubs[0].run("nft", "list", "tables")
+
+
+def test_a_fence_silences_and_does_not_wait_for_the_deletion(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel takes 20 s to delete a link with 1,000 peers."""
+    calls: list[str] = []
+    began, may_return = threading.Event(), threading.Event()
+
+    def delete_slowly(_netlink: Netlink, _message: bytes) -> None:
+        calls.append("deletion begins")
+        began.set()
+        may_return.wait(SOON_SECONDS)
+        calls.append("deletion ends")
+
+    monkeypatch.setattr(KernelLease, "silence", lambda _lease: calls.append("silence"))
+    monkeypatch.setattr(Netlink, "find_link", lambda _netlink, _name: 7)
+    monkeypatch.setattr(Netlink, "request_gone", delete_slowly)
+    plan = plan_of(write_tunnel(tmp_path, {"ListenPort": str(PORT)}))
+    for step in plan.stop:
+        step.action()
+    plan.fence()
+    assert began.wait(SOON_SECONDS)
+    plan.fence()
+    assert calls == ["silence", "silence", "deletion begins", "silence"]
+    may_return.set()
+
+
+@needs_wireguard
+def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
+    """One that an earlier guard has left, when the file has been lost since."""
+    with hub(network) as run, hub(network) as next_guard:
+        run("start")
+        assert next_guard("present")  # The runner has read the file by now.
+        network.hub_file.unlink()
+        next_guard("leftovers")
+        assert run("present") is False
+        assert network.hubs[0].run("nft", "list", "tables") == ""
+
+
+class NoNetfilter:
+    """A kernel, or a container, without it."""
+
+    def __init__(self, *_of: object) -> None:
+        raise OSError("Protocol not supported")
+
+
+@pytest.mark.parametrize("source", [None, FLOATING])
+def test_without_nftables_only_a_source_cannot_be(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str | None
+) -> None:
+    monkeypatch.setattr(wireguard, "KernelLease", NoNetfilter)
+    path = write_tunnel(tmp_path, {"ListenPort": str(PORT)})
+    plan = plan_of(path, source=source)
+    make = plan.start[0]
+    assert isinstance(make, Do)
+    with pytest.raises(OSError, match="no nftables"):
+        make.action()
+    assert make.may_fail == (source is None)
+    assert plan.status() == {"lease_in_kernel": False}
+    plan.renew(0.0)
+
+
+@needs_wireguard
+def test_dns_is_set_and_taken_back(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tool = tmp_path / "resolvconf"
+    tool.write_text(f'#!/bin/sh\n{{ echo "$*"; [ $1 = -d ] || cat; }} >> {tmp_path}/said\n')
+    tool.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    with_hooks(network, "DNS = 192.0.2.53, example.org")
+    with hub(network) as run:
+        for steps in ("start", "stop", "after"):
+            run(steps)
+    assert (tmp_path / "said").read_text().replace("tun.", "").splitlines() == [
+        "-a wg0 -m 0 -x",
+        "nameserver 192.0.2.53",
+        "search example.org",
+        "-d wg0 -f",
+    ]
+
+
+def test_hooks_have_to_fit_into_a_message(tmp_path: Path) -> None:
+    path = write_tunnel(tmp_path, {"PostDown": "x" * (MAX_HOOK_BYTES + 1)})
+    with pytest.raises(ValueError, match="bytes of hooks"):
+        plan_of(path)
+
+
+def test_no_secret_is_in_a_command(tmp_path: Path) -> None:
+    """Everyone on a machine may read command lines."""
+    secret = "s" * 43 + "="
+    hooks = dict.fromkeys(("PreUp", "PostUp", "PreDown", "PostDown"), f"echo {secret}")
+    path = write_tunnel(tmp_path, {"PrivateKey": secret, "ListenPort": "7"} | hooks)
+    plan = plan_of(path)
+    steps = (*plan.leftovers, *plan.start, *plan.finish, *plan.stop, *plan.after)
+    assert len(commands(steps)) == len(hooks)
+    assert all(secret not in word for argv in commands(steps) for word in argv)
+    assert secret not in repr(read_hub(path))

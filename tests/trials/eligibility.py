@@ -1,0 +1,382 @@
+"""Who leads can serve, as a client sees it, on real daemons in network namespaces (issue 21).
+
+    python -m tests.trials.eligibility [--count 20] [KIND ...]
+
+Each trial has a cluster of its own, since a node that has just failed is treated otherwise than one
+that has not. The table has the time until a client was served as it should be. It is a failure if
+that takes longer than allowed, or if two services ever lived at once.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import signal
+import statistics
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from itertools import pairwise
+from pathlib import Path
+from random import Random
+from typing import Any, TypeAlias
+
+from attrs import frozen
+
+from nefia.guard.linux.syscalls import boottime
+from tests.end_to_end import lasting, serving
+from tests.end_to_end.cluster import Daemon
+from tests.end_to_end.sites import CLIENT_SIDE, Site
+from tests.opened import Opened
+from tests.trials.failovers import Run, guard_of, overlaps_of, runs_in
+from tests.waiting import until
+
+FLOATING = "192.0.2.10"
+QUICK = {"check_interval": "250ms", "check_timeout": "250ms"}
+WITNESS = {"cluster": {"may_lead": False}}
+PREFERRED = {"priority": 100}
+SETTLED = "a healthy cluster, and a client that is served by its leader"
+LOOK_SECONDS = 0.05
+KILLS = 20
+FLAPS, FLAPS_EVERY_SECONDS = 36, 17.0
+FLAP_SECONDS = 1.0
+
+_random = Random()
+
+
+@frozen
+class Answer:
+    """What the client got, `at` seconds on CLOCK_BOOTTIME; `pid` is the server's."""
+
+    at: float
+    node_id: str
+    pid: int
+
+
+class Scene(Opened):
+    """A site whose leader has a floating address and a web server; a client asks it all the time.
+
+    A third service writes down its own life: see `lasting`.
+    """
+
+    def __init__(self, directory: Path, *nodes: dict[str, Any]) -> None:
+        self._directory = directory
+        self._lives = directory / "lives"
+        self._answers = directory / "answers"
+        self._lives.mkdir()
+        services = self._services()
+        self._site = Site(directory, [{"services": services} | node for node in nodes])
+
+    def open(self, stack: ExitStack) -> None:
+        self.site = stack.enter_context(self._site)
+        self.cluster = self.site.cluster.form()
+        ask = (sys.executable, "-I", "-S", serving.__file__, "ask", FLOATING)
+        self.site.outside.keep(*ask, output=self._answers)
+
+    def _services(self) -> list[dict[str, Any]]:
+        python = [sys.executable, "-I", "-S"]
+        unfit = f'test ! -e "{self._directory}/$NEFIA_NODE_ID.unfit"'
+        return [
+            {
+                "name": "address",
+                "kind": "address",
+                "address": f"{FLOATING}/24",
+                "interface": CLIENT_SIDE,
+                "can_run": ["sh", "-c", unfit],
+            },
+            {
+                "name": "life",
+                "kind": "command",
+                "run": [*python, lasting.__file__, str(self._lives), "polite"],
+            },
+            {
+                "name": "web",
+                "kind": "command",
+                "run": [*python, serving.__file__, "serve"],
+                "check": ["curl", "-fsS", f"http://{FLOATING}/"],
+                "on_failure": "yield",
+                **QUICK,
+            },
+        ]
+
+    def say_unfit(self, daemon: Daemon) -> None:
+        """Its `can_run` fails from now on."""
+        (self._directory / f"{daemon.node_id}.unfit").touch()
+
+    def settle(self) -> tuple[Daemon, Answer]:
+        """The leader, and the last answer that the client got from it."""
+        found: tuple[Daemon, Answer] = until(self._settled, SETTLED)
+        time.sleep(_random.uniform(0.1, 0.6))  # anywhere between two heartbeats
+        return found
+
+    def _settled(self) -> tuple[Daemon, Answer] | None:
+        time.sleep(LOOK_SECONDS)  # to ask costs time that the daemons need
+        leader = self.cluster.leader()
+        status = leader.ask("status") if leader else None
+        answers = self.answers(boottime() - 2 * LOOK_SECONDS)
+        # Until all services run, a leader that has failed lately makes way for any that has not.
+        all_run = status and all(each["state"] == "running" for each in status["services"])
+        if leader and status and status["healthy"] and all_run and answers:
+            return (leader, answers[-1]) if answers[-1].node_id == leader.node_id else None
+        return None
+
+    def answers(self, after: float = 0.0) -> list[Answer]:
+        """That came after that moment, in their order."""
+        found = []
+        for line in self._answers.read_text().splitlines(keepends=True):
+            if line.endswith("\n"):
+                at, node_id, pid = line.split()
+                found.append(Answer(float(at), node_id, int(pid)))
+        return [answer for answer in found if answer.at > after]
+
+    def served_after(self, at: float, by: Sequence[Daemon]) -> float:
+        """Seconds from `at` until one of these has served the client."""
+        names = {daemon.node_id for daemon in by}
+
+        def first() -> Answer | None:
+            return next((each for each in self.answers(at) if each.node_id in names), None)
+
+        answer: Answer = until(first, f"the client is served by {names}")
+        return answer.at - at
+
+    def others(self, *left_out: Daemon) -> list[Daemon]:
+        return [daemon for daemon in self.cluster.daemons if daemon not in left_out]
+
+    def mend(self) -> None:
+        """Everything that a trial has broken, other than the memory of it."""
+        for daemon in self.cluster.daemons:
+            if daemon not in self.cluster.running:
+                daemon.start()
+            self.site.set_cable(daemon, "up")
+            self.site.host_of(daemon).run("ip", "link", "set", CLIENT_SIDE, "up")
+        leader, _ = self.settle()
+        for daemon in self.cluster.daemons:
+            leader.call("resume", id=daemon.node_id)
+
+    def runs(self, since: float = 0.0) -> list[Run]:
+        """Of the service that writes down its life; those that began after that moment."""
+        return [run for run in runs_in(self._lives) if run.began > since]
+
+    def overlaps(self) -> tuple[str, ...]:
+        """Once a single service is left."""
+        until(lambda: sum(run.lives_on for run in self.runs()) == 1, "one service runs")
+        return overlaps_of(self.runs())
+
+
+# Ways in which a node becomes unfit.
+
+
+def _take_down(scene: Scene, daemon: Daemon) -> None:
+    scene.site.host_of(daemon).run("ip", "link", "set", CLIENT_SIDE, "down")
+
+
+def _pull_cable(scene: Scene, daemon: Daemon) -> None:
+    scene.site.set_cable(daemon, "down")
+
+
+def _say_so(scene: Scene, daemon: Daemon) -> None:
+    scene.say_unfit(daemon)
+
+
+def _stop_guard(scene: Scene, daemon: Daemon) -> None:
+    """It is soon replaced: that alone makes nobody unfit for long."""
+    guard = guard_of(daemon)
+    assert guard is not None
+    os.kill(guard, signal.SIGSTOP)
+    scene.say_unfit(daemon)
+
+
+WAYS = (_take_down, _pull_cable, _stop_guard, _say_so)
+
+# The trials: each returns how long it took until the client was served as it should be, in seconds.
+
+
+def lose_clients(scene: Scene) -> float:
+    leader, _ = scene.settle()
+    at = boottime()
+    _random.choice((_take_down, _pull_cable))(scene, leader)
+    return scene.served_after(at, scene.others(leader))
+
+
+def freeze_server(scene: Scene) -> float:
+    leader, answer = scene.settle()
+    at = boottime()
+    os.kill(answer.pid, signal.SIGSTOP)
+    return scene.served_after(at, scene.others(leader))
+
+
+def leave_one(scene: Scene) -> float:
+    """Of those that are no witness; the last one is."""
+    leader, _ = scene.settle()
+    *able, _witness = scene.others(leader)
+    fit = _random.choice(able)
+    at = boottime()
+    for daemon in {leader, *able} - {fit}:
+        _random.choice(WAYS)(scene, daemon)
+    return scene.served_after(at, [fit])
+
+
+def drain(scene: Scene) -> float:
+    leader, _ = scene.settle()
+    at = boottime()
+    leader.call("drain", id=leader.node_id)
+    return scene.served_after(at, scene.others(leader))
+
+
+def come_back(scene: Scene) -> float:
+    """The first node is preferred."""
+    leader, _ = scene.settle()
+    preferred = scene.cluster.daemons[0]
+    assert leader is preferred
+    at = boottime()
+    leader.kill()
+    scene.served_after(at, scene.others(leader))
+    at = boottime()
+    leader.start()
+    return scene.served_after(at, [leader])
+
+
+def know_most(scene: Scene) -> float:
+    """Who alone has the newest entries leads though it is drained, until another has them too."""
+    leader, _ = scene.settle()
+    drained, late = scene.others(leader)
+    led_before = drained.log_text.count("leadership_begins")
+    leader.call("drain", id=drained.node_id)
+    late.kill()
+    newest = leader.call("queue_push", payload="newest")["task"]["id"]
+    leader.kill()
+    at = boottime()
+    late.start()
+    seconds = scene.served_after(at, [late])
+    assert drained.log_text.count("leadership_begins") > led_before
+    assert late.call("queue_get", id=newest)["task"]["payload"] == "newest"
+    runs = until(lambda: scene.runs(at), "the service has written that it lives")
+    assert {run.node_id for run in runs} == {late.node_id}
+    return seconds
+
+
+def kill_others(scene: Scene, kills: int = KILLS) -> float:
+    """The longest time without service. The drained node runs none until it is resumed."""
+    leader, _ = scene.settle()
+    drained = scene.others(leader)[0]
+    leader.call("drain", id=drained.node_id)
+    drained_at, longest = boottime(), 0.0
+    for _ in range(kills):
+        leader, _ = scene.settle()
+        at = boottime()
+        leader.kill()
+        longest = max(longest, scene.served_after(at, scene.others(leader)))
+        leader.start()
+    leader, _ = scene.settle()
+    assert drained.node_id not in {run.node_id for run in scene.runs(drained_at)}
+    leader.call("resume", id=drained.node_id)
+    at = boottime()
+    leader.call("transfer_leader", to=drained.node_id)
+    scene.served_after(at, [drained])
+    return longest
+
+
+def flap(scene: Scene, times: int = FLAPS, every: float = FLAPS_EVERY_SECONDS) -> float:
+    """How often the services have moved while the preferred node's interface came and went."""
+    preferred, _ = scene.settle()
+    for _ in range(times):
+        scene.site.set_cable(preferred, "down")
+        time.sleep(FLAP_SECONDS)
+        scene.site.set_cable(preferred, "up")
+        time.sleep(every - FLAP_SECONDS)
+    nodes = [run.node_id for run in scene.runs()]
+    return sum(one != other for one, other in pairwise(nodes))
+
+
+Trial: TypeAlias = Callable[[Scene], float]
+
+
+@frozen
+class Kind:
+    """`limit` is what the contract allows, in the unit of what the trial returns."""
+
+    title: str
+    trial: Trial
+    limit: float = math.inf
+    nodes: tuple[dict[str, Any], ...] = ({}, {}, {})
+    unit: str = "s"
+    once: bool = False
+
+
+KINDS = {
+    "clients": Kind("the leader's side to the clients is down", lose_clients, 3.0),
+    "frozen": Kind("its web server is frozen", freeze_server, 3.0),
+    "one": Kind("one node can serve, beside a witness", leave_one, 5.0, ({}, {}, {}, WITNESS)),
+    "drain": Kind("`drain` of the leader", drain, 0.5),
+    "newest": Kind("a drained node alone has the newest entries", know_most),
+    "preferred": Kind("the preferred node comes back", come_back, 30.0, (PREFERRED, {}, {})),
+    "kills": Kind("20 kills of others than a drained node", kill_others, once=True),
+    "flapping": Kind(
+        "the preferred node's interface fails every 17 s for ten minutes",
+        flap,
+        6,
+        (PREFERRED, {}, {}),
+        "moves",
+        once=True,
+    ),
+}
+
+
+@frozen
+class Outcome:
+    """`error`: who lived at once, or what did not happen; empty if all was well."""
+
+    value: float
+    error: str
+
+
+def attempt(kind: Kind) -> Outcome:
+    """One trial, on a cluster begun anew."""
+    with tempfile.TemporaryDirectory(prefix="nefia-") as place:
+        try:
+            with Scene(Path(place), *kind.nodes) as scene:
+                value = kind.trial(scene)
+                return Outcome(value, "; ".join(scene.overlaps()))
+        except AssertionError as error:
+            where = traceback.extract_tb(error.__traceback__)[-1]
+            return Outcome(math.inf, str(error) or f"{where.name}: {where.line}")
+
+
+def row(kind: Kind, outcomes: Sequence[Outcome]) -> str:
+    values = [outcome.value for outcome in outcomes]
+    median, worst = statistics.median(values), max(values)
+    limit = "" if math.isinf(kind.limit) else f"{kind.limit:g} {kind.unit}"
+    failed = sum(bool(outcome.error) for outcome in outcomes)
+    return (
+        f"| {kind.title} | {len(outcomes)} | {failed} "
+        f"| {median:.2f} {kind.unit} | {worst:.2f} {kind.unit} | {limit} |"
+    )
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.trials.eligibility")
+    parser.add_argument("kinds", nargs="*", metavar="KIND", help=", ".join(KINDS))
+    parser.add_argument("--count", type=int, default=20, help="of each kind but the long ones")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # in good order
+    print("| what happens | trials | failed | median | worst | allowed |")
+    print("|---|---|---|---|---|---|", flush=True)
+    is_well = True
+    for kind in [KINDS[name] for name in options.kinds or KINDS]:
+        outcomes = []
+        for _ in range(1 if kind.once else options.count):
+            outcomes.append(attempt(kind))
+            print(outcomes[-1], file=sys.stderr, flush=True)
+        print(row(kind, outcomes), flush=True)
+        is_well = is_well and all(
+            outcome.value <= kind.limit and not outcome.error for outcome in outcomes
+        )
+    return 0 if is_well else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,60 @@
+"""What keeps two services from living at once, each taken away in a copy of the package.
+
+python -m tests.trials.failovers --mutants
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import field, frozen
+
+from tests.end_to_end.patched import Patch
+
+
+@frozen
+class Mutant(Patch):
+    """`kind`: the hand-over that shows what is missing, with `raft` as the settings."""
+
+    kind: str
+    raft: Mapping[str, str] = field(factory=dict)
+
+
+LONG_BUDGET = {"heartbeat_timeout": "3s", "election_timeout": "3s"}
+"""The service then lives for more than a second after its daemon, whose crash is seen at once."""
+
+
+MUTANTS = {
+    "no wait for predecessors": Mutant(
+        "nefia/services/tenure.py",
+        "self._clock.deadline_scope(raft.leader.clear_at)",
+        "self._clock.deadline_scope(-math.inf)",
+        "kill_stubborn",
+        LONG_BUDGET,
+    ),
+    "released is taken for granted": Mutant(
+        "nefia/services/tenure.py",
+        "if not machine.succession.is_released_for(raft.term) and raft.leader is not None:",
+        "if False:",
+        "kill_stubborn",
+        LONG_BUDGET,
+    ),
+    "the guard does not act at the end of the lease": Mutant(
+        "nefia/guard/state_machine.py",
+        "tenure.lease_end = self._lives.lease_end = lease_end",
+        "tenure.lease_end = self._lives.lease_end = lease_end + 60",
+        "freeze",
+    ),
+    "the guard uses no force": Mutant(
+        "nefia/guard/state_machine.py",
+        "FENCE_AT = 0.5",
+        "FENCE_AT = 50",
+        "kill_stubborn",
+    ),
+    "nobody sweeps behind a killed guard": Mutant(
+        "nefia/guard/linux/processes.py",
+        "    if group is not None and cgroups.is_populated(group):",
+        "    return False\n    if False:",
+        "guard",
+    ),
+}

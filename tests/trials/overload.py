@@ -1,0 +1,475 @@
+"""Greedy clients, beacons, strangers and members against real daemons with the default timeouts.
+
+    python -m tests.trials.overload [ATTACK ...]
+
+Each attack gets three fresh nodes and lasts seconds. A line tells for how long at most a bystander
+had to wait for a change, and what memory the node that grew most had before, at its peak and
+afterwards. It fails where a node has ended, the term has changed, or a node has grown too much.
+The leader's lease is half a second, so this needs a machine that is not busy with other things.
+"""
+
+from __future__ import annotations
+
+import json
+import selectors
+import socket
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from nefia.admin.client import AdminClient
+from nefia.base.errors import NefiaError
+from nefia.base.text import parse_address
+from nefia.net.channel import MAX_FRAME_BYTES, FrameKind
+from nefia.net.handshake import ASK, RAFT, WAIT, Hello, Welcome, decode, encode
+from nefia.raft.messages import PreVote
+from nefia.state.codec import MESSAGES
+from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
+from tests.end_to_end.test_abuse import ENTRIES, admin, frame
+from tests.end_to_end.test_greed import UPGRADE, running_reactor
+from tests.processes import free_ports, memory_kib
+from tests.trials.reactor_load import with_reactors
+from tests.waiting import until
+
+FLOOD_SECONDS = 3.0
+AFTER_SECONDS = 2.0
+MAX_GROWTH_MIB = 400
+LARGE = "x" * 250_000
+LABELS = {str(number): "x" * 1000 for number in range(64)}
+
+
+def line(action: str, **params: Any) -> bytes:
+    return json.dumps({"action": action} | params, separators=(",", ":")).encode() + b"\n"
+
+
+def flood(
+    connections: Sequence[socket.socket], data: bytes, *, again: bool = False, reads: bool = True
+) -> None:
+    """Send `data` on each, once or `again` and again, for `FLOOD_SECONDS`."""
+    rests = {each: memoryview(data) for each in connections}
+    end = time.monotonic() + FLOOD_SECONDS
+    with selectors.DefaultSelector() as ready:
+        for each in connections:
+            each.setblocking(False)
+            ready.register(each, selectors.EVENT_WRITE | reads * selectors.EVENT_READ, each)
+        while time.monotonic() < end:
+            for key, events in ready.select(0.1):
+                each = key.data
+                try:
+                    if events & selectors.EVENT_READ and not (reads and each.recv(1 << 20)):
+                        raise ConnectionResetError
+                    if events & selectors.EVENT_WRITE:
+                        rest = rests[each][each.send(rests[each]) :]
+                        rests[each] = rest or memoryview(data)
+                        if not (rest or again):
+                            ready.modify(each, selectors.EVENT_READ, each)
+                except OSError:
+                    ready.unregister(each)
+
+
+def all_at_once(connections: Sequence[socket.socket], data: bytes) -> None:
+    """All but the last byte, and then the last one on all connections together."""
+    flood(connections, data[:-1])
+    flood(connections, data[-1:])
+
+
+class Siege:
+    """A cluster, and ways to its doors. All connections end with `stack`."""
+
+    def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
+        self.stack = stack
+        self.leader = cluster.wait_leader()
+        self.follower = next(each for each in cluster.daemons if each is not self.leader)
+        self.cluster_id = self.leader.status()["cluster_id"]
+
+    def clients(self, count: int, of: Daemon | None = None) -> list[socket.socket]:
+        def connect() -> socket.socket:
+            time.sleep(0.001)  # the backlog is short
+            return self.stack.enter_context(admin(of or self.leader))
+
+        return [connect() for _ in range(count)]
+
+    def dial(self, address: str) -> socket.socket:
+        return self.stack.enter_context(socket.create_connection(parse_address(address), 10))
+
+    def caller(self, name: str, purpose: str, address: str = "") -> socket.socket:
+        """At the leader's Raft port, behind the handshake."""
+        hello = Hello(
+            purpose=purpose,
+            node_id=name,
+            instance_id="",
+            cluster_id=self.cluster_id,
+            incarnation="siege",
+            address=address,
+        )
+        connection = self.dial(self.leader.address)
+        connection.sendall(frame(FrameKind.HANDSHAKE, encode(hello)))
+        connection.recv(65536)
+        return connection
+
+    def strangers(self, count: int) -> list[socket.socket]:
+        return [self.caller(f"stranger-{number}", RAFT) for number in range(count)]
+
+    def members(self, count: int, purpose: str = WAIT) -> list[socket.socket]:
+        return [self.caller(self.follower.node_id, purpose) for _ in range(count)]
+
+    def beacons(self, count: int) -> list[socket.socket]:
+        address = until(lambda: running_reactor(self.leader), "it runs")["detail"]["listen"]
+        beacons = []
+        for _ in range(count):
+            beacons.append(self.dial(address))
+            beacons[-1].sendall(UPGRADE)
+            beacons[-1].recv(4096)
+        return beacons
+
+    def browsers(self, count: int) -> list[socket.socket]:
+        address = json.loads(self.leader.config.read_text())["http"]["listen"]
+        return [self.dial(address) for _ in range(count)]
+
+    def fill(self, thousands: int, task: Callable[[int], dict[str, Any]] = lambda _: {}) -> None:
+        for first in range(0, 1000 * thousands, 1000):
+            tasks = [{"payload": 1} | task(first + number) for number in range(1000)]
+            self.leader.call("queue_push", tasks=tasks)
+
+
+ATTACKS: dict[str, Callable[[Siege], None]] = {}
+
+
+def attack(perform: Callable[[Siege], None]) -> None:
+    ATTACKS[perform.__name__] = perform
+
+
+# Clients.
+
+
+@attack
+def request_ids(siege: Siege) -> None:
+    session = siege.leader.call("session_open", host="h")["session"]["id"]
+    with AdminClient(siege.leader.socket) as client, suppress(NefiaError):
+        for number in range(2000):
+            client.call("session_update", id=session, labels=LABELS, request_id=str(number))
+
+
+@attack
+def waiting_claims(siege: Siege) -> None:
+    for number, client in enumerate(siege.clients(32)):
+        queues = [f"{number}-{n}" for n in range(128)]
+        client.sendall(
+            b"".join(line("queue_claim", worker="w", queue=q, wait="1m") for q in queues)
+        )
+    time.sleep(FLOOD_SECONDS)
+
+
+@attack
+def slow_watcher(siege: Siege) -> None:
+    [watcher] = siege.clients(1)
+    watcher.sendall(line("watch"))
+    session = siege.leader.call("session_open", host="h", labels=LABELS)["session"]["id"]
+    flood(siege.clients(1), line("session_touch", id=session) * 4096)
+    flood([watcher], b"")
+
+
+@attack
+def many_watchers(siege: Siege) -> None:
+    for watcher in siege.clients(64):
+        watcher.sendall(line("watch"))
+    flood(siege.clients(1), line("queue_push", tasks=[{"payload": 1}] * 1000) * 100)
+
+
+@attack
+def many_queues(siege: Siege) -> None:
+    siege.fill(8, lambda number: {"queue": f"q{number}"})
+    flood(siege.clients(4), line("queue_stats") * 100, again=True)
+    flood(siege.browsers(60), b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 100)
+
+
+@attack
+def many_priorities(siege: Siege) -> None:
+    siege.fill(100, lambda number: {"priority": number})
+    flood(siege.clients(1), line("queue_list", limit=1) * 100, again=True)
+
+
+@attack
+def large_pushes(siege: Siege) -> None:
+    flood(siege.clients(8), line("queue_push", tasks=[{"payload": 1}] * 1000) * 25)
+
+
+@attack
+def large_claims(siege: Siege) -> None:
+    siege.fill(100)
+    flood(siege.clients(1), line("queue_claim", worker="w", limit=1000) * 1000)
+
+
+@attack
+def releases(siege: Siege) -> None:
+    siege.fill(100)
+    for number in range(400):
+        siege.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
+    flood(siege.clients(1), b"".join(line("queue_release", claim=str(n)) for n in range(400)))
+
+
+@attack
+def removals(siege: Siege) -> None:
+    siege.fill(100)
+    for thousand, client in enumerate(siege.clients(100)):
+        client.sendall(
+            line("queue_remove", ids=[str(1000 * thousand + n + 1) for n in range(1000)])
+        )
+    time.sleep(FLOOD_SECONDS)
+
+
+@attack
+def large_removals(siege: Siege) -> None:
+    for _ in range(1000):
+        siege.leader.call("queue_push", payload=LARGE)
+    siege.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
+
+
+@attack
+def due_together(siege: Siege) -> None:
+    due = time.monotonic() + 6
+    siege.fill(150, lambda _: {"delay": f"{max(due - time.monotonic(), 0):.3f}s"})
+    time.sleep(max(due - time.monotonic() - 1, 0))
+    flood(siege.clients(1), line("queue_cancel", id="999999") * 1000, again=True)
+
+
+@attack
+def one_key(siege: Siege) -> None:
+    siege.leader.call("queue_push", payload=LARGE, key="k")
+    tasks = [{"payload": 1, "key": "k"}] * 1000
+    flood(siege.clients(1), line("queue_push", tasks=tasks) * 4)
+    flood(siege.clients(1), line("queue_push", tasks=tasks, request_id="r"))
+    siege.leader.status()
+
+
+@attack
+def large_answers(siege: Siege) -> None:
+    task = siege.leader.call("queue_push", payload=LARGE)["task"]["id"]
+    cancels = [line("queue_cancel", id=task, request_id=str(number)) for number in range(4000)]
+    flood(siege.clients(4), b"".join(cancels))
+
+
+@attack
+def unknown_actions(siege: Siege) -> None:
+    flood(siege.clients(4), line("queue_session_service") * 2000, again=True)
+
+
+@attack
+def empty_lines(siege: Siege) -> None:
+    flood(siege.clients(200), b"\n" * 4000)
+
+
+@attack
+def many_requests(siege: Siege) -> None:
+    flood(siege.clients(200), line("status") * 4096, reads=False)
+
+
+@attack
+def long_lines(siege: Siege) -> None:
+    all_at_once(siege.clients(500), line("queue_push", payload=[0.5] * 250_000))
+
+
+@attack
+def padded_reads(siege: Siege) -> None:
+    siege.leader.call("queue_push", payload=LARGE)
+    flood(siege.clients(4), b" " * 1_000_000 + line("queue_list"), again=True, reads=False)
+
+
+@attack
+def forwarded(siege: Siege) -> None:
+    ack = line("queue_ack", id="1", token=1, result=[[]] * 40_000, forward=True)
+    flood(siege.clients(4, siege.follower), ack, again=True)
+
+
+# Beacons.
+
+
+def event(size: int) -> bytes:
+    text = msgspec.json.encode({"id": "1", "type": "t", "host": "h", "data": {"a": [[]] * size}})
+    return b"\x81\xfe" + len(text).to_bytes(2) + bytes(4) + text
+
+
+@attack
+def large_events(siege: Siege) -> None:
+    all_at_once(siege.beacons(100), event(21_000))
+
+
+@attack
+def small_events(siege: Siege) -> None:
+    flood(siege.beacons(1000), event(1300) * 16)
+
+
+# Strangers, and members that do not keep to the protocol.
+
+
+@attack
+def many_entries(siege: Siege) -> None:
+    body = b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"
+    flood(siege.strangers(4), frame(FrameKind.MESSAGE, body))
+
+
+@attack
+def many_digests(siege: Siege) -> None:
+    flood(siege.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
+
+
+@attack
+def datagrams(siege: Siege) -> None:
+    sender = siege.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+    address = parse_address(siege.leader.address)
+    for size in (0, 32, 64, 65, 60_000) * 50_000:
+        sender.sendto(bytes(size), address)
+
+
+@attack
+def pings(siege: Siege) -> None:
+    flood(siege.strangers(60), frame(FrameKind.PING, b"") * 20_000, again=True)
+
+
+@attack
+def pre_votes(siege: Siege) -> None:
+    to = siege.leader.node_id
+    asked = PreVote(sender="s", recipient=to, term=0, round=1, last_log_index=0, last_log_term=0)
+    stranger = siege.caller("s", RAFT, "127.0.0.1:1")
+    flood([stranger], frame(FrameKind.MESSAGE, MESSAGES.encode(asked)) * 5000, again=True)
+
+
+def dialled_back(siege: Siege) -> list[socket.socket]:
+    """The lanes that the leader opens to strangers that have told it where they are."""
+    lanes = []
+    for number in range(16):
+        door = siege.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        door.settimeout(10)
+        siege.caller(f"guest-{number}", RAFT, f"127.0.0.1:{door.getsockname()[1]}")
+        for _ in range(2):
+            lanes.append(siege.stack.enter_context(door.accept()[0]))
+            hello = decode(lanes[-1].recv(4096)[5:])
+            assert isinstance(hello, Hello)
+            me: Any = {"node_id": hello.expected_id, "instance_id": "", "incarnation": "siege"}
+            welcome = Welcome(cluster_id=siege.cluster_id, **me)
+            lanes[-1].sendall(frame(FrameKind.HANDSHAKE, encode(welcome)))
+    return lanes
+
+
+UNFINISHED = frame(FrameKind.REQUEST, bytes(MAX_FRAME_BYTES - 1))[:-1]
+
+
+@attack
+def pongs(siege: Siege) -> None:
+    flood(dialled_back(siege), frame(FrameKind.PONG, b"") * 20_000, again=True)
+
+
+@attack
+def unfinished_frames(siege: Siege) -> None:
+    flood(siege.strangers(60), UNFINISHED)
+
+
+@attack
+def unfinished_of_guests(siege: Siege) -> None:
+    lanes = dialled_back(siege)
+    flood(lanes + [siege.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
+
+
+@attack
+def unfinished_of_members(siege: Siege) -> None:
+    flood(siege.members(128), UNFINISHED)
+
+
+@attack
+def long_requests(siege: Siege) -> None:
+    request = line("queue_push", payload=[[]] * 45_000, priority="x").strip()
+    all_at_once(siege.members(100), frame(FrameKind.REQUEST, request))
+
+
+@attack
+def long_readiness(siege: Siege) -> None:
+    body = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 8_000_000])
+    flood(siege.members(1, ASK), frame(FrameKind.REQUEST, body))
+
+
+@attack
+def absurd_questions(siege: Siege) -> None:
+    numbers = (-(2**63), -1, 0, 1, 3, 2**64 - 1)
+    bodies = [b"\x01" + msgspec.msgpack.encode([a, b, 1]) for a in numbers for b in numbers]
+    bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]
+    for body in bodies:
+        [member] = siege.members(1, ASK)
+        member.sendall(frame(FrameKind.REQUEST, body))
+        member.recv(65536)
+        siege.leader.call("members")
+
+
+# What comes of it.
+
+
+class Bystander(threading.Thread):
+    """Asks for a change again and again, and looks at the memory of all nodes."""
+
+    def __init__(self, cluster: Cluster, leader: Daemon) -> None:
+        super().__init__()
+        self.over = threading.Event()
+        self.longest_seconds = 0.0
+        self._cluster, self._leader = cluster, leader
+        self.before = self.memory_mib()
+        self.peak = dict(self.before)
+
+    def memory_mib(self) -> dict[str, int]:
+        with suppress(OSError, StopIteration):  # one has just ended
+            return {each.node_id: memory_kib(each.pid) // 1024 for each in self._cluster.running}
+        return {}
+
+    def run(self) -> None:
+        while not self.over.wait(0.03):
+            began = time.monotonic()
+            self._leader.ask("session_touch", id="00000000", timeout=10.0)
+            self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+            self.peak |= {name: max(self.peak[name], n) for name, n in self.memory_mib().items()}
+
+
+def withstands(name: str, cluster: Cluster) -> bool:
+    leader = cluster.wait_leader()
+    term, faults = leader.status()["term"], []
+    bystander = Bystander(cluster, leader)
+    bystander.start()
+    try:
+        with ExitStack() as stack:
+            ATTACKS[name](Siege(cluster, stack))
+    except (NefiaError, OSError) as error:
+        faults.append(f"cut short ({error})")
+    finally:
+        time.sleep(AFTER_SECONDS)
+        bystander.over.set()
+        bystander.join()
+    before, peak, after = bystander.before, bystander.peak, bystander.memory_mib()
+    grown = max(peak, key=lambda node: peak[node] - before[node])
+    status = leader.ask("status", timeout=10.0) or {}
+    ended = set(cluster.daemons) - set(cluster.running)
+    faults += [f"{each.node_id} ENDED\n{each.log_text[-1500:]}" for each in ended]
+    if not status.get("is_leader") or status["term"] != term:
+        faults.append("DEPOSED")
+    if peak[grown] - before[grown] > MAX_GROWTH_MIB:
+        faults.append("MEMORY")
+    memory = f"{before[grown]} > {peak[grown]} > {after.get(grown)} MiB"
+    print(f"{name:22} {bystander.longest_seconds:5.2f} s  {memory:22}", *faults, flush=True)
+    return not faults
+
+
+def besiege(name: str) -> bool:
+    with tempfile.TemporaryDirectory(prefix="nefia-") as place, new_cluster(Path(place)) as cluster:
+        with_reactors(cluster, max_connections_per_address=1000)
+        for daemon, port in zip(cluster.daemons, free_ports(3), strict=True):
+            http = {"http": {"listen": f"127.0.0.1:{port}"}}
+            daemon.config.write_text(json.dumps(json.loads(daemon.config.read_text()) | http))
+        return withstands(name, cluster.form())
+
+
+if __name__ == "__main__":
+    withstood = [besiege(name) for name in sys.argv[1:] or ATTACKS]
+    sys.exit(not all(withstood))

@@ -1,0 +1,179 @@
+"""The programs of docs/worker.md, as they stand there, on real daemons whose leaders are killed.
+
+    python -m tests.trials.workers [workers] [ticks]
+
+`workers`: both workers, on every node, with results of every kind, through five failovers.
+`ticks`: the timer on every node for ten minutes; at each tick the leader is killed. As root.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
+from tests.end_to_end.documents import program
+from tests.end_to_end.systemd import Systemd
+from tests.waiting import until
+
+DOCUMENT = "docs/worker.md"
+SQUARE = '    return {"squared": payload["number"] ** 2}'
+EVALUATE = """\
+    import json, os
+    with open(os.environ["BEGUN"], "a") as begun:
+        print(payload["name"], file=begun)
+    return eval(payload["work"])"""
+DELIVER = """#!/bin/sh
+payload=$(cat)
+printf %s "$payload" | jq -r .name >> "$BEGUN"
+eval "$(printf %s "$payload" | jq -r .work)"
+"""
+WORK: dict[str, dict[str, Any]] = {
+    "python": {
+        "{'a': [1]}": {"a": [1]},
+        "'x' * 300_000": "'xxx",
+        "'x' * 2_000_000": "'xxx",
+        "float('nan')": "nan",
+        "10**5000": "",
+        "{1, 2}": "{1, 2}",
+        "json.loads('[' * 300 + ']' * 300)": "[[[",
+        "[[]] * 60_000": "[[], [], ",
+    },
+    "shell": {
+        """echo '{"a": "b  c"}'""": {"a": "b  c"},
+        "true": None,
+        "echo sent": "sent\n",
+        "echo 1e999": "1e999",
+        r"printf '\377\0'": "\N{REPLACEMENT CHARACTER}\0",
+        "jq -n '[range(60000)]' -c": "[0,1,2",
+        "head -c 2000000 /dev/zero": "\0\0\0",
+    },
+}
+"""By the queue of each worker: what it does, and the result; of a string, how it begins."""
+
+
+def install(directory: Path, **programs: str) -> str:
+    """These, and `nefia`; returns a PATH on which they are found."""
+    programs["nefia"] = f'#!/bin/sh\nexec {sys.executable} -m nefia "$@"\n'
+    for name, text in programs.items():
+        (directory / name).write_text(text)
+        (directory / name).chmod(0o755)
+    return f"{directory}:{os.environ['PATH']}"
+
+
+@contextmanager
+def running(*argv: str, **environment: str) -> Iterator[None]:
+    """A worker and all that it starts, for as long as the context lasts."""
+    worker = subprocess.Popen(
+        argv, env=os.environ | environment, start_new_session=True, stdout=subprocess.DEVNULL
+    )
+    try:
+        yield
+        assert worker.poll() is None, "the worker has ended by itself"
+    finally:
+        os.killpg(worker.pid, signal.SIGKILL)
+        worker.wait()
+
+
+@contextmanager
+def at_work(daemons: list[Daemon], place: Path) -> Iterator[Path]:
+    """Both workers on each; gives the file in which they write the name of each task they begin."""
+    path = install(place, worker=program(DOCUMENT, "worker.sh"), deliver=DELIVER)
+    in_python = program(DOCUMENT, "worker.py").replace(SQUARE, EVALUATE)
+    begun = place / "begun"
+    begun.touch()
+    given = {"PATH": path, "BEGUN": str(begun), "TMPDIR": str(place)}
+    with ExitStack() as stack:
+        for daemon in daemons:
+            given["NEFIA_STATE_DIR"] = str(daemon.state_dir)
+            python = (sys.executable, "-c", in_python, str(daemon.socket), "python")
+            for argv in (python, ("worker", "shell")):
+                stack.enter_context(running(*argv, **given))
+        yield begun
+
+
+def finished(daemon: Daemon) -> list[dict[str, Any]]:
+    return [task for task in all_tasks(daemon) if task["finished_at"]]
+
+
+def fail_over(cluster: Cluster) -> None:
+    leader = cluster.wait_leader()
+    leader.kill()
+    leader.start()
+    leader.wait_ready()
+    cluster.wait_healthy()
+
+
+def workers(cluster: Cluster, place: Path, failovers: int = 5, copies: int = 3) -> str:
+    """Raises AssertionError unless each task was begun once, and is done with its result."""
+    kinds = [(queue, work) for queue, works in WORK.items() for work in works] * copies
+    with at_work(cluster.daemons, place) as begun:
+
+        def await_begun(count: int) -> None:
+            until(lambda: len(begun.read_text().split()) >= count, f"{count} tasks are begun")
+
+        for first in range(0, failovers * len(kinds), len(kinds)):
+            tasks = [
+                {"queue": queue, "payload": {"name": number, "work": work}}
+                for number, (queue, work) in enumerate(kinds, first)
+            ]
+            cluster.wait_leader().call("queue_push", tasks=tasks)
+            await_begun(first + len(kinds) // 3)
+            fail_over(cluster)
+            await_begun(first + len(kinds))
+        leader = cluster.wait_leader()
+        until(lambda: not all_tasks(leader, state="leased"), "all are answered")
+    done = all_tasks(leader)
+    assert set(Counter(begun.read_text().split()).values()) == {1}
+    for task in done:
+        wanted, got = WORK[task["queue"]][task["payload"]["work"]], task["result"]
+        assert task["state"] == "done", task
+        assert (got[: len(wanted)] if isinstance(wanted, str) else got) == wanted, task["payload"]
+    return f"{len(done)} tasks through {failovers} failovers: each begun once, and done"
+
+
+def ticks(cluster: Cluster, place: Path, count: int = 10, seconds: int = 60) -> str:
+    """Raises AssertionError unless there is one task for each tick. `seconds` divides a minute."""
+    path = install(place, tick=program(DOCUMENT, "tick.sh"))
+    service = program(DOCUMENT, "report.service").replace("/etc/nefia/tick.sh", f"{place}/tick")
+    timer = program(DOCUMENT, "report.timer")
+    if seconds != 60:
+        service = service.replace("report 60", f"report {seconds}")
+        timer = timer.replace("minutely", f"*:*:0/{seconds}")
+    units = place / "units"
+    units.mkdir()
+    for daemon in cluster.daemons:
+        environment = f"Environment=PATH={path} NEFIA_STATE_DIR={daemon.state_dir}\n"
+        (units / f"{daemon.node_id}.service").write_text(service + environment)
+        (units / f"{daemon.node_id}.timer").write_text(timer)
+
+    def pushed() -> list[int]:
+        return sorted(task["payload"]["tick"] for task in all_tasks(cluster.wait_leader()))
+
+    with Systemd(units) as systemd:
+        systemd.systemctl("start", *[f"{daemon.node_id}.timer" for daemon in cluster.daemons])
+        first = (int(time.time()) // seconds + 1) * seconds
+        wanted = range(first, first + count * seconds, seconds)
+        for tick in wanted:
+            time.sleep(max(tick + random.random() - time.time(), 0))  # as the timers fire
+            fail_over(cluster)
+        until(lambda: pushed() and pushed()[-1] >= wanted[-1], "the last tick has its task")
+    assert [tick for tick in pushed() if tick in wanted] == list(wanted)
+    return f"{count} ticks, the leader killed at each: one task a tick"
+
+
+if __name__ == "__main__":
+    for trial in (workers, ticks):
+        if trial.__name__ in sys.argv[1:] or not sys.argv[1:]:
+            with tempfile.TemporaryDirectory() as name, new_cluster(Path(name)) as three:
+                print(trial(three.form(), Path(name)))
