@@ -240,7 +240,10 @@ class Lease:
 
         Raises OSError where the kernel has no nftables, or does not allow it.
         """
-        self._netlink.request(self.messages.make)
+        milliseconds = self._milliseconds_left()
+        self._make_with(
+            self.messages.renew(milliseconds) if milliseconds else self.messages.silence
+        )
         self.is_wanted = True
         self._apply()
 
@@ -259,9 +262,16 @@ class Lease:
         """End the lease now. Idempotent."""
         self._send(self.messages.silence)
 
-    def _apply(self) -> None:
+    def _make_with(self, lease: bytes | bytearray) -> None:
+        """Send the table and its lease as one batch: between two, the table would drop packets."""
+        self._netlink.request(self.messages.make[: -len(BATCH_END)] + lease[len(BATCH_BEGIN) :])
+
+    def _milliseconds_left(self) -> int:
         remaining = self._end - boottime()
-        milliseconds = int(remaining * MILLISECONDS) if remaining > 0 else 0
+        return int(remaining * MILLISECONDS) if remaining > 0 else 0
+
+    def _apply(self) -> None:
+        milliseconds = self._milliseconds_left()
         if milliseconds > 0:
             self._send(self.messages.renew(milliseconds))
         if milliseconds == 0 or boottime() >= self._end:
@@ -276,8 +286,7 @@ class Lease:
                 if error.errno != errno.ENOENT or not self.is_wanted:
                     raise
                 # Reloading a firewall usually begins with `flush ruleset`.
-                self._netlink.request(self.messages.make)
-                self._netlink.request(content)
+                self._make_with(content)
         except OSError:
             self.is_held = False
         else:
