@@ -33,7 +33,7 @@ Serve = Callable[[Tenure], Awaitable[None]]
 
 
 @frozen
-class ProgramConfig:
+class EmbeddedConfig:
     """What the supervisor asks of every service; it is ready as soon as it has begun."""
 
     name: str
@@ -65,7 +65,7 @@ class EmbeddedService:
         nursery: trio.Nursery,
         end: Callable[[], None] = end_process,
     ) -> None:
-        self.config = ProgramConfig(name)
+        self.config = EmbeddedConfig(name)
         self._serve = serve
         self._nursery = nursery
         self._end = end
@@ -122,7 +122,7 @@ class EmbeddedService:
             _log.critical("program_does_not_end", service=self.config.name, meaning="process ends")
             self._end()
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         raise AssertionError("nefia.yaml says nothing about it")
 
     async def reload(self) -> str | None:

@@ -20,7 +20,7 @@ from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import keep_recipients
 from nefia.services.interface import Guard, Service
-from nefia.services.tenure import Leadership
+from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.hub import Tunnel
 from nefia.services.tunnel.replicated_state import OfReplica
 
@@ -56,15 +56,15 @@ class ServiceFactory:
         self._own = own if node.may_lead else ()
         self._health = Health(node.replica.raft.node_id, clock)
         self.addresses = self._health.addresses
-        self.addresses.take(services)  # A witness must not have a virtual IP either.
+        self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
-        self._leadership = node.services = Leadership(
+        self._leadership = node.services = TenureManager(
             node,
             clock,
             [*map(self._make, self._configs), *self._own],
             guard=guard,
             bound=self._bound,
-            vitals=self._health,
+            health=self._health,
             prelude=self.flows.serve,
         )
         self._examination = EligibilityCheck(node.roster, clock, self._configs, guard, self._health)
@@ -89,7 +89,7 @@ class ServiceFactory:
     async def reload(self, services: Sequence[ServiceConfig]) -> None:
         """For daemons, which have nothing of their own. External ones only if there is a guard."""
         assert not self._own
-        self.addresses.take(services)
+        self.addresses.configure(services)
         if not self._node.may_lead:
             return
         self._configs = services
@@ -97,7 +97,7 @@ class ServiceFactory:
             self._guard.configure(services)
         await self._leadership.reconfigure(services, self._make)
         self._node.roster.say(services=tuple(each.name for each in services))
-        self._examination.take(services)
+        self._examination.configure(services)
         self.flows.take(services)
 
     def _make(self, config: ServiceConfig) -> Service:

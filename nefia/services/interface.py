@@ -88,7 +88,7 @@ class Service(Protocol):
     def fence(self) -> None:
         """End it at once and by force, without waiting. Idempotent; also right if not started."""
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         """Another configuration of the same name and kind: for its next `reload` or `start`."""
 
     async def reload(self) -> str | None:
@@ -108,7 +108,7 @@ class GuardedService(Service, Protocol):
         """Run the steps of the start that follow the daemon's own part. Raises ServiceFailed."""
 
 
-class Vitals:
+class HealthSource:
     """How services are, seen from outside of them. Here, nothing is ever wrong."""
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
@@ -170,13 +170,17 @@ class Guard(Protocol):
     async def unavailable(self) -> None:
         """Return when there is none, or it cleans up."""
 
+    @property
+    def why_unavailable(self) -> str:
+        """The reason why `available` would wait, with a hint if there is one."""
+
     async def lost(self) -> GuardLost:
         """Return when the guard has gone."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Other services than before."""
 
-    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
+    def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
         """Whom it has to show the secret of a tenure that is over: IP addresses and ports."""
 
     def service(self, config: ServiceConfig) -> GuardedService:

@@ -15,7 +15,7 @@ from attrs import define, evolve, field
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import EXTERNAL_KINDS
-from nefia.services.interface import Service, ServiceState, Tenure, Vitals
+from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
 
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
@@ -79,11 +79,11 @@ class Supervisor:
         memories: Callable[[str], dict[str, str]],
         tell: Callable[[Supervised], None],
         tell_failure: Callable[[Supervised], None],
-        vitals: Vitals,
+        health: HealthSource,
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
         self._tell_failure = tell_failure
-        self._vitals = vitals
+        self._health = health
         self._clock = clock
         self._memories = memories
         self._tell = tell
@@ -174,7 +174,7 @@ class Supervisor:
         """Until it is to run, and nothing is in the way."""
         while True:
             each.restart = trio.Event()
-            obstacle = self._vitals.obstacle(each.service.config)
+            obstacle = self._health.obstacle(each.service.config)
             if each.is_wanted and not obstacle:
                 return
             each.lets_pass.set()
@@ -219,12 +219,12 @@ class Supervisor:
                 failures.append(await each.service.failed())
                 nursery.cancel_scope.cancel()
 
-            each.check_said = await self._vitals.check(each.service.config, tenure)
+            each.check_said = await self._health.check(each.service.config, tenure)
             if each.check_said:
                 nursery.start_soon(await_failure)
             while each.check_said and each.is_wanted:
                 await sleep(self._clock, CHECK_AGAIN_SECONDS)
-                each.check_said = await self._vitals.check(each.service.config, tenure)
+                each.check_said = await self._health.check(each.service.config, tenure)
             nursery.cancel_scope.cancel()
         if failures:
             raise failures[0]
@@ -256,7 +256,7 @@ class Supervisor:
                 nursery.cancel_scope.cancel()
 
             async def await_illness() -> None:
-                reason = await self._vitals.failure(each.service.config, tenure)
+                reason = await self._health.failure(each.service.config, tenure)
                 failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
                 each.service.fence()  # who does not work has no manners to wait for
                 nursery.cancel_scope.cancel()

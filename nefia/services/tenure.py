@@ -34,7 +34,15 @@ from nefia.guard.ipc import Means
 from nefia.node.leader_tasks import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
 from nefia.node.node import Node
 from nefia.services import fencing_status
-from nefia.services.interface import Bound, Guard, Prelude, Service, ServiceState, Tenure, Vitals
+from nefia.services.interface import (
+    Bound,
+    Guard,
+    HealthSource,
+    Prelude,
+    Service,
+    ServiceState,
+    Tenure,
+)
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
@@ -65,7 +73,7 @@ class _End(Enum):
     LAPSED = "the lease is over, as far as the guard knows"
 
 
-class Leadership(LeaderServices):
+class TenureManager(LeaderServices):
     """The services of a node that has some."""
 
     def __init__(
@@ -76,12 +84,12 @@ class Leadership(LeaderServices):
         *,
         guard: Guard | None,
         bound: Bound = lambda gone_by: None,
-        vitals: Vitals | None = None,
+        health: HealthSource | None = None,
         prelude: Prelude | None = None,
     ) -> None:
         self._prelude = prelude
         self._guard = guard
-        self._vitals = vitals or Vitals()
+        self._health = health or HealthSource()
         self._node = node
         self._replica = node.replica
         self._clock = clock
@@ -197,7 +205,7 @@ class Leadership(LeaderServices):
             return
         self._make_next = None
         for each, config in zip(self.supervisor.all, configs, strict=True):
-            each.service.take(config)
+            each.service.set_config(config)
             if each.state is ServiceState.RUNNING:
                 try:
                     if await each.service.reload() is None:
@@ -220,7 +228,7 @@ class Leadership(LeaderServices):
             self._memory,
             self._tell,
             self._tell_failure,
-            self._vitals,
+            self._health,
         )
         supervisor.want(self._node.roster.duty.stopped)
         return supervisor

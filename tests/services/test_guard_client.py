@@ -217,7 +217,7 @@ async def test_other_settings_wait_for_a_restart(tmp_path: Path) -> None:
         await begin(guard)
         app = guard.service(config)
         await app.start(TENURE)
-        app.take(evolve(config, stop_timeout=7.0))
+        app.set_config(evolve(config, stop_timeout=7.0))
         with pytest.raises(ServiceFailed, match="settings that it was started with") as caught:
             await app.reload()
         assert caught.value.hint == "run `nefia service restart app`"

@@ -60,18 +60,18 @@ class EligibilityCheck:
         self._failures: dict[str, int] = {}
         """For each service whose `can_run` has ever succeeded, its failures in a row since."""
         self._looks = trio.CapacityLimiter(MAX_HUNG_LOOKS)
-        self._taken = trio.Event()
+        self._reconfigured = trio.Event()
         roster.say(is_examined=not roster.own.may_lead)
 
-    def take(self, configs: Sequence[ServiceConfig]) -> None:
+    def configure(self, configs: Sequence[ServiceConfig]) -> None:
         """Others than before."""
         self._configs = configs
-        self._taken.set()
+        self._reconfigured.set()
 
     async def run(self) -> None:
         """For ever."""
         while True:
-            self._taken = trio.Event()
+            self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
                 examinations = dict(self._examinations())
                 # What was wrong before is so until everything has been looked at once.
@@ -79,7 +79,7 @@ class EligibilityCheck:
                 self._unseen = {*examinations}
                 for examine in examinations.values():
                     nursery.start_soon(examine)
-                await self._taken.wait()
+                await self._reconfigured.wait()
                 nursery.cancel_scope.cancel()
 
     def _examinations(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
@@ -110,9 +110,12 @@ class EligibilityCheck:
             seconds = GUARD_GRACE_SECONDS if self._roster.own.is_examined else FIRST_GUARD_SECONDS
             with self._clock.deadline_scope(self._clock.now() + seconds) as patience:
                 await guard.available()
-            if patience.cancelled_caught:
-                self._note("guard", "its guard is missing, or still cleans up")
-                await guard.available()
+            while patience.cancelled_caught:  # The reason may change while the guard is away.
+                self._note("guard", f"its guard is missing or busy: {guard.why_unavailable}")
+                with self._clock.deadline_scope(
+                    self._clock.now() + GUARD_GRACE_SECONDS
+                ) as patience:
+                    await guard.available()
             self._note("guard", "")
             await guard.unavailable()
 

@@ -22,14 +22,14 @@ from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
 from nefia.services.checks.links import Links
 from nefia.services.checks.network import check_http, check_tcp, shown_url
-from nefia.services.interface import Supervisable, Tenure, Vitals
+from nefia.services.interface import HealthSource, Supervisable, Tenure
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 
 NEW_LINK_SECONDS = 1.0
 """The kernel may tell of a new interface a moment after it has been made."""
 
 
-class Health(Vitals):
+class Health(HealthSource):
     """Of this node's services. `run` it in a nursery."""
 
     def __init__(self, node_id: str, clock: NodeClock) -> None:

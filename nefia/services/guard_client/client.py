@@ -176,6 +176,12 @@ class GuardClient:
         if self._is_available:
             await self._availability_changed.wait()
 
+    @property
+    def why_unavailable(self) -> str:
+        if self._loss is None:
+            return "the guard is still cleaning up"
+        return "; ".join(filter(None, (self._loss.message, self._loss.hint)))
+
     async def lost(self) -> GuardLost:
         await self._lost.wait()
         assert self._loss is not None
@@ -193,7 +199,7 @@ class GuardClient:
         if self._connection is not None:
             self._configure(self._connection)
 
-    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
+    def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
         self._recipients = addresses
         self.tell(Recipients(list(addresses)))
 
@@ -489,7 +495,7 @@ class ExternalService:
     def fence(self) -> None:
         self._guard.tell(Fence(self.config.name))
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         self.config = config
 
     async def reload(self) -> str | None:

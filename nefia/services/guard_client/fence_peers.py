@@ -35,7 +35,7 @@ async def keep_recipients(node: Node, guard: Guard, clock: NodeClock) -> None:
         pause = trio.CancelScope()
         members = raft.log.configuration.members
         addresses = await _resolved(each.address for each in members if each.id != raft.node_id)
-        guard.take_recipients(addresses)
+        guard.set_fence_peers(addresses)
         pledge = node.replica.applier.machine.succession.pledge
         if raft.leader is not None and pledge:
             send_datagrams(pledge.encode(), addresses)

@@ -77,7 +77,7 @@ class AddressMonitor:
         self._clock = clock
         self._links = links
         self._configs: list[AddressConfig] = []
-        self._taken = trio.Event()
+        self._reconfigured = trio.Event()
         self._findings = _Findings(clock)
         self._held: dict[bytes, list[_Held]] = {}
         self._running: dict[str, dict[bytes, int]] = {}
@@ -88,9 +88,9 @@ class AddressMonitor:
         self._chosen: dict[str, list[int] | str] = {}
         """For each service without an `interface`: the indexes of its interfaces, or why none."""
 
-    def take(self, configs: Sequence[ServiceConfig]) -> None:
+    def configure(self, configs: Sequence[ServiceConfig]) -> None:
         self._configs = [each for each in configs if isinstance(each, AddressConfig)]
-        self._taken.set()
+        self._reconfigured.set()
 
     @property
     def warning(self) -> str:
@@ -115,11 +115,11 @@ class AddressMonitor:
             for protocol in self._wanted:
                 nursery.start_soon(self._listen, protocol)
             while True:
-                self._taken = trio.Event()
+                self._reconfigured = trio.Event()
                 await self._look(is_serving=is_serving())
                 pause = LOOK_SECONDS if self._configs else math.inf
                 with self._clock.deadline_scope(self._clock.now() + pause):
-                    await self._taken.wait()
+                    await self._reconfigured.wait()
 
     async def _look(self, *, is_serving: bool) -> None:
         # In a thread: the kernel answers only when nobody else is changing an interface.
