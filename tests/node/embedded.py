@@ -11,7 +11,7 @@ import trio
 
 from nefia.services.embedded import EmbeddedService
 from nefia.services.interface import Tenure
-from nefia.services.tenure import Leadership
+from nefia.services.tenure import TenureManager
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import Life, Lives
 from tests.state.words import Words
@@ -79,7 +79,7 @@ class Programs:
         tasks: Any = _Tasks(self._nursery, process)
         node = process.node
         program = EmbeddedService("program", serve, tasks, end)
-        node.services = Leadership(node, process.clock, [program], guard=None)
+        node.services = TenureManager(node, process.clock, [program], guard=None)
 
     async def _serve(self, name: str, tenure: Tenure) -> None:
         life = Life(name, "program", tenure.term, trio.current_time())

@@ -19,9 +19,9 @@ from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.checks.links import Links
-from nefia.services.embedded import ProgramConfig
+from nefia.services.embedded import EmbeddedConfig
 from nefia.services.interface import Service, Tenure
-from nefia.services.tenure import Leadership
+from nefia.services.tenure import TenureManager
 from tests.node.cluster import Cluster, Process
 
 ACKNOWLEDGE_SECONDS = 0.001
@@ -101,7 +101,7 @@ class StubService:
         if self._guard.has_daemon():
             self.end()
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         self.config = config
 
     async def reload(self) -> None:
@@ -129,7 +129,7 @@ class InnerService:
         nursery: trio.Nursery,
         stops: Callable[[Process], None],
     ) -> None:
-        self.config = ProgramConfig(INNER)
+        self.config = EmbeddedConfig(INNER)
         self._process = process
         self._lives = lives
         self._nursery = nursery
@@ -182,7 +182,7 @@ class InnerService:
     def fence(self) -> None:
         self._scope.cancel()
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         pass
 
     async def reload(self) -> None:
@@ -248,6 +248,7 @@ class StubGuard:
         self.lease_end = -math.inf
         self.has_daemon: Callable[[], bool] = lambda: True
         """A daemon that was killed tells it nothing any more."""
+        self.why_unavailable = "the guard has ended"
         self.refuses_next = False
         self.is_deaf = False
         """Whether renewals do not reach it."""
@@ -303,7 +304,7 @@ class StubGuard:
 
     # What the daemon calls.
 
-    def take_recipients(self, addresses: Sequence[tuple[str, int]]) -> None:
+    def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
         pass
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
@@ -410,7 +411,7 @@ class ServiceCluster:
             services.append(inner)
         health = Health(process.name, process.clock)
         health.links = StubLinks(process.clock, self.links_down[process.name])
-        node.services = Leadership(node, process.clock, services, guard=guard, vitals=health)
+        node.services = TenureManager(node, process.clock, services, guard=guard, health=health)
         if node.may_lead:
             names = tuple(each.config.name for each in services)
             priority = self._priorities.get(process.name, DEFAULT_PRIORITY)

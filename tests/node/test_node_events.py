@@ -16,7 +16,7 @@ from nefia.node.leader_tasks import EventRecorder
 from nefia.node.monitors import health_events
 from nefia.services.reactor.cluster_events import MEMORY, OwnEvents
 from nefia.services.reactor.service import Reactor
-from nefia.services.tenure import Leadership
+from nefia.services.tenure import TenureManager
 from nefia.state.commands import Command, PushTasks, Remember
 from nefia.state.records import Outcome
 from nefia.storage.interface import Room
@@ -37,7 +37,7 @@ class Reacting(ServiceCluster):
         reactor = Reactor(
             CONFIG, node=node, clock=process.clock, network=network, nursery=self._nursery
         )
-        node.services = Leadership(node, process.clock, [reactor, *guard.services], guard=guard)
+        node.services = TenureManager(node, process.clock, [reactor, *guard.services], guard=guard)
 
     def told(self, name: str) -> list[dict[str, Any]]:
         machine = max((p.machine for p in self.cluster.up.values()), key=lambda m: m.applied_index)

@@ -122,10 +122,10 @@ async def test_without_the_wait_two_nodes_run_them_at_once(
 ) -> None:
     """The mechanism taken away: the crash fast path alone proves nothing (SPEC 5)."""
 
-    async def no_wait(self: leadership_module.Leadership) -> None:
+    async def no_wait(self: leadership_module.TenureManager) -> None:
         pass
 
-    monkeypatch.setattr(leadership_module.Leadership, "_predecessors_are_over", no_wait)
+    monkeypatch.setattr(leadership_module.TenureManager, "_predecessors_are_over", no_wait)
     services = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
     await nodes.until(lambda: len(services.lives.running()) == 2)
@@ -241,7 +241,7 @@ async def test_a_restored_state_stops_them_in_good_order(services: ServiceCluste
 
 async def test_changed_services_are_heeded_where_they_run(services: ServiceCluster) -> None:
     leadership = services.cluster.up["n1"].node.services
-    assert isinstance(leadership, leadership_module.Leadership)
+    assert isinstance(leadership, leadership_module.TenureManager)
     guard = services.guards["n1"]
     changed = [evolve(each.config, stop_timeout=7.0) for each in guard.services]
     await leadership.reconfigure(changed, guard.service)
@@ -260,7 +260,7 @@ async def test_other_services_begin_with_the_next_tenure(services: ServiceCluste
 
     for name in ("n1", "n2", "n3"):
         leadership, guard = cluster.up[name].node.services, services.guards[name]
-        assert isinstance(leadership, leadership_module.Leadership)
+        assert isinstance(leadership, leadership_module.TenureManager)
         await leadership.reconfigure([guard.services[1].config], partial(make, name))
     assert made == ["n2", "n3"], "the guard's client would take another for the one that runs"
     assert len(cluster.up["n1"].node.status()["services"]) == 2, "these go on"
@@ -280,7 +280,7 @@ async def test_the_first_services_of_a_leader_begin_at_once(
     services = ServiceCluster(nodes, nursery, names=())
     await nodes.form("n1", "n2", "n3")
     leadership, guard = nodes.up["n1"].node.services, services.guards["n1"]
-    assert isinstance(leadership, leadership_module.Leadership)
+    assert isinstance(leadership, leadership_module.TenureManager)
     config = CommandConfig(name="a", run=("true",))
     guard.services.append(StubService(config, guard))
     term = nodes.up["n1"].raft.term
@@ -294,7 +294,7 @@ async def test_the_first_services_of_a_leader_begin_at_once(
 async def test_a_change_that_is_taken_back_never_begins(services: ServiceCluster) -> None:
     cluster, guard = services.cluster, services.guards["n1"]
     leadership = cluster.up["n1"].node.services
-    assert isinstance(leadership, leadership_module.Leadership)
+    assert isinstance(leadership, leadership_module.TenureManager)
     both = [each.config for each in guard.services]
     await leadership.reconfigure(both[:1], guard.service)
     await leadership.reconfigure(both, guard.service)

@@ -286,7 +286,7 @@ class Inner:
     def fence(self) -> None:
         self.calls.append("fence")
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         self.config = config
 
     async def reload(self) -> None:
@@ -397,7 +397,7 @@ async def test_a_tunnel_that_is_started_anew_may_have_another_interface(inner: I
     wire = Wire()
     tunnel = await started(inner, wire)
     path = tunnel.config.config
-    tunnel.take(WireguardConfig(name="hub", config=path.rename(path.with_stem("wg1"))))
+    tunnel.set_config(WireguardConfig(name="hub", config=path.rename(path.with_stem("wg1"))))
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
     assert wire.told[-1].startswith("wg addconf wg1 ")
 

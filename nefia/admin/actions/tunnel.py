@@ -18,7 +18,7 @@ from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.schema.keys import listed
 from nefia.node.node import Node
 from nefia.node.replication.proposals import Promise
-from nefia.services.tenure import Leadership
+from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.directory import FilePeers, KnownPeer, PeerDirectory, networks_around
 from nefia.services.tunnel.hub import Tunnel
 from nefia.state.commands import (
@@ -243,7 +243,7 @@ class TunnelActions:
 
     async def _find(self, name: str) -> tuple[Tunnel, PeerDirectory]:
         services, node_id = self._node.services, self._node.replica.raft.node_id
-        supervised = services.supervisor.all if isinstance(services, Leadership) else []
+        supervised = services.supervisor.all if isinstance(services, TenureManager) else []
         tunnels = {s.name: s.service for s in supervised if isinstance(s.service, Tunnel)}
         if not tunnels:
             hint = "list a service of the kind wireguard in nefia.yaml, or run nefia tunnel init"

@@ -106,7 +106,7 @@ class Reactor:
             self._running.fence()
             self._running = None
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         assert isinstance(config, ReactorConfig)
         self.config = config
 

@@ -302,11 +302,11 @@ class Tunnel:
         self._term = 0
         self._inner.fence()
 
-    def take(self, config: ServiceConfig) -> None:
+    def set_config(self, config: ServiceConfig) -> None:
         assert isinstance(config, WireguardConfig)
         self.config = config
         # What clients are told needs no restart.
-        self._inner.take(evolve(config, endpoint=self._first_endpoint))
+        self._inner.set_config(evolve(config, endpoint=self._first_endpoint))
 
     async def reload(self) -> None:
         """Take up the file's peers and key. Where that fails, those of before count."""
