@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import selectors
-import shlex
 import signal
 import socket
 import subprocess
 import sys
+import termios
 import time
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -23,18 +25,22 @@ from nefia.config import load
 from tests.processes import lives
 from tests.waiting import LIMIT_SECONDS, until
 
+SCREEN = r"(?s).*Ctrl-C stops the cluster.*?\n"
+
 
 class Dev:
     """A running `nefia dev`, whose output is read as it comes."""
 
-    def __init__(self, *arguments: str, temporary: Path) -> None:
+    def __init__(self, *arguments: str, temporary: Path, terminal=None) -> None:
         self.seen = ""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "nefia", "dev", *arguments],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=os.environ | {"TMPDIR": str(temporary)},
-            process_group=0,
+            stdin=terminal or subprocess.DEVNULL,
+            start_new_session=True,
+            preexec_fn=terminal and (lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0)),
         )
         assert self.process.stdout is not None
         self._output = self.process.stdout.fileno()
@@ -54,7 +60,7 @@ class Dev:
 
     def ready(self) -> dict[str, int]:
         """Waits for the screen; the pids of the daemons by their ids."""
-        screen = self.until(r"(?s).*Ctrl-C ends it.*?\n")[0]
+        screen = self.until(SCREEN)[0]
         return {name: int(pid) for name, pid in re.findall(r"(node-\d)  \S+  pid (\d+)", screen)}
 
     def end(self, number: int) -> int:
@@ -74,8 +80,8 @@ def temporary(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def start(temporary: Path) -> Iterator[Start]:
     running: list[Dev] = []
 
-    def begin(*arguments: str) -> Dev:
-        running.append(Dev(*arguments, temporary=temporary))
+    def begin(*arguments: str, **options) -> Dev:
+        running.append(Dev(*arguments, temporary=temporary, **options))
         return running[-1]
 
     yield begin
@@ -86,34 +92,58 @@ def start(temporary: Path) -> Iterator[Start]:
         dev.process.stdout.close()
 
 
+def get(url):
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
+        return response.read().decode()
+
+
 @pytest.mark.end_to_end
-def test_a_killed_leader_is_replaced_and_started_again(start: Start, temporary: Path) -> None:
+def test_the_web_service_follows_the_leader(start: Start, temporary: Path) -> None:
     dev = start()
-    screen = dev.until(r"(?s).*Ctrl-C ends it.*?\n")[0]
-    commands = [line.strip() for line in screen.splitlines() if " --state-dir " in line]
-    leader_pid = int(re.search(r"kill -9 (\d+)", screen)[1])  # type: ignore[index]
-    assert len(commands) == 5
-    for command in commands[:4]:
-        # Just as it would be pasted.
-        done = subprocess.run(["sh", "-c", command], capture_output=True, text=True)
+    screen = dev.until(SCREEN)[0]
+    web, page = re.findall(r"http://\S+", screen)
+    kill, *commands, switchover = re.findall(r"(?m)^  (kill .*|.* --state-dir .*)", screen)
+    leader = re.search(r"(node-\d) .* leader\n", screen)[1]
+    assert get(web) == f"Hello from {leader}\n"
+
+    subprocess.run(kill, shell=True, check=True)
+    dev.until(rf"{leader} \(leader\) died \(SIGKILL\); restarting it in 1 s\n")
+    elected = r"(node-\d) is the leader after \d+\.\d{3} s \(term \d+, pid \d+\)\n"
+    moved = rf"moved from {leader} to (node-\d); it was down for \d+\.\d{{3}} s\n"
+    rejoined = rf"{leader} has rejoined as Follower \(pid \d+\)\n"
+    new, serving = dev.until(rf"(?s)(?=.*{elected})(?=.*{moved}).*{rejoined}").groups()
+    assert serving == new != leader
+    assert get(web) == f"Hello from {new}\n"
+    assert "<html" in get(page)
+
+    # The commands run as they would be pasted, in the order of the screen.
+    assert len(commands) == 4
+    for command in commands:
+        done = subprocess.run(command, shell=True, capture_output=True, text=True)
         assert done.returncode == 0, (command, done.stderr)
         if command.endswith("cluster members"):
             assert done.stdout.count("Follower") == 2
-
-    os.kill(leader_pid, signal.SIGKILL)
-    dead = dev.until(r"(node-\d) \(leader\) died \(SIGKILL\); it is started again in 1 s\n")[1]
-    new = dev.until(r"(node-\d) leads after \d+\.\d{3} s \(term \d+\)\n")[1]
-    assert new != dead
-    dev.until(rf"{dead} has rejoined as Follower \(pid \d+\)\n")
-
-    follower = dev_state(temporary) / dead
-    with AdminClient(follower / "admin.sock") as client:
+    with AdminClient(dev_state(temporary) / leader / "admin.sock") as client:
         assert client.call("status")["leader_id"] == new
-    subprocess.run(shlex.split(commands[4].replace("node-1", new)), check=True)
-    dev.until(r"node-\d leads now \(term \d+\)\n")
+    subprocess.run(switchover, shell=True, check=True)
+    dev.until(rf"(?s)(?=.*is the leader \(term).*the web service moved from {new} to")
 
     assert dev.end(signal.SIGINT) == 0
     assert list(temporary.iterdir()) == []
+    with pytest.raises(OSError, match="refused"):
+        get(web)
+
+
+@pytest.mark.end_to_end
+def test_enter_kills_the_leader(start: Start) -> None:
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
+        dev = start("--nodes", "1", terminal=stdin)
+        assert "press Enter" in dev.until(SCREEN)[0]
+        keys.write(b"\n")
+        dev.until(r"node-1 \(leader\) died \(SIGKILL\)")
+        dev.until(r"the web service restarted on node-1; it was down for")
+        assert dev.end(signal.SIGINT) == 0
 
 
 def dev_state(temporary: Path) -> Path:
@@ -178,7 +208,7 @@ def test_a_daemon_that_cannot_start_is_shown_with_its_log(start: Start, tmp_path
     _, second = nodes.lay_out(tmp_path, 2)
     (second.directory / "admin.sock").mkdir()
     dev = start("--nodes", "2", "--directory", str(tmp_path))
-    dev.until(r"(?s)no_daemon: the daemon of node-2 ended at its start \(exit code .*admin.sock")
+    dev.until(r"(?s)no_daemon: the daemon of node-2 failed to start \(exit code .*admin.sock")
     assert dev.process.wait(LIMIT_SECONDS) == 8
 
 
@@ -190,6 +220,7 @@ def test_written_configurations_are_right_and_read_again(tmp_path: Path) -> None
     for daemon in first:
         path = daemon.directory / "nefia.yaml"
         config = load(path, state_dir=None, environ={}, is_root=False)
+        assert config.state_dir == daemon.directory
         assert config.cluster.node_id == daemon.id
         assert config.cluster.advertise_addr == config.cluster.bind_addr == daemon.address
         assert {peer.address for peer in config.cluster.peers} == {d.address for d in first}
@@ -198,10 +229,28 @@ def test_written_configurations_are_right_and_read_again(tmp_path: Path) -> None
     assert [daemon.address for daemon in again] == [daemon.address for daemon in first]
 
 
+def test_new_nodes_have_the_services_of_the_existing_ones(tmp_path: Path) -> None:
+    [first] = nodes.lay_out(tmp_path, 1)
+    assert first.web_port
+    assert nodes.lay_out(tmp_path, 2)[1].web_port == first.web_port
+    for path in tmp_path.glob("*/nefia.yaml"):  # Version 0.1.0 wrote neither http nor services.
+        path.write_text(path.read_text().partition("http:")[0])
+    assert [node.web_port for node in nodes.lay_out(tmp_path, 3)] == [None] * 3
+    assert "services" not in (tmp_path / "node-3" / "nefia.yaml").read_text()
+
+
+def test_root_runs_no_python_that_others_can_change(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(nodes, "why_others_decide", lambda path: "it belongs to another user")
+    [node] = nodes.lay_out(tmp_path, 1)
+    assert node.web_port is None
+    assert "The web service is left out" in capsys.readouterr().err
+
+
 def test_a_directory_of_something_else_is_refused(tmp_path: Path) -> None:
     (tmp_path / "node-1").mkdir()
     (tmp_path / "node-1" / "nefia.yaml").write_text("")
-    with pytest.raises(InvalidConfiguration, match="not one that nefia dev wrote"):
+    with pytest.raises(InvalidConfiguration, match="was not written by nefia dev"):
         nodes.lay_out(tmp_path, 1)
 
 

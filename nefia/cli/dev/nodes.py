@@ -1,60 +1,39 @@
-"""The nodes of a development cluster: where each lives, and its daemon as a child process.
-
-A node has a directory with its configuration, and ports of its own.
-"""
+"""The files and ports of a development cluster: a directory with a nefia.yaml for each node."""
 
 from __future__ import annotations
 
-import ctypes
+import json
 import os
-import signal
+import shutil
 import socket
-import subprocess
+import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
-from typing import Any
 
-from attrs import define, field
-
-from nefia.admin import SOCKET_NAME
-from nefia.base.errors import (
-    AddressUnavailable,
-    InvalidConfiguration,
-    NefiaError,
-    NoDaemon,
-    OutcomeUnknown,
-    Permission,
-)
-from nefia.base.linux import pidfd_open
-from nefia.base.system import own_program
-from nefia.cli.processes import NodeClient
+from nefia.base.errors import InvalidConfiguration, NoDaemon, Permission
+from nefia.cli.dev.process import DevNode
+from nefia.cli.output import note
 from nefia.config import load
+from nefia.config.validation.ownership import why_others_decide
+from nefia.config.schema.services import CommandConfig
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
 
 FIRST_PORT = 20_000
 EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
 PORT_TRIES = 200
-LIFETIME = timedelta(days=365)
+CERTIFICATE_LIFETIME = timedelta(days=365)
 TLS_FILES = {"cert": CERT, "key": KEY, "ca": CA}
-
-LOOK_SECONDS = 0.25
-SILENCE_SECONDS = 1.0
-"""A daemon that did not answer in LOOK_SECONDS is not asked again for so long."""
-LOG_TAIL_LINES = 10
-
-PR_SET_PDEATHSIG = 1  # linux/prctl.h
-
-_libc = ctypes.CDLL(None)
+WEB_SCRIPT = "web_service.py"
 
 
 @contextmanager
-def workplace(directory: str | None) -> Iterator[Path]:
+def cluster_directory(directory: str | None) -> Iterator[Path]:
+    """Create and lock `directory`, or a temporary directory if it is None."""
     with ExitStack() as stack:
         try:
             if directory is None:
@@ -70,182 +49,136 @@ def workplace(directory: str | None) -> Iterator[Path]:
 
 
 def lay_out(root: Path, nodes: int, *, tls: bool = False) -> list[DevNode]:
-    """The nodes whose configurations are there, and new ones up to `nodes`. Raises NefiaError.
+    """Return the nodes in `root`, after writing new ones until there are `nodes`.
 
-    `tls` is for a cluster that is new; one that is there goes on as it is.
+    Existing files stay as they are. A new node of an existing cluster uses TLS and has the web
+    service only if the others do. Raises NefiaError.
     """
-    known: dict[int, str] = {}
-    while (path := _config_path(root, number := len(known) + 1)).exists():
-        config = load(path, state_dir=str(path.parent), environ={}, is_root=False)
-        if not config.cluster.enabled or config.cluster.node_id != f"node-{number}":
-            raise InvalidConfiguration(f"{path} is not one that nefia dev wrote")
-        known[number] = config.cluster.advertise_addr
-        tls = config.cluster.tls_enabled
-    new = range(len(known) + 1, nodes + 1)
-    addresses = known | dict(zip(new, _free_addresses(len(new)), strict=True))
-    for number in new:
-        path = _config_path(root, number)
-        path.parent.mkdir(mode=0o700, exist_ok=True)
-        path.write_text(_config_text(number, addresses, tls))
-        if tls:
-            _certify(root, path.parent)
-    return [
-        DevNode(f"node-{number}", _config_path(root, number).parent, address)
-        for number, address in addresses.items()
+    existing: list[DevNode] = []
+    web: list[str] = []
+    while (path := root / f"node-{len(existing) + 1}" / "nefia.yaml").exists():
+        node, tls, web = _read_node(path)
+        existing.append(node)
+    count = max(nodes - len(existing), 0)
+    ports = _free_ports(2 * count + 1)
+    if not existing:
+        web = _install_web_service(root, ports.pop())
+    new = [
+        DevNode(
+            f"node-{number}",
+            root / f"node-{number}",
+            address=f"127.0.0.1:{ports.pop()}",
+            page_address=f"127.0.0.1:{ports.pop()}",
+            web_port=_port_of(web),
+        )
+        for number in range(len(existing) + 1, nodes + 1)
     ]
+    for node in new:
+        node.directory.mkdir(mode=0o700, exist_ok=True)
+        if tls:
+            _issue_certificate(root, node)
+        _write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, web))
+    return existing + new
 
 
-def _config_path(root: Path, number: int) -> Path:
-    return root / f"node-{number}" / "nefia.yaml"
+def _read_node(path: Path) -> tuple[DevNode, bool, list[str]]:
+    """Return the node, whether it uses TLS, and the command line of its web service, if any."""
+    directory = path.parent
+    config = load(path, state_dir=str(directory), environ={}, is_root=False)
+    if not config.cluster.enabled or config.cluster.node_id != directory.name:
+        raise InvalidConfiguration(
+            f"{path} was not written by nefia dev", hint="choose another --directory"
+        )
+    commands = (list(each.run) for each in config.services if isinstance(each, CommandConfig))
+    web = next((command for command in commands if _port_of(command)), [])
+    address = config.cluster.advertise_addr
+    node = DevNode(directory.name, directory, address, config.http.listen, _port_of(web))
+    return node, config.cluster.tls_enabled, web
 
 
-def _certify(root: Path, place: Path) -> None:
-    """The files of a node, signed by an authority of this cluster's own."""
+def _port_of(command: list[str]) -> int | None:
+    """Return the port in a command line that runs the web service."""
+    match command:
+        case [*_, script, port] if Path(script).name == WEB_SCRIPT and port.isdecimal():
+            return int(port)
+    return None
+
+
+def _install_web_service(root: Path, port: int) -> list[str]:
+    """Copy the web service into `root`, and return its command line.
+
+    Root's daemon refuses programs that another user can change, as they can in that user's
+    checkout. That is why the script is copied, and why the system's Python is the fallback.
+    """
+    pythons = [os.path.realpath(sys.executable), shutil.which("python3", path=os.defpath)]
+    for python in filter(None, pythons):
+        if os.geteuid() != 0 or not why_others_decide(Path(python)):
+            _write_private(root / WEB_SCRIPT, Path(__file__).with_name(WEB_SCRIPT).read_text())
+            return [python, "-I", "-S", str(root / WEB_SCRIPT), str(port)]
+    note(
+        f"The web service is left out, because root does not run {pythons[0]}, which another user "
+        "can change. Run nefia dev as that user to see it."
+    )
+    return []
+
+
+def _write_private(path: Path, text: str) -> None:
+    path.touch(mode=0o600)
+    path.write_text(text, encoding="utf-8")
+
+
+def _issue_certificate(root: Path, node: DevNode) -> None:
+    """Write the node's mTLS files. The first call creates the cluster's CA."""
     from nefia.tls.certificates import KeyPair, make_authority, make_node
 
     now = datetime.now(UTC)
     if not (root / CA_KEY).exists():
-        made = make_authority("nefia dev", LIFETIME, now)
+        made = make_authority("nefia dev", CERTIFICATE_LIFETIME, now)
         write_files(root, {CA_KEY: made.key, CA: made.certificate}, replace=True)
-    authority = KeyPair(read_file(root / CA), read_file(root / CA_KEY))
-    pair = make_node(authority, place.name, LIFETIME, now)
-    files = {KEY: pair.key, CERT: pair.certificate, CA: authority.certificate}
-    write_files(place, files, replace=True)
+    ca = KeyPair(read_file(root / CA), read_file(root / CA_KEY))
+    pair = make_node(ca, node.id, CERTIFICATE_LIFETIME, now)
+    files = {KEY: pair.key, CERT: pair.certificate, CA: ca.certificate}
+    write_files(node.directory, files, replace=True)
 
 
-def _config_text(number: int, addresses: dict[int, str], tls: bool) -> str:
+def _config_text(node: DevNode, peers: list[DevNode], tls: bool, web: list[str]) -> str:
     lines = [
-        "# Written by nefia dev.",
+        "# Written by nefia dev, which keeps your changes.",
+        'state_dir: "."  # A path is relative to this file.',
         "cluster:",
         "  enabled: true",
-        f'  node_id: "node-{number}"',
-        f'  bind_addr: "{addresses[number]}"',
-        f'  advertise_addr: "{addresses[number]}"',
+        f'  node_id: "{node.id}"',
+        f'  bind_addr: "{node.address}"',
+        f'  advertise_addr: "{node.address}"',
         f"  tls_enabled: {'true' if tls else 'false'}",
         *(f'  tls_{name}_file: "{file}"' for name, file in TLS_FILES.items() if tls),
         "  peers:",
     ]
-    for peer, address in addresses.items():
-        lines += [f'    - id: "node-{peer}"', f'      address: "{address}"']
+    for peer in peers:
+        lines += [f'    - id: "{peer.id}"', f'      address: "{peer.address}"']
+    lines += ["http:", f'  listen: "{node.page_address}"']
+    if web:
+        run = json.dumps(web, ensure_ascii=False)
+        lines += ["services:", "  - name: web", "    kind: command", f"    run: {run}"]
     return "\n".join(lines) + "\n"
 
 
-def _free_addresses(count: int) -> list[str]:
-    """Loopback addresses whose ports nobody uses, below those that the kernel gives out itself:
-    a port from among those could be taken while a daemon is being restarted."""
+def _free_ports(count: int) -> list[int]:
+    """Return unused loopback ports below the kernel's ephemeral range.
+
+    An outgoing connection could take an ephemeral port while its daemon restarts.
+    """
     end = int(EPHEMERAL_PORTS.read_text().split()[0])
     first = FIRST_PORT if end > FIRST_PORT + PORT_TRIES else 1024
     random = Random()
     with ExitStack() as held:
-        addresses: list[str] = []
+        ports: list[int] = []
         for _ in range(PORT_TRIES):
-            if len(addresses) == count:
-                return addresses
+            if len(ports) == count:
+                return ports
             port = random.randrange(first, max(end, first + PORT_TRIES))
             listener = held.enter_context(socket.socket())
             with suppress(OSError):
                 listener.bind(("127.0.0.1", port))
-                addresses.append(f"127.0.0.1:{port}")
+                ports.append(port)
     raise NoDaemon(f"no free ports were found on 127.0.0.1 in {PORT_TRIES} tries")
-
-
-@define(eq=False)
-class DevNode:
-    """`pidfd` is readable once the process has ended; -1 without a process, `pid` then 0."""
-
-    id: str
-    directory: Path
-    address: str
-    pidfd: int = -1
-    awaited: AddressUnavailable | None = None
-    """What it has said of a port that it waits for."""
-    _process: subprocess.Popen[bytes] | None = None
-    _silent_until: float = 0.0
-    _way: NodeClient = field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self._way = NodeClient(self.id, str(self.directory / SOCKET_NAME), None)
-
-    @property
-    def pid(self) -> int:
-        return self._process.pid if self._process else 0
-
-    @property
-    def log(self) -> Path:
-        return self.directory / "daemon.log"
-
-    @property
-    def command(self) -> list[str]:
-        config = self.directory / "nefia.yaml"
-        options = ["--config", str(config), "--state-dir", str(self.directory)]
-        return [*own_program("nefia"), *options]
-
-    def start(self) -> None:
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self.command, "daemon"],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                process_group=0,
-                preexec_fn=_dying_with(os.getpid()),
-            )
-        self.pidfd = pidfd_open(self.pid)
-        self._silent_until = 0.0
-
-    def ended(self) -> int | None:
-        """The exit code of a process that has ended, as `Popen.returncode`, once; else None."""
-        code = self._process.poll() if self._process else None
-        if code is not None:
-            self._process = None
-            os.close(self.pidfd)
-            self.pidfd = -1
-            self._way.close()
-        return code
-
-    def signal(self, *numbers: signal.Signals) -> None:
-        """To the process and its children. It is there, since only `ended` reaps it."""
-        for number in numbers:
-            if self._process:
-                os.killpg(self.pid, number)
-
-    def ask(self, action: str, timeout: float, **params: Any) -> dict[str, Any]:
-        """The result of an admin action. Raises NefiaError."""
-        return self._way.ask(action, timeout, **params)
-
-    def status(self) -> dict[str, Any] | None:
-        """None if it does not answer. One that is frozen is asked only now and then."""
-        now = time.monotonic()
-        if self._process is None or now < self._silent_until:
-            return None
-        try:
-            return self.ask("status", LOOK_SECONDS)
-        except OutcomeUnknown:
-            self._silent_until = now + SILENCE_SECONDS
-        except AddressUnavailable as error:
-            self.awaited = error
-        except NefiaError:
-            pass  # it is starting, or ending
-        return None
-
-    def serves(self) -> bool:
-        """Whether it leads in truth: only a leader that has committed an entry of its own term,
-        and that a majority has confirmed since, answers a linearizable read."""
-        try:
-            self.ask("queue_stats", LOOK_SECONDS, limit=1)
-        except NefiaError:
-            return False
-        return True
-
-    def log_tail(self) -> str:
-        lines = self.log.read_text(errors="replace").splitlines()
-        return "\n".join(lines[-LOG_TAIL_LINES:])
-
-
-def _dying_with(parent: int) -> Callable[[], None]:
-    def prepare() -> None:
-        _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != parent:
-            os._exit(1)  # the parent died before the kernel knew
-
-    return prepare
