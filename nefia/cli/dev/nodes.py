@@ -18,8 +18,8 @@ from nefia.base.errors import InvalidConfiguration, NoDaemon, Permission
 from nefia.cli.dev.process import DevNode
 from nefia.cli.output import note
 from nefia.config import load
-from nefia.config.validation.ownership import why_others_decide
 from nefia.config.schema.services import CommandConfig
+from nefia.config.validation.ownership import why_others_decide
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
 
