@@ -12,7 +12,8 @@ import click
 
 from nefia.base.errors import InvalidArgument, NotFound, TLSFailed
 from nefia.base.text import format_second, parse_node_id
-from nefia.cli.framework import Group, output_option
+from nefia.cli.framework import Group
+from nefia.cli.options import output_option
 from nefia.cli.output import STRUCTURED, line, note, show_fields
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
 

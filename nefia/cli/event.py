@@ -19,7 +19,8 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.text import format_address, parse_address
-from nefia.cli.framework import Group, Json, Setup, json_value, pass_setup, timeout_option
+from nefia.cli.framework import Group, Json, Setup, pass_setup
+from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import line, note
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
 

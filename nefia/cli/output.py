@@ -6,21 +6,16 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import Any, TextIO
 
 from nefia.base.errors import Changed, NefiaError
-
-if TYPE_CHECKING:
-    from nefia.cli.framework import Setup
 
 FORMATS = ("table", "wide", "json", "yaml")
 LEGIBLE_WIDTH = 60
 """Where a table cuts long values; `-o json` has them whole."""
-PAGE_RECORDS = 500
-"""How many records are asked for at once, when all are wanted."""
 FRAMES = "|/-\\"
 FRAME_SECONDS = 0.2
 FRAMES_PER_LOOK = 5
@@ -115,7 +110,7 @@ def line(text: str) -> None:
 
 
 def show_json(value: object) -> None:
-    line(_encoded(value, indent=2))
+    line(to_json(value, indent=2))
 
 
 def show_yaml(value: object) -> None:
@@ -162,63 +157,7 @@ def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> N
     show_table(headers, ([shortened(row.get(key)) for key in keys] for row in rows))
 
 
-def show_list(
-    setup: Setup,
-    action: str,
-    name: str,
-    form: str,
-    columns: tuple[Sequence[str], Sequence[str]],
-    *,
-    limit: int | None,
-    cursor: str | None,
-    **params: Any,
-) -> None:
-    """`columns` are those of a table, narrow and wide.
-
-    As JSON it is one object with all records from the cursor on, or as many as `limit` says, one a
-    line and written as they come: a long list takes no memory, and a pipe can read along.
-    """
-    if form != "json":
-        result = setup.read(action, limit=limit, cursor=cursor, **params)
-        if form in STRUCTURED:
-            STRUCTURED[form](result)
-            return
-        narrow, wide = columns
-        show_objects(result[name], wide if form == "wide" else narrow)
-        if result["cursor"]:
-            note(f"There are more: add --cursor {result['cursor']}")
-        return
-    line(f'{{"{name}": [')
-    separator = ""
-    for page in _pages(setup, action, name, limit, cursor, params):
-        for record in page[name]:
-            sys.stdout.write(separator + _encoded(record))
-            separator = ",\n"
-        sys.stdout.flush()
-        cursor = page["cursor"]
-    line(f'\n], "cursor": {json.dumps(cursor)}}}')
-
-
-def _pages(
-    setup: Setup,
-    action: str,
-    name: str,
-    limit: int | None,
-    cursor: str | None,
-    params: dict[str, Any],
-) -> Iterator[dict[str, Any]]:
-    left = limit
-    while left is None or left > 0:
-        count = PAGE_RECORDS if left is None else min(PAGE_RECORDS, left)
-        page = setup.read(action, limit=count, cursor=cursor, **params)
-        yield page
-        cursor = page["cursor"]
-        if cursor is None:
-            return
-        left = None if left is None else left - len(page[name])
-
-
-def _encoded(value: object, indent: int | None = None) -> str:
+def to_json(value: object, indent: int | None = None) -> str:
     """JSON, escaped only where stdout could not take it as it is."""
     text = json.dumps(value, indent=indent, ensure_ascii=False)
     try:
@@ -248,6 +187,11 @@ def cell(value: object) -> str:
         case dict() | list():
             return json.dumps(value, ensure_ascii=False)
     return str(value)
+
+
+def joined(value: object) -> object:
+    """Return a list as comma-separated text, and any other value unchanged."""
+    return ", ".join(map(str, value)) or "-" if isinstance(value, list) else value
 
 
 def shortened(value: object) -> str:

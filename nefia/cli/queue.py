@@ -16,17 +16,13 @@ from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import parse_duration
 from nefia.cli.completion import queue_names, task_ids
-from nefia.cli.framework import (
+from nefia.cli.framework import Group, Json, Setup, new_request_id, pass_setup
+from nefia.cli.options import (
     F,
-    Group,
-    Json,
-    Setup,
     argument_or_option,
     changing_state,
     json_value,
-    new_request_id,
     parse_json,
-    pass_setup,
     reading_state,
 )
 from nefia.cli.output import (
@@ -36,9 +32,9 @@ from nefia.cli.output import (
     note,
     show_changed,
     show_fields,
-    show_list,
     show_objects,
 )
+from nefia.cli.paging import show_list
 
 MAX_QUOTED_CHARACTERS = 40_000
 """Of an output that becomes a string: it fits into a result though each takes six bytes in JSON."""

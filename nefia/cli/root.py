@@ -6,7 +6,7 @@ import click
 
 from nefia import __version__
 from nefia.cli.framework import Root, Setup, pass_setup
-from nefia.cli.output import line, note
+from nefia.cli.output import line
 
 MAX_DEV_NODES = 9
 
@@ -15,6 +15,7 @@ MODULES = frozenset(
         "bench",
         "cert",
         "cluster",
+        "config",
         "drill",
         "event",
         "mcp",
@@ -92,25 +93,3 @@ def completion(context: click.Context, shell: str) -> None:
     source = source.replace('string split ","', 'string split --max 1 ","')
     # For zsh, it would know only at the first Tab that it is autoloaded, and lose the second.
     line(source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia"))
-
-
-@root.group()
-def config() -> None:
-    """The configuration file."""
-
-
-@config.command()
-@click.argument("file", required=False, type=click.Path())
-@pass_setup
-def check(setup: Setup, file: str | None) -> None:
-    """Check nefia.yaml, or FILE, as the daemon does at its start."""
-    from nefia.cli.invite import note_lacking
-    from nefia.config.validation.checks import advice
-
-    if file is not None:
-        setup.config = file
-    config = setup.load()
-    line(f"{config.path} is correct.")
-    note_lacking(config)
-    for sentence in advice(config):
-        note(sentence)

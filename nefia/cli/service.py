@@ -8,14 +8,8 @@ import click
 
 from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
-from nefia.cli.framework import (
-    Group,
-    Setup,
-    argument_or_option,
-    changing,
-    pass_setup,
-    reading_state,
-)
+from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import STRUCTURED, line, show_table
 
 _NAME = argument_or_option("name", "The service.", complete=service_names)

@@ -6,14 +6,10 @@ from typing import Any
 
 import click
 
-from nefia.cli.framework import (
-    Group,
-    Setup,
-    changing_state,
-    pass_setup,
-    reading_state,
-)
-from nefia.cli.output import STRUCTURED, label_of, show_changed, show_fields, show_list
+from nefia.cli.framework import Group, Setup, pass_setup
+from nefia.cli.options import changing_state, reading_state
+from nefia.cli.output import STRUCTURED, label_of, show_changed, show_fields
+from nefia.cli.paging import show_list
 
 LIST_COLUMNS = ("id", "host", "user", "cwd", "last_used_at", "expires_at")
 WIDE_COLUMNS = (*LIST_COLUMNS, "root", "shell", "created_at", "labels")

@@ -17,15 +17,8 @@ from nefia.base.errors import (
     OtherMachine,
     OutcomeUnknown,
 )
-from nefia.cli.framework import (
-    Group,
-    NefiaCommand,
-    Setup,
-    forward_option,
-    output_option,
-    pass_setup,
-    timeout_option,
-)
+from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
+from nefia.cli.options import forward_option, output_option, timeout_option
 from nefia.cli.output import STRUCTURED, label_of, line, note, show_fields, show_table
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 
 from nefia.base.errors import NefiaError
+from nefia.cli.node_client import NodeClient, poll_until
 from nefia.cli.output import note
-from nefia.cli.processes import NodeClient, poll_until
 
 DELAY = "8760h"
 """The longest that a task may be delayed."""

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import TypeAlias, TypeVar
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config.parsing.reader import Report, Values, read_file
+from nefia.config.parsing.reader import Values, read_file
+from nefia.config.report import Report
 from nefia.config.schema.keys import Items, Section, Variants, settings_of
 from nefia.config.schema.services import ServiceBase
 from nefia.config.schema.top_level import (

@@ -19,7 +19,6 @@ from attrs import field, frozen
 
 from nefia.base.errors import TLSFailed
 from nefia.base.system import why_not_secret
-from nefia.config.schema.top_level import ClusterConfig
 from nefia.tls.certificates import (
     CLOCKS_DIFFER,
     Description,
@@ -28,7 +27,7 @@ from nefia.tls.certificates import (
     untrusted,
     why_no_node,
 )
-from nefia.tls.keystore import MAX_FILE_BYTES
+from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles
 from nefia.tls.openssl import crypto, ec, ed25519, rsa, serialization, x509
 
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey
@@ -42,23 +41,6 @@ NO_CHECK_TIME = 0x200000
 PARTIAL_CHAIN = crypto.X509StoreFlags.PARTIAL_CHAIN
 """X509_V_FLAG_NO_CHECK_TIME and _PARTIAL_CHAIN of OpenSSL, X509_VERIFY_PARAM_set_flags(3). The
 second makes an intermediate authority in `tls_ca_file` as good as a root."""
-
-
-@frozen
-class TlsFiles:
-    """The paths in the configuration."""
-
-    cert: Path
-    key: Path
-    ca: Path
-
-
-def tls_files(cluster: ClusterConfig) -> TlsFiles:
-    """Of a configuration that was checked with `tls_enabled`."""
-    assert cluster.tls_cert_file is not None, "the configuration was checked"
-    assert cluster.tls_key_file is not None
-    assert cluster.tls_ca_file is not None
-    return TlsFiles(cluster.tls_cert_file, cluster.tls_key_file, cluster.tls_ca_file)
 
 
 @frozen(kw_only=True)

@@ -6,6 +6,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from attrs import frozen
+
 from nefia.base.errors import Conflict, Permission, TLSFailed
 from nefia.base.system import why_not_secret
 
@@ -17,6 +19,15 @@ CA_KEY = "cluster-ca-key.pem"
 
 MODES = {CERT: 0o644, KEY: 0o600, CA: 0o644, CA_KEY: 0o600}
 MAX_FILE_BYTES = 1024 * 1024
+
+
+@frozen
+class TlsFiles:
+    """The paths of a node's certificate, its private key and the CA certificate."""
+
+    cert: Path
+    key: Path
+    ca: Path
 
 
 def tls_paths(directory: Path) -> dict[str, str]:

@@ -18,8 +18,9 @@ import trio
 from nefia.base.errors import TLSFailed
 from nefia.base.streams import Network
 from nefia.base.text import format_second
-from nefia.tls.credentials import TlsFiles, load_credentials
+from nefia.tls.credentials import load_credentials
 from nefia.tls.invitation import is_vouched
+from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, TlsSetup, prepare
 
 POLL_SECONDS = 2.0

@@ -11,8 +11,8 @@ import pytest
 from click.testing import Result
 
 from nefia.base.errors import EXIT_FAILED, EXIT_PERMISSION, EXIT_USAGE
-from nefia.tls.credentials import TlsFiles, load_credentials
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, TlsFiles
 from tests.cli.fake_daemon import run
 from tests.tls.certificates import bake
 

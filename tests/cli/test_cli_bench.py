@@ -25,7 +25,8 @@ from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import NotLeader, Overloaded
 from nefia.base.text import parse_duration
 from nefia.cli import bench, trial_tasks
-from nefia.cli.bench import Calls, Load, LoadPlan, percentile
+from nefia.cli.bench import Calls
+from nefia.cli.bench.load import Load, LoadPlan, percentile
 from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.net import acceptor
 from nefia.state import limits

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import AlreadyInitialized, InvalidConfiguration, Permission
-from nefia.cli.bootstrap import certify, initialize_with_tls
+from nefia.cli.cluster.bootstrap import certify, initialize_with_tls
 from nefia.cli.framework import Setup
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES
 from tests.processes import free_ports

@@ -16,7 +16,8 @@ from nefia import config
 from nefia.base.errors import EXIT_USAGE, InvalidConfiguration, Permission
 from nefia.base.text import parse_address
 from nefia.config import ClusterConfig, Config, PeerConfig, RaftConfig
-from nefia.config.parsing.reader import MAX_CONFIG_BYTES, MAX_DEPTH, MAX_MISTAKES_SHOWN
+from nefia.config.parsing.reader import MAX_CONFIG_BYTES, MAX_DEPTH
+from nefia.config.report import MAX_MISTAKES_SHOWN
 from nefia.config.schema.reactor import (
     AlertConfig,
     Condition,

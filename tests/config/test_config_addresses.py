@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nefia.config.schema.keys import differing
+from nefia.config.diff import differing
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.config.validation.programs import lacking
 from nefia.guard.kinds.factory import from_section, to_section

@@ -22,7 +22,7 @@ from nefia.config.tunnel.wg_quick import (
     parse_hub,
     read_hub,
 )
-from nefia.config.validation import checks
+from nefia.config.validation import wireguard
 from nefia.config.validation.programs import lacking
 
 SECRET = "k" * 43 + "="
@@ -84,7 +84,7 @@ class Place:
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Place:
     made = Place(tmp_path)
     monkeypatch.setenv("PATH", str(made.bin))
-    monkeypatch.setattr(checks, "UNIT_LINKS", f"{tmp_path}/*.wants/wg-quick@{{}}.service")
+    monkeypatch.setattr(wireguard, "UNIT_LINKS", f"{tmp_path}/*.wants/wg-quick@{{}}.service")
     return made
 
 

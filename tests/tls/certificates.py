@@ -12,7 +12,7 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.tls.certificates import ID_PREFIX, KeyPair
-from nefia.tls.credentials import TlsFiles
+from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import ec, hashes, serialization, x509
 from tests import ROOT
 

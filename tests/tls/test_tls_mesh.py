@@ -15,7 +15,8 @@ from nefia.net.acceptor import Acceptor
 from nefia.net.handshake import Hello, LockedOut, Welcome
 from nefia.net.trust import Trust
 from nefia.raft.configuration import KeyLock
-from nefia.tls.credentials import TlsFiles, load_credentials
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, prepare
 from tests.net.net_driver import LANES, Node, connect, small
 from tests.net.test_net_tcp import NET

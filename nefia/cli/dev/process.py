@@ -17,7 +17,7 @@ from nefia.admin import SOCKET_NAME
 from nefia.base.errors import AddressUnavailable, NefiaError, OutcomeUnknown
 from nefia.base.linux import pidfd_open
 from nefia.base.system import own_program
-from nefia.cli.processes import NodeClient
+from nefia.cli.node_client import NodeClient
 from nefia.config.validation.ownership import why_others_decide
 
 ANSWER_SECONDS = 0.25

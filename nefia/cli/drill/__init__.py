@@ -13,7 +13,8 @@ import click
 
 from nefia.admin.client import connect
 from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
-from nefia.cli.framework import NefiaCommand, Setup, duration, output_option, pass_setup
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import duration, output_option
 from nefia.cli.output import STRUCTURED, cell, line, note, show_fields
 from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers

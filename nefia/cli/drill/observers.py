@@ -10,7 +10,7 @@ from typing import Any
 
 from nefia.base.errors import NefiaError
 from nefia.cli.drill.verdict import Acknowledged, Holdings, TermLeader
-from nefia.cli.processes import NodeClient
+from nefia.cli.node_client import NodeClient
 from nefia.cli.trial_tasks import DELAY, patiently, remove
 
 PACE_SECONDS = 0.02

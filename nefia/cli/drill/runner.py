@@ -15,7 +15,7 @@ from attrs import frozen
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
 from nefia.cli.drill.observers import Pusher, Watch, leader_of, node_at
 from nefia.cli.drill.verdict import Acknowledged, Evidence, Holdings, TermLeader
-from nefia.cli.processes import LOOK_SECONDS, NodeClient, find_ways, poll_until
+from nefia.cli.node_client import LOOK_SECONDS, NodeClient, find_ways, poll_until
 
 QUEUE_PREFIX = "nefia-drill-"
 ID_BYTES = 4

@@ -10,13 +10,12 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, assert_never
-
-from attrs import define, field, frozen
+from typing import TYPE_CHECKING, Any, assert_never
 
 from nefia.base.encodings import NotText, decode_text
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.base.text import MAX_SHOWN_CHARACTERS, InvalidValue, format_size, printable
+from nefia.config.report import Report
 from nefia.config.schema.keys import (
     AnyKind,
     Items,
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
     from ruamel.yaml.nodes import Node
 
 MAX_CONFIG_BYTES = 64 * 1024
-MAX_MISTAKES_SHOWN = 100
 
 Values = dict[str, Any]
 """By key; a section's value is again such a dict. Keys that are absent or faulty are left out."""
@@ -50,53 +48,6 @@ _SPACE = "[ \t\u00a0\u2007\u202f]"
 _AROUND_KEY = re.compile(
     rf"^(?:(?!\t){_SPACE})*+(?:-{_SPACE}++)*+(?:[\w.<-]++:{_SPACE}++)?", re.MULTILINE
 )
-
-
-@frozen
-class Mistake:
-    line: int
-    key: str
-    sentence: str
-
-
-@define
-class Report:
-    """The mistakes found in one file so far, and the line of each key in it."""
-
-    path: Path
-    mistakes: list[Mistake] = field(factory=list)
-    lines: dict[str, int] = field(factory=dict)
-
-    def add(self, key: str, sentence: str, line: int | None = None) -> None:
-        """Note a mistake. Raises InvalidConfiguration when there are too many to go on."""
-        self.mistakes.append(Mistake(line or self.line_of(key), key, sentence))
-        if len(self.mistakes) >= MAX_MISTAKES_SHOWN:
-            raise self.error()
-
-    def fail(self, sentence: str, line: int = 1) -> NoReturn:
-        """Raises InvalidConfiguration for a file that cannot be read any further."""
-        self.add("", sentence, line)
-        raise self.error()
-
-    def is_faulty(self, key: str) -> bool:
-        """Whether `key`, or a section that it stands in, has a mistake already."""
-        return any(m.key in ("", key) or key.startswith(m.key + ".") for m in self.mistakes)
-
-    def line_of(self, key: str) -> int:
-        """The line of `key`, or of the innermost section around it that is in the file."""
-        while key and key not in self.lines:
-            key = key.rpartition(".")[0]
-        return self.lines.get(key, 1)
-
-    def error(self) -> InvalidConfiguration:
-        """All mistakes, in the order of their lines."""
-        messages = [
-            ": ".join(part for part in (f"{self.path}:{m.line}", m.key, m.sentence) if part)
-            for m in sorted(self.mistakes, key=lambda m: m.line)
-        ]
-        if len(messages) >= MAX_MISTAKES_SHOWN:
-            messages.append(f"{self.path}: only the first {MAX_MISTAKES_SHOWN} mistakes are shown")
-        return InvalidConfiguration("\n".join(messages), mistakes=messages)
 
 
 def read_file(path: Path, report: Report) -> Values:

@@ -7,7 +7,7 @@ and `yes` is not true. A section is a frozen class; metadata on its fields makes
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -27,7 +27,6 @@ from nefia.base.text import (
 if TYPE_CHECKING:
     from ipaddress import IPv4Address
 
-MAX_LISTED_KEYS = 5
 
 _CURLY_QUOTES = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
 _VARIABLE = re.compile(r"(?:^|/)\$[A-Z{]")
@@ -334,32 +333,3 @@ def values_of(section: object, prefix: str = "") -> Iterator[tuple[str, object]]
 
 def _is_section(value: object) -> bool:
     return has(type(value)) and bool(settings_of(type(value)))
-
-
-def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
-    """The keys whose values differ, of `values_of`.
-
-    Where only one of them has a key, it has to have the whole section alone: else it is one that
-    the other's version of nefia does not know.
-    """
-    sections = _sections(one) & _sections(other)
-    return [
-        key
-        for key in dict.fromkeys([*one, *other])
-        if one.get(key) != other.get(key)
-        and (key in one.keys() & other.keys() or _section(key) not in sections)
-    ]
-
-
-def _section(key: str) -> str:
-    return key.rpartition(".")[0]
-
-
-def _sections(values: Mapping[str, object]) -> set[str]:
-    return set(map(_section, values))
-
-
-def listed(keys: Sequence[str]) -> str:
-    """For people; of many, the first few."""
-    more = len(keys) - MAX_LISTED_KEYS
-    return ", ".join(keys[:MAX_LISTED_KEYS]) + (f" and {more} more" if more > 0 else "")

@@ -31,6 +31,7 @@ from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
+from nefia.tls.keystore import TlsFiles
 
 ServiceConfig: TypeAlias = (
     WireguardConfig | AddressConfig | CommandConfig | HookConfig | SystemdConfig | ReactorConfig
@@ -199,6 +200,14 @@ class ClusterConfig:
         factory=RaftConfig,
         metadata=described(Section(RaftConfig), "", "Timing and sizes; every key has a default."),
     )
+
+
+def tls_files(cluster: ClusterConfig) -> TlsFiles:
+    """Return the mTLS files of a validated configuration that has `tls_enabled`."""
+    assert cluster.tls_cert_file is not None, "the configuration was validated"
+    assert cluster.tls_key_file is not None
+    assert cluster.tls_ca_file is not None
+    return TlsFiles(cluster.tls_cert_file, cluster.tls_key_file, cluster.tls_ca_file)
 
 
 @frozen(kw_only=True)

@@ -9,8 +9,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import click
+
 from nefia.base.errors import AlreadyInitialized, Conflict, InvalidConfiguration, NoDaemon
-from nefia.cli.framework import Setup
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import timeout_option
 from nefia.cli.output import line, note
 from nefia.tls.keystore import (
     CA,
@@ -26,6 +29,36 @@ from nefia.tls.keystore import (
 
 if TYPE_CHECKING:
     from nefia.config import Config
+
+
+@click.command(cls=NefiaCommand)
+@click.option("--if-needed", is_flag=True, help="Succeed if this node has a cluster already.")
+@click.option(
+    "--force", is_flag=True, help="Even if a peer has a cluster already; this one is to stay."
+)
+@click.option(
+    "--tls",
+    is_flag=True,
+    help="Make an authority and this node's certificate too, and enter them in nefia.yaml.",
+)
+@timeout_option
+@pass_setup
+def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float | None) -> None:
+    """Create a cluster with this node as its only member.
+
+    Refused where one of the configured peers belongs to a cluster already.
+    """
+    try:
+        if tls:
+            cluster_id = initialize_with_tls(setup, force=force)
+        else:
+            cluster_id = setup.initialize(timeout, force=force)
+    except AlreadyInitialized as error:
+        if not if_needed:
+            raise
+        note(f"{error.message}; nothing was changed.")
+    else:
+        line(f"Cluster ID: {cluster_id}")
 
 
 def initialize_with_tls(setup: Setup, *, force: bool) -> str:

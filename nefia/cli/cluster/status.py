@@ -1,0 +1,151 @@
+"""`nefia cluster status`, `members` and `history`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import click
+
+from nefia.admin.why import degradations, services_failing
+from nefia.base.errors import (
+    EXIT_DEGRADED,
+    AddressUnavailable,
+    DataDamaged,
+    DataInUse,
+    DiskFailed,
+    NefiaError,
+)
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import reading, reading_state
+from nefia.cli.output import (
+    STRUCTURED,
+    header_of,
+    joined,
+    label_of,
+    note,
+    show_fields,
+    show_objects,
+    show_table,
+)
+
+CHECK_LEADER_SECONDS = 1.0
+"""How long a follower's `status --check` waits to hear of the leader's services."""
+
+STATUS_FIELDS = ("node_id", "state", "is_leader", "leader_id")
+STATUS_LABEL_WIDTH = 12
+MEMBER_COLUMNS = ("id", "address", "state", "local")
+MEMBER_WIDTHS = (8, 17, 10)
+EVENT_COLUMNS = ("at", "kind", "node_id", "term", "detail", "reason", "asked_by")
+REMARKS = ("note", "warning", "hint")
+"""What an answer says besides the object asked for: shown on stderr, in tables only."""
+FOR_PROGRAMS = ("evidence",)
+"""What `nefia cluster why` says in words: in JSON and YAML only."""
+
+
+@click.command(cls=NefiaCommand)
+@reading
+@click.option("--check", is_flag=True, help="Exit with 3, and say why, if anything is amiss.")
+@pass_setup
+def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
+    """How this node sees itself and its cluster."""
+    try:
+        result = setup.ask("status", timeout=timeout)
+    except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:  # no node runs yet
+        if not check:
+            raise
+        note(f"degraded: {error.message}")
+        return EXIT_DEGRADED
+    if form in STRUCTURED:
+        STRUCTURED[form](result)
+    else:
+        keys = STATUS_FIELDS if form == "table" else _with_others(STATUS_FIELDS, [result])
+        shown = result | {"services": _services(result)}
+        flat = _flattened({key: shown.get(key) for key in keys})
+        fields = {label_of(key): value for key, value in flat}
+        show_fields(fields, STATUS_LABEL_WIDTH)
+        _remark(result)
+    found = degradations(result) + _failing_on_leader(setup, result) if check else []
+    for each in found:
+        note(f"degraded: {each}")
+    return EXIT_DEGRADED if found else 0
+
+
+@click.command(cls=NefiaCommand)
+@reading
+@pass_setup
+def members(setup: Setup, form: str, timeout: float | None) -> None:
+    """All members, unreachable ones too."""
+    result = setup.ask("members", timeout=timeout)
+    if form in STRUCTURED:
+        STRUCTURED[form](result)
+        return
+    rows = result["members"]
+    keys = MEMBER_COLUMNS if form == "table" else _with_others(MEMBER_COLUMNS, rows)
+    headers = [header_of(key) for key in keys]
+    show_table(headers, ([_member_cell(row, key) for key in keys] for row in rows), MEMBER_WIDTHS)
+    _remark(result)
+
+
+def _failing_on_leader(setup: Setup, status: dict[str, Any]) -> list[str]:
+    """A clause for each service that fails there, if another node leads."""
+    if status["leader_id"] in (None, status["node_id"]):
+        return []
+    try:
+        listed = setup.read("service_list", consistency=None, timeout=CHECK_LEADER_SECONDS)
+    except NefiaError:
+        return []  # it may be handing over; if it is gone, the status says so within moments
+    return services_failing(listed)
+
+
+def _services(status: dict[str, Any]) -> str | None:
+    """Those of the leader, with their states on this node if it leads or nobody does."""
+    services, leader = status.get("services", []), status["leader_id"]
+    if services and leader and not status["is_leader"]:
+        return f"{', '.join(each['name'] for each in services)} (on {leader})"
+    return ", ".join(f"{each['name']} {each['state']}" for each in services) or None
+
+
+def _flattened(fields: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, object]]:
+    """Nested objects as fields of their own: `disk: {free_bytes: 1}` is `disk_free_bytes: 1`."""
+    for key, value in fields.items():
+        if isinstance(value, list) and any(isinstance(each, dict) for each in value):
+            value = {str(number): each for number, each in enumerate(value, 1)}
+        if isinstance(value, dict) and value:
+            yield from _flattened(value, f"{prefix}{key}_")
+        else:
+            yield prefix + key, None if value == {} else joined(value)
+
+
+def _member_cell(member: dict[str, Any], key: str) -> object:
+    if key == "local":
+        return "*" if member.get(key) else ""
+    return member.get(key)
+
+
+def _with_others(keys: tuple[str, ...], objects: Iterable[dict[str, Any]]) -> tuple[str, ...]:
+    """`keys`, then whatever else the objects have."""
+    others = dict.fromkeys(key for each in objects for key in each)
+    return (*keys, *(key for key in others if key not in (*keys, *REMARKS, *FOR_PROGRAMS)))
+
+
+def _remark(result: dict[str, Any]) -> None:
+    for key in REMARKS:
+        if result.get(key):
+            note(f"{key}: {result[key]}")
+
+
+@click.command(cls=NefiaCommand)
+@click.option("--limit", type=click.IntRange(1), metavar="N", help="The newest so many; else 100.")
+@reading_state
+@pass_setup
+def history(
+    setup: Setup, limit: int | None, form: str, timeout: float | None, consistency: str | None
+) -> None:
+    """Elections, transfers, changes of members and recoveries, the oldest first."""
+    result = setup.read("history", limit=limit, consistency=consistency, timeout=timeout)
+    if form in STRUCTURED:
+        STRUCTURED[form](result)
+        return
+    keys = EVENT_COLUMNS if form == "table" else _with_others(EVENT_COLUMNS, result["events"])
+    show_objects(result["events"], keys)

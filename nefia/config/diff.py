@@ -1,0 +1,36 @@
+"""Compares two configurations, for a reload and for detecting drift between nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+MAX_LISTED_KEYS = 5
+
+
+def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
+    """The keys whose values differ, of `values_of`.
+
+    Where only one of them has a key, it has to have the whole section alone: else it is one that
+    the other's version of nefia does not know.
+    """
+    sections = _sections(one) & _sections(other)
+    return [
+        key
+        for key in dict.fromkeys([*one, *other])
+        if one.get(key) != other.get(key)
+        and (key in one.keys() & other.keys() or _section(key) not in sections)
+    ]
+
+
+def _section(key: str) -> str:
+    return key.rpartition(".")[0]
+
+
+def _sections(values: Mapping[str, object]) -> set[str]:
+    return set(map(_section, values))
+
+
+def listed(keys: Sequence[str]) -> str:
+    """For people; of many, the first few."""
+    more = len(keys) - MAX_LISTED_KEYS
+    return ", ".join(keys[:MAX_LISTED_KEYS]) + (f" and {more} more" if more > 0 else "")

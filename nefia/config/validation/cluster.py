@@ -1,0 +1,118 @@
+"""Checks of the `cluster:` section: identity, timeouts, peers and mTLS files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from nefia.base.errors import TLSFailed
+from nefia.base.text import format_duration
+from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
+from nefia.config.validation.findings import Finding, duplicates
+
+MIN_STOP_BUDGET = 0.2
+"""Seconds between the end of a lease and the earliest successor: what services have to stop in."""
+
+
+def check_required_keys(config: Config) -> Iterator[Finding]:
+    cluster = config.cluster
+    examples = {
+        "node_id": (cluster.node_id, "node-1"),
+        "bind_addr": (cluster.bind_addr, "0.0.0.0:9700"),
+        "advertise_addr": (cluster.advertise_addr, "10.99.0.1:9700"),
+    }
+    for name, (value, example) in examples.items():
+        if cluster.enabled and not value:
+            yield Finding(
+                (f"cluster.{name}", "cluster.enabled"),
+                f'is missing; a cluster needs it, such as {name}: "{example}"',
+            )
+
+
+def check_timeouts(config: Config) -> Iterator[Finding]:
+    raft = config.cluster.raft
+    lease, heartbeat, election = "leader_lease", "heartbeat_timeout", "election_timeout"
+    if raft.leader_lease >= raft.heartbeat_timeout:
+        yield Finding(
+            (f"cluster.raft.{lease}", f"cluster.raft.{heartbeat}"),
+            f"{format_duration(raft.leader_lease)} is not shorter than {heartbeat}, "
+            f"{format_duration(raft.heartbeat_timeout)}; a leader's lease has to end before "
+            f"the others may elect a new one, so write a shorter {lease} or a longer {heartbeat}",
+        )
+    if raft.heartbeat_timeout > raft.election_timeout:
+        yield Finding(
+            (f"cluster.raft.{heartbeat}", f"cluster.raft.{election}"),
+            f"{format_duration(raft.heartbeat_timeout)} is longer than {election}, "
+            f"{format_duration(raft.election_timeout)}; write a shorter {heartbeat} or a "
+            f"longer {election}",
+        )
+
+
+def check_stop_budget(config: Config) -> Iterator[Finding]:
+    raft = config.cluster.raft
+    budget = round(raft.heartbeat_timeout - raft.leader_lease, 6)  # 0.35 - 0.15 < 0.2
+    if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < MIN_STOP_BUDGET:
+        yield Finding(
+            ("cluster.raft.leader_lease", "cluster.raft.heartbeat_timeout", "services"),
+            f"leaves {format_duration(budget)} until heartbeat_timeout; services need at least "
+            f"{format_duration(MIN_STOP_BUDGET)} to stop once the lease is lost, so write a "
+            "shorter leader_lease or a longer heartbeat_timeout",
+        )
+
+
+def check_peers(config: Config) -> Iterator[Finding]:
+    cluster = config.cluster
+    alike = duplicates(enumerate(peer.id for peer in cluster.peers))
+    for number, peer in enumerate(cluster.peers):
+        key = f"cluster.peers[{number}]"
+        if number in alike:
+            yield Finding(
+                (f"{key}.id",),
+                f'"{peer.id}" is also the id of peers[{alike[number]}]; every node has an '
+                "id of its own",
+            )
+        if peer.id == cluster.node_id and peer.address != cluster.advertise_addr:
+            yield Finding(
+                (f"{key}.id", f"{key}.address", "cluster.node_id", "cluster.advertise_addr"),
+                f'"{peer.id}" is this node\'s own id, but {peer.address} is not its '
+                "advertise_addr; write the other node's id, or leave this peer out",
+            )
+
+
+def check_tls(config: Config) -> Iterator[Finding]:
+    if not config.cluster.tls_enabled:
+        return
+    cluster = config.cluster
+    files = {
+        "tls_cert_file": cluster.tls_cert_file,
+        "tls_key_file": cluster.tls_key_file,
+        "tls_ca_file": cluster.tls_ca_file,
+    }
+    unusable = {name: why for name, path in files.items() if (why := _why_unusable(path))}
+    for name, why in unusable.items():
+        yield Finding(
+            (f"cluster.{name}",), f"{why}; tls_enabled needs a file that this user may read"
+        )
+    if not unusable:
+        yield from _credentials(cluster)
+
+
+def _credentials(cluster: ClusterConfig) -> Iterator[Finding]:
+    """What is in the files: whether others would accept it, and nobody else may read the key."""
+    from nefia.tls.credentials import load_credentials
+
+    try:
+        load_credentials(tls_files(cluster), cluster.node_id)
+    except TLSFailed as error:
+        yield Finding((f"cluster.{error.details['key']}",), error.message)
+
+
+def _why_unusable(path: Path | None) -> str | None:
+    if path is None:
+        return "is missing"
+    if not os.path.isfile(path):
+        return f"{path} is not a file"
+    if not os.access(path, os.R_OK, effective_ids=True):
+        return f"{path} is not readable"
+    return None

@@ -1,0 +1,72 @@
+"""Checks of services in general: names, commands, environments, units and accounts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nefia.config.schema.services import (
+    SET_BY_NEFIA,
+    CommandConfig,
+    ProgramBase,
+)
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation.findings import Finding, duplicates, services_of_kind
+
+
+def check_names(config: Config) -> Iterator[Finding]:
+    names = [service.name for service in config.services]
+    for number, first in duplicates(enumerate(names)).items():
+        yield Finding(
+            (f"services[{number}].name",),
+            f'"{names[number]}" is also the name of services[{first}]',
+        )
+
+
+def check_commands(config: Config) -> Iterator[Finding]:
+    for number, service in services_of_kind(config, CommandConfig):
+        if not service.run:
+            key = f"services[{number}].run"
+            yield Finding((key,), "is empty; write the program and its arguments")
+
+
+def check_environments(config: Config) -> Iterator[Finding]:
+    for number, service in enumerate(config.services):
+        for name, _ in service.env:
+            key = f"services[{number}].env.{name}"
+            if not (name.isascii() and name.isidentifier()):
+                sentence = "write letters, digits and underscores that do not begin with a digit"
+                yield Finding((key,), f"is not a variable's name; {sentence}")
+            elif name in SET_BY_NEFIA:
+                yield Finding((key,), "is set by nefia; write another name")
+
+
+def check_units(config: Config) -> Iterator[Finding]:
+    alike = duplicates(
+        (number, each.unit) for number, each in services_of_kind(config, SystemdConfig)
+    )
+    for number, first in alike.items():
+        yield Finding((f"services[{number}].unit",), f"is also that of services[{first}]")
+
+
+def check_accounts(config: Config) -> Iterator[Finding]:
+    """Whether the users and groups that commands are to run as are there."""
+    import grp
+    import pwd
+
+    for number, service in services_of_kind(config, ProgramBase):
+        for name, look_up in (("user", pwd.getpwnam), ("group", grp.getgrnam)):
+            value = getattr(service, name)
+            try:
+                _ = value is None or look_up(value)
+            except KeyError:
+                sentence = f'"{value}" is not a {name} of this machine; create it, or write another'
+                yield Finding((f"services[{number}].{name}",), sentence)
+
+
+def check_no_accounts(config: Config) -> Iterator[Finding]:
+    for number, service in services_of_kind(config, ProgramBase):
+        for name in ("user", "group"):
+            if getattr(service, name) is not None:
+                sentence = "needs a daemon that runs as root; leave it out, or run the daemon so"
+                yield Finding((f"services[{number}].{name}",), sentence)
