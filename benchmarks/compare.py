@@ -20,7 +20,7 @@ from benchmarks.measure import table as markdown
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.peers.etcd import EtcdCluster
 from benchmarks.peers.pysyncobj import PySyncObjCluster
-from nefia.cli.bench import LoadPlan
+from nefia.cli.bench.load import LoadPlan
 
 PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=3.0)

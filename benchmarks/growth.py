@@ -28,7 +28,7 @@ from benchmarks.measure import (
     table,
 )
 from benchmarks.nefia_cluster import NefiaCluster
-from nefia.cli.bench import LoadPlan
+from nefia.cli.bench.load import LoadPlan
 
 PAYLOAD_BYTES = 256
 IN_FLIGHT = 64

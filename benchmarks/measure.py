@@ -15,7 +15,7 @@ from typing import Protocol
 from attrs import astuple, frozen
 
 from nefia.base.errors import NefiaError
-from nefia.cli.bench import Exchange, Load, LoadPlan, percentile
+from nefia.cli.bench.load import Exchange, Load, LoadPlan, percentile
 from nefia.cli.processes import cpu_seconds
 
 SYNCS = 200

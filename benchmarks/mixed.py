@@ -19,7 +19,7 @@ from benchmarks.measure import machine, measure_once, sync_seconds, table
 from benchmarks.nefia_cluster import NefiaCluster
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from nefia.cli.bench import LoadPlan, percentile
+from nefia.cli.bench.load import LoadPlan, percentile
 
 PAYLOAD_BYTES = 256
 IN_FLIGHT = 256

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from nefia.admin.client import AdminClient
-from nefia.cli.bench import Calls, Exchange, Load, LoadPlan, Pushes
+from nefia.cli.bench import Calls, Pushes
+from nefia.cli.bench.load import Exchange, Load, LoadPlan
 from nefia.state.records import TaskState
 from tests.end_to_end.cluster import Daemon, new_cluster
 from tests.opened import Opened

@@ -21,7 +21,8 @@ import trio
 from trio.abc import Stream
 
 from nefia.net.channel import RECEIVE_BYTES
-from nefia.tls.credentials import TlsFiles, load_credentials
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsStream, tls_context
 from tests.tls.certificates import bake, write
 

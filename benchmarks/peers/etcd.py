@@ -19,7 +19,7 @@ from typing import Any
 
 from benchmarks.peers.processes import HOST, Servers
 from nefia.base.errors import Internal, NefiaError
-from nefia.cli.bench import Exchange
+from nefia.cli.bench.load import Exchange
 from tests.processes import free_ports
 
 PROGRAM = "etcd"

@@ -34,16 +34,8 @@ from nefia.base.errors import (
 )
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.cli.completion import peer_names, service_names
-from nefia.cli.framework import (
-    REQUEST_ID_BYTES,
-    F,
-    Group,
-    Setup,
-    changing_state,
-    pass_setup,
-    reading_state,
-    timeout_option,
-)
+from nefia.cli.framework import REQUEST_ID_BYTES, Group, Setup, pass_setup
+from nefia.cli.options import F, changing_state, reading_state, timeout_option
 from nefia.cli.output import STRUCTURED, line, note, show_changed, show_objects
 from nefia.cli.tunnel_init import init
 

@@ -15,14 +15,8 @@ from attrs import frozen
 from nefia.admin.client import AdminClient
 from nefia.admin.why import degradations, explain
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat
-from nefia.cli.framework import (
-    NefiaCommand,
-    Setup,
-    duration,
-    output_option,
-    pass_setup,
-    timeout_option,
-)
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.options import duration, output_option, timeout_option
 from nefia.cli.output import STRUCTURED, cell, line
 
 if TYPE_CHECKING:

@@ -142,7 +142,8 @@ async def _ask_around(config: Config, store: FileStore) -> None:
     cluster = config.cluster
     network: Network = TcpNetwork(cluster.raft.transport_timeout)
     if cluster.tls_enabled:
-        from nefia.tls.credentials import load_credentials, tls_files
+        from nefia.config.schema.top_level import tls_files
+        from nefia.tls.credentials import load_credentials
         from nefia.tls.network import TlsNetwork, prepare
 
         credentials = load_credentials(tls_files(cluster), cluster.node_id)
@@ -198,7 +199,7 @@ class Daemon:
         """With TLS, all that this node says and hears goes through it. Raises TLSFailed."""
         if not (cluster.enabled and cluster.tls_enabled):
             return None
-        from nefia.tls.credentials import tls_files
+        from nefia.config.schema.top_level import tls_files
         from nefia.tls.rotation import Rotation  # it takes a while, and memory, that only TLS needs
 
         if not cluster.tls_require_names:

@@ -42,9 +42,9 @@ from nefia.base.text import format_address, format_second, parse_address, parse_
 from nefia.config import Config, load
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.parsing.writer import shared_part
+from nefia.config.schema.top_level import tls_files
 from nefia.node.node import Node
 from nefia.tls.certificates import NODE_LIFETIME, KeyPair, in_pem, private_key, sign_node, untrusted
-from nefia.tls.credentials import tls_files
 from nefia.tls.invitation import (
     EXCHANGE_SECONDS,
     EXCHANGE_VERSION,

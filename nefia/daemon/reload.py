@@ -11,7 +11,8 @@ from attrs import evolve, frozen
 
 from nefia.base.errors import NefiaError
 from nefia.config import EXTERNAL_KINDS, Config, load
-from nefia.config.schema.keys import differing, listed, values_of
+from nefia.config.diff import differing, listed
+from nefia.config.schema.keys import values_of
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import alike, files_alike
 

@@ -27,7 +27,7 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.text import parse_address
-from nefia.cli.invite import Line, ask
+from nefia.cli.cluster.join_client import Line, ask
 from nefia.config import load
 from nefia.daemon import invitations
 from nefia.daemon.invitations import Inviter
@@ -101,7 +101,7 @@ class Place:
 
 @pytest.fixture
 async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
-    from nefia.cli.bootstrap import certify
+    from nefia.cli.cluster.bootstrap import certify
 
     certify(tmp_path, "node-1")
     [port] = free_ports(1)
@@ -301,7 +301,7 @@ class Middle:
 async def test_nobody_in_the_middle_gets_in_or_is_believed(
     place: Place, nursery: trio.Nursery, answers_itself: bool
 ) -> None:
-    from nefia.cli.bootstrap import certify
+    from nefia.cli.cluster.bootstrap import certify
 
     address, token = await place.invite()
     stolen = place.directory / "stolen"

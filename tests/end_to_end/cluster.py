@@ -14,7 +14,7 @@ from typing import Any, Self
 
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from nefia.tls.credentials import TlsFiles
+from nefia.tls.keystore import TlsFiles
 from tests.opened import Opened
 from tests.processes import free_ports
 from tests.tls.certificates import Recipe, bake, write

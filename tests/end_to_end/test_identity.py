@@ -17,8 +17,8 @@ from nefia.base.errors import NefiaError
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ASK, Hello, Rejection
 from nefia.tls.certificates import KeyPair
-from nefia.tls.credentials import TlsFiles
 from nefia.tls.invitation import vouch_for
+from nefia.tls.keystore import TlsFiles
 from tests.end_to_end.cluster import PATIENT, Daemon, certified, new_cluster
 from tests.tls.certificates import Recipe, signer
 from tests.trials.tls_matrix import SECONDS, one_handshake, send

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.cli.invite import PENDING_KEY
+from nefia.cli.cluster.join import PENDING_KEY
 from nefia.tls.keystore import CA, CERT, KEY
 from tests.end_to_end.cluster import Cluster
 from tests.end_to_end.test_joining import Machine, votes

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nefia.base.errors import EXIT_CODES, NewerFormat
 from nefia.cli.drill.observers import Pusher
-from nefia.cli.processes import NodeClient
+from nefia.cli.node_client import NodeClient
 from nefia.state.codec import FEATURES
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon, all_tasks, new_cluster
 from tests.end_to_end.patched import Patch, patched_tree

@@ -29,7 +29,7 @@ from attrs import frozen
 from nefia.admin import SOCKET_NAME
 from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Pusher, Watch, node_at
-from nefia.cli.processes import NodeClient
+from nefia.cli.node_client import NodeClient
 from tests.end_to_end.documents import blocks, program
 from tests.end_to_end.floating import on_one_host
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine, base_image

@@ -15,7 +15,7 @@ from attrs import evolve
 from nefia.base.caller import client_who_asks, who_asks
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
 from nefia.base.text import format_address, format_instant, format_second
-from nefia.config.schema.keys import listed
+from nefia.config.diff import listed
 from nefia.node.node import Node
 from nefia.node.replication.proposals import Promise
 from nefia.services.tenure import TenureManager

@@ -13,7 +13,7 @@ import structlog
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.config.schema.keys import differing, listed
+from nefia.config.diff import differing, listed
 from nefia.net.handshake import Welcome
 from nefia.node.cluster.peers import part_of
 from nefia.node.settings import digest_of

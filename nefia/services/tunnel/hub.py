@@ -17,7 +17,7 @@ from attrs import evolve
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.schema.keys import listed
+from nefia.config.diff import listed
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import Hub, HubPeer, read_hub, without_keys
 from nefia.services.interface import GuardedService, Tenure

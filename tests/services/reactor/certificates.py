@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
-from nefia.tls.credentials import TlsFiles
+from nefia.tls.keystore import TlsFiles
 from tests.tls.certificates import Recipe, bake, write
 
 
