@@ -40,11 +40,11 @@ from nefia.cli.output import STRUCTURED, line, note, show_changed, show_objects
 from nefia.cli.tunnel_init import init
 
 if TYPE_CHECKING:
-    from nefia.config.tunnel.wg_quick import HubPeer
+    from nefia.config.tunnel.wg_quick import WireguardPeer
 
-LEADER_PATIENCE_SECONDS = 30.0
+LEADER_WAIT_SECONDS = 30.0
 RETRY_SECONDS = 0.2
-PASSING = (NoLeader, NotLeader, NoQuorum, OutcomeUnknown, ShuttingDown)
+TRANSIENT_ERRORS = (NoLeader, NotLeader, NoQuorum, OutcomeUnknown, ShuttingDown)
 KEEPALIVE_SECONDS = 25
 """What wg(8) recommends behind NAT; a new hub can call a client only while the NAT knows it."""
 PAGE_PEERS = 1000
@@ -68,7 +68,7 @@ def tunnel() -> None:
 tunnel.add_command(init)
 
 
-def _several(
+def _list_option(
     name: str, metavar: str, parse: Callable[[str], object], meaning: str
 ) -> Callable[[F], F]:
     """An option that may be repeated, or have commas."""
@@ -102,10 +102,10 @@ def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str |
 @_SERVICE
 @click.option("--public-key", metavar="KEY", help="Of a client that has made its own key.")
 @click.option("--preshared-key", is_flag=True, help="Make a preshared key too.")
-@_several("--allowed-ips", "NETWORKS", ip_network, "Its addresses and the networks behind it.")
-@_several("--route", "NETWORKS", ip_network, "What else the client sends through the hub.")
+@_list_option("--allowed-ips", "NETWORKS", ip_network, "Its addresses and the networks behind it.")
+@_list_option("--route", "NETWORKS", ip_network, "What else the client sends through the hub.")
 @click.option("--full-tunnel", is_flag=True, help="The client sends all its traffic to the hub.")
-@_several("--dns", "LIST", _server_or_domain, "The client's name servers and search domains.")
+@_list_option("--dns", "LIST", _server_or_domain, "The client's name servers and search domains.")
 @click.option(
     "--mtu",
     type=click.IntRange(MIN_MTU, MAX_MTU),
@@ -146,8 +146,12 @@ def add(
     elif qr:
         raise click.UsageError("An app takes no code without a private key: leave out one option.")
     asked["preshared_key"] = tunnel_keys.new_preshared_key() if asked["preshared_key"] else None
-    hub = _hub(setup, asked["service"], asked["timeout"])
-    routes = [*EVERYTHING] if full_tunnel else [*hub["networks"], *_around(hub["endpoint"], route)]
+    hub = _describe_hub(setup, asked["service"], asked["timeout"])
+    routes = (
+        [*EVERYTHING]
+        if full_tunnel
+        else [*hub["networks"], *_excluding_hub(hub["endpoint"], route)]
+    )
     if mtu and mtu < MIN_IPV6_MTU and any(":" in network for network in routes):
         raise click.UsageError(f"IPv6 needs an --mtu of at least {MIN_IPV6_MTU}.")
     own = {"DNS": ", ".join(dns), "MTU": mtu or hub.get("mtu")}
@@ -157,7 +161,7 @@ def add(
     with _destination(output, again) as file:
         result = _add(setup, **asked)
         peer = result["peer"]
-        text = _configuration(peer, hub, (private_key, asked["preshared_key"]), routes, own)
+        text = _client_config(peer, hub, (private_key, asked["preshared_key"]), routes, own)
         if output or not qr:
             file.write(text)
             file.flush()
@@ -175,7 +179,7 @@ def add(
         note(NOT_IN_EFFECT)
 
 
-def _around(endpoint: str, routes: list[str]) -> Iterator[str]:
+def _excluding_hub(endpoint: str, routes: list[str]) -> Iterator[str]:
     """The routes without the hub's own address: the tunnel cannot be carried inside itself.
 
     wg-quick and the apps see to that only for a default route.
@@ -191,10 +195,10 @@ def _around(endpoint: str, routes: list[str]) -> Iterator[str]:
             yield str(network)
 
 
-def _hub(setup: Setup, service: str | None, timeout: float | None) -> dict[str, Any]:
+def _describe_hub(setup: Setup, service: str | None, timeout: float | None) -> dict[str, Any]:
     """Before anything is changed. Raises InvalidConfiguration if a client could not be told."""
     ask = partial(setup.read, "tunnel_list", consistency=None, service=service, limit=1)
-    hub: dict[str, Any] = _insisting(ask, timeout)["hub"]
+    hub: dict[str, Any] = _with_retries(ask, timeout)["hub"]
     for key, hint in (
         ("endpoint", 'write endpoint: "host:port" into the service in nefia.yaml, and reload'),
         ("public_key", "write the PrivateKey into its file; if a hook sets it, start the tunnel"),
@@ -208,19 +212,19 @@ def _add(setup: Setup, *, timeout: float | None, **params: Any) -> dict[str, Any
     """Nobody else could repeat it: another call of the command would make another key."""
     request_id = os.urandom(REQUEST_ID_BYTES).hex()
     ask = partial(setup.ask, "tunnel_add", request_id=request_id, forward=True, **params)
-    return _insisting(ask, timeout)
+    return _with_retries(ask, timeout)
 
 
-def _insisting(ask: Callable[..., dict[str, Any]], timeout: float | None) -> dict[str, Any]:
+def _with_retries(ask: Callable[..., dict[str, Any]], timeout: float | None) -> dict[str, Any]:
     """Through changes of the leader. An outcome that was unknown once is so until it is heard."""
-    deadline = time.monotonic() + (LEADER_PATIENCE_SECONDS if timeout is None else timeout)
+    deadline = time.monotonic() + (LEADER_WAIT_SECONDS if timeout is None else timeout)
     is_unknown = False
     while True:
         try:
             return ask(timeout=timeout)
         except NefiaError as error:
             is_unknown |= error.changed == "unknown"
-            if not isinstance(error, PASSING) or time.monotonic() > deadline:
+            if not isinstance(error, TRANSIENT_ERRORS) or time.monotonic() > deadline:
                 if is_unknown and not isinstance(error, Conflict):
                     hint = "run it again"
                     raise OutcomeUnknown(error.message, changed="unknown", hint=hint) from None
@@ -260,7 +264,7 @@ def _new_file(path: Path) -> Iterator[TextIO]:
         raise
 
 
-def _configuration(
+def _client_config(
     peer: dict[str, Any],
     hub: dict[str, Any],
     keys: tuple[str | None, str | None],
@@ -394,10 +398,10 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
     A comment such as `# laptop` at a [Peer] is its name. Keys that the cluster has already, or has
     removed, are passed over.
     """
-    from nefia.config.tunnel.wg_quick import read_hub
+    from nefia.config.tunnel.wg_quick import read_tunnel_file
 
     try:
-        hub = read_hub(file)
+        hub = read_tunnel_file(file)
     except (OSError, ValueError) as error:
         why = getattr(error, "strerror", None) or error
         raise InvalidArgument(f"{file} cannot be used: {why}") from None
@@ -423,7 +427,7 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
     return EXIT_FAILED if refused else 0
 
 
-def _as_parameters(peers: Sequence[HubPeer]) -> dict[str, dict[str, Any]]:
+def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, dict[str, Any]]:
     """By public key, as `tunnel_add` takes them. Peers of one name are numbered."""
     found, taken, seen = {}, {peer.name for peer in peers}, Counter[str]()
     for peer in peers:
@@ -440,17 +444,17 @@ def _as_parameters(peers: Sequence[HubPeer]) -> dict[str, dict[str, Any]]:
             "allowed_ips": [*dict.fromkeys(str(ip.network) for ip in peer.allowed_ips)],
             "preshared_key": peer.preshared_key,
             "endpoint": peer.endpoint.lower(),
-            "keepalive": int(peer.keepalive) if peer.keepalive and not peer.mistake else 0,
+            "keepalive": int(peer.keepalive) if peer.keepalive and not peer.error else 0,
         }
     return found
 
 
-def _why_not_imported(peer: HubPeer) -> str:
+def _why_not_imported(peer: WireguardPeer) -> str:
     """What shows without asking the leader; "" if nothing does."""
     from nefia.state.tunnels.validation import MAX_ALLOWED_IPS, is_endpoint
 
-    if peer.mistake:
-        return f"it has {peer.mistake}"
+    if peer.error:
+        return f"it has {peer.error}"
     if not peer.allowed_ips:
         return "it has no AllowedIPs"
     if len(peer.allowed_ips) > MAX_ALLOWED_IPS:
@@ -469,7 +473,7 @@ def _import(setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any]) -
         ask = partial(setup.ask, "tunnel_import", peers=part, wait=is_last, forward=True)
         try:
             try:
-                result = _insisting(partial(ask, service=params["service"]), params["timeout"])
+                result = _with_retries(partial(ask, service=params["service"]), params["timeout"])
             except UnknownAction:  # the daemon or the leader has version 0.1
                 refused |= _import_singly(setup, part, params)
                 continue

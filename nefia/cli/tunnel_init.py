@@ -22,7 +22,7 @@ from nefia.cli.output import line, note
 
 if TYPE_CHECKING:
     from nefia.config import ServiceConfig
-    from nefia.config.tunnel.wg_quick import Hub, Interface
+    from nefia.config.tunnel.wg_quick import Interface, TunnelFile
 
 DIRECTORY = Path("/etc/wireguard")
 FIRST_PORT = 51820
@@ -132,14 +132,14 @@ def init(
     )
 
 
-def _hubs(services: Iterable[ServiceConfig]) -> dict[str, Hub]:
+def _hubs(services: Iterable[ServiceConfig]) -> dict[str, TunnelFile]:
     from nefia.config.schema.services import WireguardConfig
-    from nefia.config.tunnel.wg_quick import read_hub
+    from nefia.config.tunnel.wg_quick import read_tunnel_file
 
-    return {s.name: read_hub(s.config) for s in services if isinstance(s, WireguardConfig)}
+    return {s.name: read_tunnel_file(s.config) for s in services if isinstance(s, WireguardConfig)}
 
 
-def _free_port(wanted: int | None, hubs: dict[str, Hub]) -> int:
+def _free_port(wanted: int | None, hubs: dict[str, TunnelFile]) -> int:
     taken = {hub.listen_port: name for name, hub in hubs.items()}
     if wanted in taken:
         raise Conflict(f"{taken[wanted]} has the port {wanted}", hint="choose another --port")
@@ -147,7 +147,7 @@ def _free_port(wanted: int | None, hubs: dict[str, Hub]) -> int:
 
 
 def _free_addresses(
-    wanted: list[Interface], hubs: dict[str, Hub], virtual_ip: Interface | None
+    wanted: list[Interface], hubs: dict[str, TunnelFile], virtual_ip: Interface | None
 ) -> list[Interface]:
     """Raises Conflict for a network that this machine reaches in another way."""
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}

@@ -18,7 +18,7 @@ from nefia.base.errors import (
 )
 from nefia.cli import tunnel_init
 from nefia.config import load
-from nefia.config.tunnel.wg_quick import read_hub
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.end_to_end.documents import blocks
@@ -36,7 +36,7 @@ def test_it_is_repeated_with_the_same_key_until_there_is_an_answer(tmp_path: Pat
         result = run("tunnel", "add", "a", "--output", str(file), "--expires", "2d", "--qr")
     assert result.exit_code == 0, result.stderr
     [(_, public_key)] = {(each.request_id, each.params.public_key) for each in fake.requests[1:]}
-    private_key = read_hub(file).private_key
+    private_key = read_tunnel_file(file).private_key
     assert public_key_of(private_key) == public_key
     assert private_key not in repr([each.raw for each in fake.requests]) + result.output
     assert fake.requests[-1].raw["expires"] == "48h"
@@ -173,7 +173,7 @@ def test_init_writes_tunnels_that_do_not_get_in_each_others_way(tmp_path: Path, 
     address, *tunnels = load(config, state_dir="/s", environ={}, is_root=False).services
     assert address.address == "192.0.2.10/24"
     assert [each.source for each in tunnels] == ["192.0.2.10"] * 2
-    hubs = [read_hub(each.config) for each in tunnels]
+    hubs = [read_tunnel_file(each.config) for each in tunnels]
     assert [(str(*hub.addresses), hub.listen_port, bool(hub.hooks)) for hub in hubs] == [
         ("10.78.0.1/24", 51820, False),
         ("10.79.0.1/24", 51821, True),

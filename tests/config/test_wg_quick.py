@@ -13,7 +13,12 @@ from hypothesis import strategies as st
 from nefia.base.text import PEER_NAME
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.peer_names import as_name
-from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES, MAX_LINES, parse_hub, read_hub
+from nefia.config.tunnel.wg_quick import (
+    MAX_FILE_BYTES,
+    MAX_LINES,
+    parse_tunnel_file,
+    read_tunnel_file,
+)
 from nefia.config.validation import programs
 
 KEY = "k" * 43 + "="
@@ -53,7 +58,7 @@ UNNAMED = "peer-10.6.0.2"
     ],
 )
 def test_names_come_from_comments(text, names):
-    assert [peer.name for peer in parse_hub(OWN + text).peers] == names
+    assert [peer.name for peer in parse_tunnel_file(OWN + text).peers] == names
 
 
 @settings(derandomize=True, max_examples=200)
@@ -65,7 +70,7 @@ def test_any_text_gives_a_valid_name_or_none(text):
 @pytest.mark.parametrize("mark", ["#[disabled] ", "#", "# "])
 def test_a_peer_that_is_commented_out_keeps_its_addresses(mark):
     lines = ["### begin guest ###", "[Peer]", "AllowedIPs = 10.6.0.3/32,fd11::3/128, 0.0.0.0/0"]
-    hub = parse_hub(OWN + "".join(f"{mark}{line}\n" for line in lines) + PEER)
+    hub = parse_tunnel_file(OWN + "".join(f"{mark}{line}\n" for line in lines) + PEER)
     assert list(map(str, hub.reserved)) == ["10.6.0.3/32", "fd11::3/128"]
     assert [peer.name for peer in hub.peers] == [UNNAMED]
 
@@ -84,7 +89,7 @@ def test_a_peer_that_is_commented_out_keeps_its_addresses(mark):
 def test_a_file_is_read_however_it_was_saved(tmp_path, saved):
     text = f"{OWN}\n# Name = Jürgen\n{PEER}"
     (tmp_path / "wg0.conf").write_bytes(saved(text))
-    assert read_hub(tmp_path / "wg0.conf") == parse_hub(text)
+    assert read_tunnel_file(tmp_path / "wg0.conf") == parse_tunnel_file(text)
 
 
 @pytest.mark.parametrize(
@@ -104,12 +109,12 @@ def test_a_file_is_read_however_it_was_saved(tmp_path, saved):
 )
 def test_a_refusal_names_the_cause_and_the_line(line, cause):
     with pytest.raises(ValueError, match=rf"{re.escape(cause)}.*\(line 7\)"):
-        parse_hub(f"{OWN}\n{line}\n")
+        parse_tunnel_file(f"{OWN}\n{line}\n")
 
 
 def test_lines_are_bounded():
     with pytest.raises(ValueError, match=f"more than {MAX_LINES} lines"):
-        parse_hub("#\n" * (MAX_LINES + 1))
+        parse_tunnel_file("#\n" * (MAX_LINES + 1))
 
 
 def test_nobody_reads_all_of_a_huge_file(tmp_path):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.tunnel.wg_quick import read_hub
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from tests.end_to_end.tunnels import needs_wireguard
 from tests.trials.tunnel_outage import MAX_LOSS_SECONDS, Tunnelled
 from tests.trials.tunnel_peers import Office, reaches
@@ -49,7 +49,7 @@ def test_peers_are_added_and_removed_for_every_hub(tmp_path: Path) -> None:
         assert [each["name"] for each in others] == ["peer-10.77.0.12", "peer-10.77.0.13"]
         assert office.peers_as_set().keys() == {each["public_key"] for each in (laptop, *others)}
         assert "still names peer-10.77.0.11" in office.cluster.wait_leader().status()["note"]
-    client = read_hub(office.laptop_file)
+    client = read_tunnel_file(office.laptop_file)
     files = [*tmp_path.glob("node-1/**/*"), *tmp_path.glob("*.log")]
     kept = b"".join(path.read_bytes() for path in files if path.is_file())
     assert laptop["public_key"].encode() in kept

@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from nefia.config.schema.services import WireguardConfig
-from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_hub
+from nefia.config.tunnel.wg_quick import MAX_HOOK_BYTES, read_tunnel_file
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.wireguard_lease import KernelLease
 from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Do, Plan, Run, Step
-from nefia.services.tunnel.script import facts_of
+from nefia.services.tunnel.hook_script import build_hook_script
 from tests.end_to_end.tunnels import (
     FLOATING,
     HUB_IN_TUNNEL,
@@ -52,7 +52,7 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 def plan_of(path: Path, **values: Any) -> Plan:
     config = WireguardConfig(name="tunnel", config=path, **values)
-    return wireguard.plan_of(config, facts_of(config, read_hub(path)))
+    return wireguard.plan_of(config, build_hook_script(config, read_tunnel_file(path)))
 
 
 def hub(network: Network, number: int = 0, **values: object) -> Runner:
@@ -479,4 +479,4 @@ def test_no_secret_is_in_a_command(tmp_path: Path) -> None:
     steps = (*plan.leftovers, *plan.start, *plan.finish, *plan.stop, *plan.after)
     assert len(commands(steps)) == len(hooks)
     assert all(secret not in word for argv in commands(steps) for word in argv)
-    assert secret not in repr(read_hub(path))
+    assert secret not in repr(read_tunnel_file(path))

@@ -17,22 +17,22 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NotLeader, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import WireguardConfig
-from nefia.config.tunnel.wg_quick import parse_hub
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.services.interface import Tenure
 from nefia.services.tunnel import endpoints, forwarding
-from nefia.services.tunnel.admission import Register
-from nefia.services.tunnel.device import PeerFigures, parse_dump
+from nefia.services.tunnel.admission import PeerRegistry
+from nefia.services.tunnel.device import PeerStatus, parse_dump
 from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS
 from nefia.services.tunnel.execute import execute
-from nefia.services.tunnel.hub import (
-    CALL_SECONDS,
+from nefia.services.tunnel.routes import routed_networks
+from nefia.services.tunnel.service import (
+    COMMAND_TIMEOUT_SECONDS,
     HUNG_SECONDS,
+    LAST_ENDPOINT_SECONDS,
     MAX_SHOWN_PEERS,
-    PATIENCE_SECONDS,
     POLL_SECONDS,
     Tunnel,
 )
-from nefia.services.tunnel.routes import routes_of
 from nefia.state.commands import AdvanceTime, RecordSightings
 from nefia.state.records import Refusal
 from nefia.tls.tunnel_keys import seal
@@ -53,8 +53,8 @@ DUMP = (
 )
 
 
-def peer(key: str, endpoint: str = "192.0.2.7:1", handshake: int = 1) -> PeerFigures:
-    return PeerFigures(
+def peer(key: str, endpoint: str = "192.0.2.7:1", handshake: int = 1) -> PeerStatus:
+    return PeerStatus(
         public_key=key,
         endpoint=endpoint,
         latest_handshake=handshake,
@@ -75,10 +75,10 @@ class Kept:
         self.service = "wg0"
         self.has_sightings = False
 
-    def register(self) -> Register:
+    def registry(self) -> PeerRegistry:
         tunnels, now = self.driver.machine.tunnels, self.driver.machine.time_ms
         peers, disabled = tunnels.table.records, tunnels.disabled.records
-        return Register(peers, now, tunnels.next_expiry_ms(now), self.members, disabled)
+        return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), self.members, disabled)
 
     def usage(self):
         return self.driver.machine.tunnels.usage(3 if self.has_sightings else 2)
@@ -114,8 +114,8 @@ class Kept:
             del self.known[key]
 
 
-async def remember(kept: Kept, peers: list[PeerFigures]) -> None:
-    await endpoints.Recorder(kept).update(peers, {each.public_key for each in peers}, 0)
+async def remember(kept: Kept, peers: list[PeerStatus]) -> None:
+    await endpoints.EndpointRecorder(kept).update(peers, {each.public_key for each in peers}, 0)
 
 
 class Wire:
@@ -209,7 +209,7 @@ async def test_only_a_handshake_shows_where_a_peer_is() -> None:
 
 async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
     kept = Kept(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await endpoints.Recorder(kept).update([], {A}, 0)
+    await endpoints.EndpointRecorder(kept).update([], {A}, 0)
     await remember(kept, [peer(A)])
     assert kept.changes == [("gone=", "")]
 
@@ -256,8 +256,8 @@ async def test_what_is_no_endpoint_does_not_come_to_wg(inner: Inner, said: str) 
 )
 def test_routes_are_those_of_wg_quick(table: str, routes: set[str]) -> None:
     own = f"[Interface]\nAddress = 10.0.0.1/24\nTable = {table}\n"
-    hub = parse_hub(own + "[Peer]\nAllowedIPs = 10.0.0.2, 10.0.0.0/8, ::/0")
-    assert routes_of(hub, hub.peers) == routes
+    hub = parse_tunnel_file(own + "[Peer]\nAllowedIPs = 10.0.0.2, 10.0.0.0/8, ::/0")
+    assert routed_networks(hub, hub.peers) == routes
 
 
 class Inner:
@@ -373,8 +373,8 @@ async def test_a_wg_that_does_not_answer_is_asked_again(inner: Inner, how: str) 
     kept, wire = Kept(), Wire()
     tunnel = await started(inner, wire, kept)
     setattr(wire, how, True)
-    await watch(tunnel, PATIENCE_SECONDS + POLL_SECONDS + 0.1)
-    again = POLL_SECONDS + (PATIENCE_SECONDS if how == "hangs" else 0.0)
+    await watch(tunnel, COMMAND_TIMEOUT_SECONDS + POLL_SECONDS + 0.1)
+    again = POLL_SECONDS + (COMMAND_TIMEOUT_SECONDS if how == "hangs" else 0.0)
     assert wire.asked[1] - wire.asked[0] == pytest.approx(again)
     assert kept.changes == []
 
@@ -459,7 +459,7 @@ async def test_whom_somebody_else_lets_in_is_put_out_and_a_failure_is_said(inner
     wire = Wire(DUMP + dump_line("stolen"))
     tunnel = await started(inner, wire)
     wire.fails = True
-    assert not await tunnel.align()
+    assert not await tunnel.sync_peers()
     assert "its peers cannot be set" in tunnel.status()["warning"]
     wire.fails = False
     await watch(tunnel, 1)
@@ -478,7 +478,7 @@ async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_p
     add(kept.driver, "site", allowed_ips=("10.8.0.0/16",))
     tunnel = await started(inner, wire, kept)
     status = tunnel.status()
-    assert [n for n in ("a", "old", "site") if tunnel.leaves_out(key(n))] == ["old", "site"]
+    assert [n for n in ("a", "old", "site") if tunnel.is_left_out(key(n))] == ["old", "site"]
     assert status["peer_count"] == 2
     assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in wire.told[-1]
     assert wire.told[-1].count("10.0.0.2/32") == 1
@@ -522,7 +522,7 @@ async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> 
     tunnel = await started(inner, wire, kept)
     assert "wg0: 10.8.0.0/16 cannot be routed into it," in tunnel.status()["warning"]
     wire.refused_routes.clear()
-    await tunnel.align()
+    await tunnel.sync_peers()
     assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
     assert "warning" not in tunnel.status()
 
@@ -547,10 +547,10 @@ async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inne
     await tunnel.reload()
     assert len(wire.told) == 1
     assert "has the address of peer-10.77.0.13" in tunnel.status()["warning"]
-    assert not tunnel.leaves_out(A)
+    assert not tunnel.is_left_out(A)
     edit(tunnel, "10.77.0.11, ", "")
     await tunnel.reload()
-    assert tunnel.leaves_out(A), "it has no address left"
+    assert tunnel.is_left_out(A), "it has no address left"
 
 
 @simulated
@@ -597,7 +597,7 @@ async def test_a_damaged_file_costs_no_peer_that_it_need_not(inner: Inner) -> No
     assert len(wire.told) == 1
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
     assert wire.told[-1].count("[Peer]") == 2
-    assert tunnel.leaves_out("cut")
+    assert tunnel.is_left_out("cut")
 
 
 @simulated
@@ -608,5 +608,5 @@ async def test_who_is_not_where_it_was_is_called_where_the_file_says(
     wire = Wire(
         DUMP.replace("(none)\t10.77.0.13/32\t0", f"192.0.2.3:8\t10.77.0.13/32\t{handshake}")
     )
-    await watch(await started(inner, wire, Kept(**{C: "192.0.2.3:8"})), 2 * CALL_SECONDS)
+    await watch(await started(inner, wire, Kept(**{C: "192.0.2.3:8"})), 2 * LAST_ENDPOINT_SECONDS)
     assert "".join(wire.told).count("Endpoint=192.0.2.3:7") == 1 - handshake

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from nefia.base.errors import Conflict, NotFound
-from nefia.config.tunnel.wg_quick import parse_hub
-from nefia.services.tunnel.admission import Register
-from nefia.services.tunnel.directory import FilePeers, PeerDirectory
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.services.tunnel.admission import PeerRegistry
+from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
 from nefia.tls.tunnel_keys import public_key_of
 from tests.state.test_state_tunnels import addition, key
 
@@ -31,7 +31,7 @@ PublicKey = {key("two")}
 PublicKey = {key("exit")}
 AllowedIPs = 10.0.0.9, 0.0.0.0/0
 """
-DIRECTORY = PeerDirectory("wg0", FilePeers(parse_hub(FILE)), Register({}, 0, None, {}))
+DIRECTORY = PeerDirectory("wg0", FilePeers(parse_tunnel_file(FILE)), PeerRegistry({}, 0, None, {}))
 
 
 def test_peers_of_a_file_have_names() -> None:
@@ -72,7 +72,7 @@ def test_whom_to_remove_is_not_guessed() -> None:
 
 
 def directory_of(text: str) -> PeerDirectory:
-    return PeerDirectory("wg0", FilePeers(parse_hub(text)), DIRECTORY.register)
+    return PeerDirectory("wg0", FilePeers(parse_tunnel_file(text)), DIRECTORY.registry)
 
 
 def test_a_disabled_peer_of_the_file_keeps_its_address() -> None:

@@ -9,8 +9,8 @@ import trio
 
 from nefia.base.errors import ServiceFailed
 from nefia.services.tunnel import forwarding
-from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, Recorder
-from nefia.services.tunnel.hub import POLL_SECONDS
+from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, EndpointRecorder
+from nefia.services.tunnel.service import POLL_SECONDS
 from nefia.state.commands import SetKeyDisabled
 from nefia.state.tunnels import peers as tunnels
 from tests.end_to_end.tunnels import write_tunnel
@@ -125,7 +125,7 @@ async def test_no_hook_lets_a_barred_key_in(inner, link, how):
     tunnel = await started(inner, link, kept)
     assert A not in link.peers
     kept.driver.do(SetKeyDisabled(A, False))
-    await tunnel.align()
+    await tunnel.sync_peers()
     assert link.peers.get(A, {}).get("PresharedKey") == (SECRET if how == "disabled" else None)
 
 
@@ -143,7 +143,7 @@ async def test_a_hook_for_all_peers_finds_a_disabled_one(inner, link, sets_keys)
     kept.driver.do(SetKeyDisabled(A, True))
     tunnel = await started(inner, link, kept)
     kept.driver.do(SetKeyDisabled(A, False))
-    await tunnel.align()
+    await tunnel.sync_peers()
     assert link.has(A, "PresharedKey") == (SECRET if sets_keys else "A" * 43 + "=")
     assert link.has(A, "AllowedIPs") == "10.77.0.11/32"
 
@@ -181,11 +181,11 @@ async def test_a_failing_hook_shows_no_key(inner, link):
 async def test_a_keepalive_waits_for_an_endpoint(inner, link, tmp_path):
     write_tunnel(tmp_path, {}, {"PublicKey": A, "PersistentKeepalive": "15"})
     tunnel = await started(inner, link)
-    await tunnel.align()
+    await tunnel.sync_peers()
     assert (link.has(A, "PersistentKeepalive"), len(link.told)) == ("off", 1)
     link.set(A, Endpoint="192.0.2.1:7", handshake="5")
     for _ in range(2):
-        await tunnel.align()
+        await tunnel.sync_peers()
     assert (link.has(A, "PersistentKeepalive"), len(link.told)) == ("15", 2)
 
 
@@ -242,17 +242,17 @@ async def test_status_warns_before_the_limit(inner, link, monkeypatch):
 @pytest.mark.parametrize("has_sightings", [True, False])
 async def test_all_endpoints_are_remembered_or_status_says_so(has_sightings):
     kept = Kept()
-    kept.has_sightings, recorder = has_sightings, Recorder(kept)
+    kept.has_sightings, recorder = has_sightings, EndpointRecorder(kept)
     peers = [peer(key(str(number))) for number in range(MAX_ENDPOINTS + 1)]
     await recorder.update(peers, {each.public_key for each in peers}, 0)
     assert len(kept.sightings()) == len(peers) * has_sightings
-    assert ("until all members are upgraded" in recorder.trouble) != has_sightings
+    assert ("until all members are upgraded" in recorder.problem) != has_sightings
 
 
 @simulated
 async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
     kept = Kept(**{A: "192.0.2.9:9", B: "192.0.2.8:8"})
-    kept.has_sightings, recorder = True, Recorder(kept)
+    kept.has_sightings, recorder = True, EndpointRecorder(kept)
 
     async def hears(now, endpoint, handshake):
         await recorder.update([peer(A, endpoint, handshake)], {A, B}, now)

@@ -184,7 +184,7 @@ def test_an_addition_is_compared_only_with_its_rivals(monkeypatch: pytest.Monkey
     for number in range(20):
         add(driver, f"p{number}", allowed_ips=(f"fd00:{number + 1}::/32",))
     add(driver, "p1", allowed_ips=("10.1.0.0/16",))
-    monkeypatch.setattr(tunnels, "clash_among", lambda peers, _: compared.extend(peers))
+    monkeypatch.setattr(tunnels, "find_conflict", lambda peers, _: compared.extend(peers))
     add(driver, "new", name="p9", allowed_ips=("fd00:2::/31", "fd00:6::7/128"))
     assert sorted(each.name for each in compared) == ["p2", "p5", "p9", "p9"]
 
@@ -229,8 +229,8 @@ def test_a_disabled_peer_keeps_its_name_and_address_and_no_restore_enables_it() 
     driver, empty = Driver(), Driver()
     peer = add(driver, "a")
     driver.do(SetKeyDisabled(key("a"), True))
-    for clash in ({"name": "a"}, {"allowed_ips": peer.allowed_ips}):
-        assert driver.refused(addition("b", **clash)) == "conflict"
+    for conflict in ({"name": "a"}, {"allowed_ips": peer.allowed_ips}):
+        assert driver.refused(addition("b", **conflict)) == "conflict"
     saved = list(driver.machine.snapshot_records())
     driver.do(SetKeyDisabled(key("later"), True))
     for step in steps("r", saved, 1):

@@ -19,8 +19,13 @@ from nefia.config.diff import listed
 from nefia.node.node import Node
 from nefia.node.replication.proposals import Promise
 from nefia.services.tenure import TenureManager
-from nefia.services.tunnel.directory import FilePeers, KnownPeer, PeerDirectory, networks_around
-from nefia.services.tunnel.hub import Tunnel
+from nefia.services.tunnel.peer_directory import (
+    FilePeers,
+    KnownPeer,
+    PeerDirectory,
+    protected_networks,
+)
+from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
@@ -72,10 +77,10 @@ class TunnelActions:
 
             def complete() -> AddTunnelPeer:
                 interface = tunnel.config.interface
-                around = networks_around(interface, members) if asked.allowed_ips else {}
-                return directory.addition(asked, params.preshared_key, around)
+                protected = protected_networks(interface, members) if asked.allowed_ips else {}
+                return directory.addition(asked, params.preshared_key, protected)
 
-            command = await self._aside(complete)
+            command = await self._in_thread(complete)
             what = "changed" if asked.public_key in directory.records else "added"
             if directory.only_in_file(asked.public_key):
                 what = ""  # an import lets nobody in, and would be all that the history holds
@@ -107,16 +112,16 @@ class TunnelActions:
             refused: dict[str, str] = {}
 
             def complete() -> list[AddTunnelPeer]:
-                around, commands = networks_around(tunnel.config.interface, members), []
+                protected, commands = protected_networks(tunnel.config.interface, members), []
                 for command, preshared_key in asked:
                     try:
                         if command.public_key not in directory.records:
-                            commands.append(directory.addition(command, preshared_key, around))
+                            commands.append(directory.addition(command, preshared_key, protected))
                     except (Conflict, InvalidArgument, TooLarge) as error:
                         refused[command.public_key] = error.message
                 return commands
 
-            commands = await self._aside(complete)
+            commands = await self._in_thread(complete)
             names: list[str] = []
             try:
                 for first in range(0, len(commands), IMPORTED_AT_ONCE):
@@ -130,7 +135,7 @@ class TunnelActions:
                     f"{len(names)} peers are imported into {directory.service}: {listed(names)}"
                 )
                 await self._record(detail)
-            in_effect = await tunnel.align() if params.wait else False
+            in_effect = await tunnel.sync_peers() if params.wait else False
         return {"imported": len(names), "refused": refused, "in_effect": in_effect}
 
     async def _commit_all(
@@ -159,7 +164,7 @@ class TunnelActions:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(params.service)
             level = self._node.replica.feature_level
-            command = await self._aside(
+            command = await self._in_thread(
                 lambda: directory.removal(params.name, force=params.force, level=level)
             )
             known = directory.records.get(command.public_key)
@@ -172,7 +177,7 @@ class TunnelActions:
     ) -> dict[str, Any]:
         async with self._removing:
             tunnel, directory = await self._find_as_leader(params.service)
-            peer = await self._aside(lambda: directory.find(params.name))
+            peer = await self._in_thread(lambda: directory.find(params.name))
             if peer is None:
                 raise NotFound(
                     f"{directory.service} has no such peer", hint="see nefia tunnel list"
@@ -182,19 +187,19 @@ class TunnelActions:
                 raise Conflict(f"{peer.name} was removed for good", hint=hint)
             key = peer.public_key
             await self._commit(SetKeyDisabled(key, is_disabled), request_id)
-            in_effect = await tunnel.align() and not tunnel.leaves_out(key)
-            after = evolve(directory, register=tunnel.shared.register())
-            changed = (key in directory.register.disabled) != (key in after.register.disabled)
+            in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
+            after = evolve(directory, registry=tunnel.store.registry())
+            changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
             if changed:
                 what = "disabled" if is_disabled else "enabled"
                 await self._record(f"{peer.name} of {directory.service} is {what}")
-            peer = await self._aside(lambda: after.find(key)) or peer
+            peer = await self._in_thread(lambda: after.find(key)) or peer
             return {"peer": self._view(tunnel, peer), "changed": changed, "in_effect": in_effect}
 
     async def page(self, params: Any) -> dict[str, Any]:
         async with self._listing:
             tunnel, directory = await self._find(params.service)
-            peers, hub = await self._aside(lambda: (directory.peers, _hub(tunnel, directory)))
+            peers, hub = await self._in_thread(lambda: (directory.peers, _hub(tunnel, directory)))
         following = islice(
             peers, bisect_right(peers, params.cursor, key=attrgetter("cursor")), None
         )
@@ -215,16 +220,16 @@ class TunnelActions:
         what: str,
     ) -> dict[str, Any]:
         """`what` the history says that the peer is; "" for nothing."""
-        before = tunnel.shared.register().peers
+        before = tunnel.store.registry().peers
         outcome = await self._commit(command, request_id)
         assert isinstance(outcome, TunnelOutcome)
-        peer, after = outcome.peer, tunnel.shared.register()
-        in_effect = await tunnel.align() and not tunnel.leaves_out(peer.public_key)
+        peer, after = outcome.peer, tunnel.store.registry()
+        in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
         place = peer.service, peer.public_key
         if what and before.get(place) != after.peers.get(place):  # not of a repetition
             networks = ", ".join(command.allowed_ips or peer.allowed_ips)
             await self._record(f"{peer.name} of {peer.service} is {what}: {networks}")
-        view = self._view(tunnel, evolve(directory, register=after).of_record(peer))
+        view = self._view(tunnel, evolve(directory, registry=after).of_record(peer))
         return {"peer": view, "changed": outcome.changed, "in_effect": in_effect}
 
     async def _commit(self, command: Command, request_id: str) -> Outcome:
@@ -257,16 +262,16 @@ class TunnelActions:
         file = FilePeers(await tunnel.file(), tunnel.overrides)
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
-        register = tunnel.shared.register()
+        registry = tunnel.store.registry()
         if (
             last is None
             or last.file is not file
-            or (last.service, last.register) != (name, register)
+            or (last.service, last.registry) != (name, registry)
         ):
-            last = self._directory = PeerDirectory(name, file, register)
+            last = self._directory = PeerDirectory(name, file, registry)
         return tunnel, last
 
-    async def _aside(self, work: Callable[[], T]) -> T:
+    async def _in_thread(self, work: Callable[[], T]) -> T:
         with trio.move_on_after(THREAD_SECONDS):
             return await trio.to_thread.run_sync(
                 work, abandon_on_cancel=True, limiter=self._threads
@@ -279,7 +284,7 @@ class TunnelActions:
             "name": peer.name,
             "public_key": peer.public_key,
             "allowed_ips": peer.allowed_ips,
-            "state": LEFT_OUT if tunnel.leaves_out(peer.public_key) else peer.state.value,
+            "state": LEFT_OUT if tunnel.is_left_out(peer.public_key) else peer.state.value,
             "source": peer.source,
             "has_preshared_key": peer.has_preshared_key,
             "expires_at": format_instant(expires_ms) if expires_ms else None,
@@ -288,8 +293,8 @@ class TunnelActions:
 
     def _heard(self, tunnel: Tunnel, key: str) -> Mapping[str, Any]:
         """What this hub has heard of a peer, or else an earlier one."""
-        figures = tunnel.figures.get(key) if tunnel.is_up else None
-        heard = figures.to_json() if figures else _UNHEARD
+        status = tunnel.peer_status.get(key) if tunnel.is_up else None
+        heard = status.to_json() if status else _UNHEARD
         sightings = self._node.replica.applier.machine.tunnels.sightings.records
         last = sightings.get((tunnel.config.name, key))
         if heard["latest_handshake"] or last is None:

@@ -67,7 +67,7 @@ _END_OF_PEER = re.compile(
 
 
 @frozen(kw_only=True)
-class HubPeer:
+class WireguardPeer:
     """One [Peer]. Keys are base64; `endpoint` and `keepalive` as wg takes them. "" is none."""
 
     public_key: str
@@ -83,7 +83,7 @@ class HubPeer:
         return frozenset(map(network_text, self.allowed_ips))
 
     @property
-    def mistake(self) -> str:
+    def error(self) -> str:
         """For which wg would refuse it and all that come with it; "" if it has none."""
         if not _KEY.fullmatch(self.public_key):
             return "no PublicKey of 44 characters of base64"
@@ -101,7 +101,7 @@ def network_text(ip: Interface) -> str:
 
 
 @frozen(kw_only=True)
-class Hub:
+class TunnelFile:
     """The file of a tunnel. Hooks are lines of bash in which `%i` is the interface."""
 
     private_key: str = field(default="", repr=False)
@@ -117,7 +117,7 @@ class Hub:
     post_up: tuple[str, ...] = field(default=(), repr=False)
     pre_down: tuple[str, ...] = field(default=(), repr=False)
     post_down: tuple[str, ...] = field(default=(), repr=False)
-    peers: tuple[HubPeer, ...] = ()
+    peers: tuple[WireguardPeer, ...] = ()
     reserved: tuple[Interface, ...] = ()
     """The addresses of peers that are commented out. They may come back."""
 
@@ -125,23 +125,23 @@ class Hub:
     def hooks(self) -> tuple[str, ...]:
         return (*self.pre_up, *self.post_up, *self.pre_down, *self.post_down)
 
-    def faulty_peers(self) -> Iterator[str]:
+    def peer_errors(self) -> Iterator[str]:
         """A sentence about the file for each."""
-        return (f"has a peer, {p.name}, with {p.mistake}" for p in self.peers if p.mistake)
+        return (f"has a peer, {p.name}, with {p.error}" for p in self.peers if p.error)
 
 
-def read_hub(path: Path) -> Hub:
+def read_tunnel_file(path: Path) -> TunnelFile:
     """Raises OSError, and ValueError with a sentence."""
     with path.open("rb") as file:
         content = file.read(MAX_FILE_BYTES + 1)
     if len(content) > MAX_FILE_BYTES:
         raise ValueError(f"is longer than {MAX_FILE_BYTES} bytes")
     # Comments may be in any encoding, since wg ignores them.
-    return parse_hub(decode_text(content, "replace"))
+    return parse_tunnel_file(decode_text(content, "replace"))
 
 
 @lru_cache(maxsize=MAX_PARSED_FILES)
-def parse_hub(text: str) -> Hub:
+def parse_tunnel_file(text: str) -> TunnelFile:
     """Raises ValueError with a sentence."""
     reader = _Reader()
     for number, line, follows_blank in _lines(text):
@@ -153,7 +153,7 @@ def parse_hub(text: str) -> Hub:
     hooks = {name: tuple(filter(None, own.values[name])) for name in _HOOKS}
     if sum([len(hook.encode()) for each in hooks.values() for hook in each]) > MAX_HOOK_BYTES:
         raise ValueError(f"has more than {MAX_HOOK_BYTES} bytes of hooks; move them into a script")
-    return Hub(
+    return TunnelFile(
         private_key=own.last("privatekey"),
         listen_port=int(own.last("listenport") or 0) or None,
         fwmark=own.last("fwmark"),
@@ -323,12 +323,12 @@ def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
     return "peer-" + re.sub("[^A-Za-z0-9.]+", "-", mark)
 
 
-def _peer(section: _Section) -> HubPeer:
+def _peer(section: _Section) -> WireguardPeer:
     public_key, allowed_ips = section.last("publickey"), tuple(section.networks)
     keepalive = section.last("persistentkeepalive")
     at_title = [*section.comments_on_top, *reversed(section.comments_above)]
     name = name_in(at_title) or name_in(section.comments_within)
-    return HubPeer(
+    return WireguardPeer(
         public_key=public_key,
         name=name or name_for(public_key, allowed_ips),
         allowed_ips=allowed_ips,

@@ -4,7 +4,7 @@
     daemon            key, port, addresses, peers and routes (`services.tunnel.device`)
     guard    finish   DNS, PostUp
 
-The link and the hooks are a script that the daemon composes (`services.tunnel.script`). The guard
+The link and the hooks are a script that the daemon composes (`tunnel.hook_script`). The guard
 keeps it in a file that only root can read, so that no hook shows in a command line, and so that a
 later guard can run the right PostDown whatever has become of the tunnel's file. /run is in memory:
 the guard does not wait for a disk there.

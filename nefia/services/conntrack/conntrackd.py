@@ -76,7 +76,7 @@ class Control(IntEnum):
 
 
 @frozen
-class CacheFigures:
+class CacheStats:
     """How many flows each cache has, and how many packets have come from other nodes."""
 
     internal: int
@@ -266,7 +266,7 @@ async def _run(*argv: str) -> None:
         raise ServiceFailed(f"{argv[0]} has failed: {said}", hint="mend that; nefia tries again")
 
 
-def advice() -> str:
+def restart_hint() -> str:
     """What to do about one that does not answer."""
     if _has_systemd():
         return "see systemctl status conntrackd"
@@ -282,18 +282,18 @@ async def ask(control: Control) -> str:
     try:
         async with await trio.open_unix_socket(SOCKET) as stream:
             await stream.send_all(struct.pack("=i", control))
-            while len(answer) < MAX_ANSWER_BYTES and (piece := await stream.receive_some()):
-                answer += piece
+            while len(answer) < MAX_ANSWER_BYTES and (chunk := await stream.receive_some()):
+                answer += chunk
     except (OSError, trio.BrokenResourceError) as error:
         is_gone = isinstance(error, FileNotFoundError | ConnectionRefusedError)
         why = "does not run" if is_gone else f"cannot be asked: {error}"
-        raise ServiceFailed(f"conntrackd {why}", hint=advice()) from None
+        raise ServiceFailed(f"conntrackd {why}", hint=restart_hint()) from None
     return answer.decode(errors="replace")
 
 
-async def figures() -> CacheFigures:
+async def stats() -> CacheStats:
     """Raises ServiceFailed."""
     found = _STATISTICS.search(await ask(Control.STATISTICS))
     if found is None:
-        raise ServiceFailed("conntrackd gives no statistics", hint=advice())
-    return CacheFigures(*map(int, found.groups()))
+        raise ServiceFailed("conntrackd gives no statistics", hint=restart_hint())
+    return CacheStats(*map(int, found.groups()))

@@ -25,16 +25,16 @@ from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.leader_tasks import SERVICE
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd
-from nefia.services.conntrack.conntrackd import CacheFigures, Control, SyncLink
+from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
 
 COMMIT_SECONDS = 2.0
 """How long services wait for the commit, which goes on without them if it needs more."""
 RESEND_SECONDS = 10.0
 """The leader sends all flows so often: nothing else brings what a standby has missed."""
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 RETRY_SECONDS = 10.0
 """From one attempt at configuring conntrackd to the next."""
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 """For an answer of conntrackd, and for a packet of another node's, which sends one a second."""
 PURGE_SECONDS = 30.0
 """Once another node has served for so long, no packet comes this way any more."""
@@ -52,28 +52,28 @@ class ConntrackSync:
         self._node = node
         self._clock = clock
         self._configs = configs
-        self._taken = trio.Event()
+        self._reconfigured = trio.Event()
         self._link: SyncLink | None = None
-        self._figures: CacheFigures | None = None
+        self._stats: CacheStats | None = None
         self._error = ""
         self._heard_at = self._needed_at = clock.now()
 
     def take(self, configs: Sequence[ServiceConfig]) -> None:
         """Others than before."""
         self._configs = configs
-        self._taken.set()
-        self._taken = trio.Event()
+        self._reconfigured.set()
+        self._reconfigured = trio.Event()
 
     def status(self) -> dict[str, Any] | None:
         """As of the last look; None without flows."""
         if not with_flows(self._configs):
             return None
-        link, figures = self._link, self._figures
+        link, stats = self._link, self._stats
         return {
             "interface": link.interface if link else None,
             "group": str(link.group) if link else None,
-            "own": figures.internal if figures else None,
-            "received": figures.external if figures else None,
+            "own": stats.internal if stats else None,
+            "received": stats.external if stats else None,
             "error": self._error or None,
         }
 
@@ -88,13 +88,13 @@ class ConntrackSync:
 
     async def serve(self, task_status: trio.TaskStatus[None]) -> None:
         """Take the flows over, and be started then; keep the standbys level until cancelled."""
-        outcome = await self._take_over() if with_flows(self._configs) else ""
+        outcome = await self._commit_flows() if with_flows(self._configs) else ""
         task_status.started()
         if outcome:
             await self._node.chronicle.record(SERVICE, self._node.replica.raft.node_id, outcome)
         while True:
-            await self._until_wanted()
-            with suppress(ServiceFailed), self._within(PATIENCE_SECONDS):  # `run` says so
+            await self._until_enabled()
+            with suppress(ServiceFailed), self._timeout(TIMEOUT_SECONDS):  # `run` says so
                 HAS_SERVED.touch()
                 # Nobody tells this node of the end of what it has committed. And reading the
                 # kernel brings timeouts up to date, for which there are no events.
@@ -102,11 +102,11 @@ class ConntrackSync:
                     await conntrackd.ask(control)
             await sleep(self._clock, RESEND_SECONDS)
 
-    async def _take_over(self) -> str:
+    async def _commit_flows(self) -> str:
         """Returns how it went, for the history."""
         began = self._clock.now()
         try:
-            with self._within(COMMIT_SECONDS):
+            with self._timeout(COMMIT_SECONDS):
                 await conntrackd.ask(Control.COMMIT)
         except ServiceFailed as error:
             _log.error("flows_not_taken_over", reason=error.message, hint=error.hint)
@@ -119,18 +119,18 @@ class ConntrackSync:
     async def run(self) -> None:
         """For ever: keep conntrackd configured, and know how it is."""
         while True:
-            await self._until_wanted()
+            await self._until_enabled()
             pause = RETRY_SECONDS
             try:
-                with self._within(PATIENCE_SECONDS):
+                with self._timeout(TIMEOUT_SECONDS):
                     link = await self._configure()
-                    pause = LOOK_SECONDS
+                    pause = POLL_SECONDS
                     if link is not None:
                         await self._purge()
-                        await self._examine(link)
-                        self._note("")
+                        await self._check(link)
+                        self._set_error("")
             except ServiceFailed as error:
-                self._note(f"{error.message}; {error.hint}")
+                self._set_error(f"{error.message}; {error.hint}")
             await sleep(self._clock, pause)
 
     async def _configure(self) -> SyncLink | None:
@@ -139,17 +139,17 @@ class ConntrackSync:
         me = next((m for m in raft.log.configuration.members if m.id == raft.node_id), None)
         if me is None:
             return None
-        floating = {ip for e in self._configs if isinstance(e, AddressConfig) for ip in e.ips}
+        virtual_ips = {ip for e in self._configs if isinstance(e, AddressConfig) for ip in e.ips}
         tunnels = {each.interface for each in self._configs if isinstance(each, WireguardConfig)}
         # In a thread: older kernels answer only when nobody is changing an interface.
         links = await trio.to_thread.run_sync(
-            _links_here, self._node.cluster_id, abandon_on_cancel=True
+            _local_links, self._node.cluster_id, abandon_on_cancel=True
         )
         # Without what comes and goes with leadership, so that a failover restarts nothing.
         own = [
             each
             for each in links
-            if each.interface not in tunnels and str(each.address.ip) not in floating
+            if each.interface not in tunnels and str(each.address.ip) not in virtual_ips
         ]
         named = next(filter(None, (each.flows_interface for each in with_flows(self._configs))), "")
         if named and all(each.interface != named for each in own):
@@ -157,25 +157,25 @@ class ConntrackSync:
         link = self._link = _link_on(named or await _interface_of(me.address, own), own)
         # A stray answer to a floating address would else pass for a connection of its own, and
         # take the port of the true one at the next commit.
-        ignored = floating | {str(e.address.ip) for e in own if not e.address.is_link_local}
+        ignored = virtual_ips | {str(e.address.ip) for e in own if not e.address.is_link_local}
         if not await conntrackd.configure(link, ignored):
             return link
         _log.info("conntrackd_configured", interface=link.interface, group=str(link.group))
         return None
 
-    async def _examine(self, link: SyncLink) -> None:
+    async def _check(self, link: SyncLink) -> None:
         """Raises ServiceFailed with what would cost connections."""
-        before = self._figures
-        figures = self._figures = await conntrackd.figures()
+        before = self._stats
+        stats = self._stats = await conntrackd.stats()
         is_alone = len(self._node.replica.raft.log.configuration.members) == 1
-        if is_alone or before is None or figures.packets != before.packets:
+        if is_alone or before is None or stats.packets != before.packets:
             self._heard_at = self._clock.now()
-        if self._clock.now() > self._heard_at + PATIENCE_SECONDS:
+        if self._clock.now() > self._heard_at + TIMEOUT_SECONDS:
             raise ServiceFailed(
                 f"conntrackd hears no other node on {link.interface}",
                 hint=f"let UDP to {link.group}, port {conntrackd.PORT}, pass between the nodes",
             )
-        if max(figures.internal, figures.external) >= conntrackd.MAX_FLOWS:
+        if max(stats.internal, stats.external) >= conntrackd.MAX_FLOWS:
             raise ServiceFailed(
                 f"conntrackd is full, with {conntrackd.MAX_FLOWS} flows",
                 hint="restart it, so that it forgets those that have ended",
@@ -199,19 +199,19 @@ class ConntrackSync:
                 HAS_SERVED.unlink()
                 _log.info("flows_purged")
 
-    def _note(self, error: str) -> None:
+    def _set_error(self, error: str) -> None:
         if error and error != self._error:
             _log.warning("flows_at_risk", reason=error)
         elif self._error and not error:
             _log.info("flows_replicated")
         self._error = error
 
-    async def _until_wanted(self) -> None:
+    async def _until_enabled(self) -> None:
         while not with_flows(self._configs):
-            await self._taken.wait()
+            await self._reconfigured.wait()
 
     @contextmanager
-    def _within(self, seconds: float) -> Iterator[None]:
+    def _timeout(self, seconds: float) -> Iterator[None]:
         """Raises ServiceFailed after so long, and in place of OSError."""
         try:
             with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
@@ -221,10 +221,10 @@ class ConntrackSync:
             raise ServiceFailed(f"conntrackd cannot be configured: {error}", hint=hint) from None
         if scope.cancelled_caught:
             why = f"conntrackd has not answered within {seconds:g} s"
-            raise ServiceFailed(why, hint=conntrackd.advice())
+            raise ServiceFailed(why, hint=conntrackd.restart_hint())
 
 
-def _links_here(cluster_id: str) -> list[SyncLink]:
+def _local_links(cluster_id: str) -> list[SyncLink]:
     """One for each address of this machine. Raises OSError."""
     names = dict(socket.if_nameindex())
     with closing(Netlink(NETLINK_ROUTE)) as netlink:

@@ -193,7 +193,7 @@ async def read_secrets(config: ReactorConfig) -> dict[AlertConfig, Secrets]:
     }
 
 
-class Alerts:
+class AlertSender:
     """Posts to webhooks, and writes to the log. `secrets` are to be set with the rules."""
 
     def __init__(self, clock: NodeClock) -> None:
@@ -217,7 +217,7 @@ class Alerts:
                 closing.cancel()  # without a goodbye to each server
                 await client.aclose()
 
-    async def tell(
+    async def send(
         self, action: AlertConfig, event: HostEvent, text: bytes, rule: str, key: str
     ) -> dict[str, Any]:
         """{"status"} of a webhook that took it, or {"logged": true}. Raises ActionFailed.
@@ -263,7 +263,9 @@ class Alerts:
                 async with request as response:
                     status = response.status_code
             except (HTTPError, InvalidURL, OSError, ValueError) as error:
-                raise ActionFailed(f"the webhook cannot be reached: {_told_of(error)}") from error
+                raise ActionFailed(
+                    f"the webhook cannot be reached: {_describe_safely(error)}"
+                ) from error
         if asking.cancelled_caught and not status:
             lasted = format_duration(action.timeout)
             raise ActionFailed(f"the webhook has not answered within its timeout, {lasted}")
@@ -272,7 +274,7 @@ class Alerts:
         return status
 
 
-def _told_of(error: Exception) -> str:
+def _describe_safely(error: Exception) -> str:
     """Fit for the replicated state: once a request is made, an error may quote URL or headers."""
     from httpx2 import ConnectError
 
@@ -301,5 +303,5 @@ def _new_client() -> AsyncClient:
     except (ImportError, InvalidURL, OSError, ValueError) as error:  # ImportError: for SOCKS
         raise ActionFailed(
             "the daemon's environment names a proxy (*_PROXY) or authorities (SSL_CERT_*) that "
-            f"cannot be used: {_told_of(error)}"
+            f"cannot be used: {_describe_safely(error)}"
         ) from error

@@ -44,8 +44,8 @@ TYPES = {
 
 MEMORY, CURSOR = f"{OWN_PREFIX}reactor", "history"
 """Where the number of the last line that has met the rules is remembered."""
-AGAIN_SECONDS = 0.5
-GATHER_SECONDS = 0.05
+RETRY_SECONDS = 0.5
+BATCH_SECONDS = 0.05
 """Changes may come by the thousand a second, and few of them are history."""
 
 React = Callable[[HostEvent, bytes], Awaitable[None]]
@@ -72,7 +72,7 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
 
 
-class OwnEvents:
+class ClusterEvents:
     """For one run of the Reactor."""
 
     def __init__(self, node: Node, clock: NodeClock, tenure: Tenure, react: React) -> None:
@@ -80,21 +80,21 @@ class OwnEvents:
         self._clock = clock
         self._tenure = tenure
         self._react = react
-        self._news = LogThrottle(clock)
+        self._log_throttle = LogThrottle(clock)
 
     async def run(self) -> None:
         """Until cancelled."""
-        cursor = self._beginning()
+        cursor = self._first_cursor()
         while True:
             while not (lines := self._machine.history_after(cursor)):
                 await self._replica.applier.applied.wait()
-                await sleep(self._clock, GATHER_SECONDS)
+                await sleep(self._clock, BATCH_SECONDS)
             try:
-                await self._pass_on(lines)
+                await self._publish(lines)
             except NefiaError as error:
-                if self._news.worth_telling(error.code):
+                if self._log_throttle.worth_telling(error.code):
                     _log.warning("cluster_events_wait", reason=error.message)
-                await sleep(self._clock, AGAIN_SECONDS)
+                await sleep(self._clock, RETRY_SECONDS)
                 continue
             if missed := lines[0].number - cursor - 1:
                 _log.warning("cluster_events_missed", lines=missed, reason="the history is full")
@@ -104,7 +104,7 @@ class OwnEvents:
     def _machine(self) -> Machine:
         return self._replica.applier.machine
 
-    def _beginning(self) -> int:
+    def _first_cursor(self) -> int:
         """A cluster's first Reactor begins with the present term: what was before is no news."""
         remembered = self._machine.succession.remembered(MEMORY).get(CURSOR, "")
         if remembered.isdecimal():
@@ -112,7 +112,7 @@ class OwnEvents:
         lines = self._machine.history_after(0)
         return max((line.number for line in lines if line.term < self._tenure.term), default=0)
 
-    async def _pass_on(self, lines: list[Event]) -> None:
+    async def _publish(self, lines: list[Event]) -> None:
         for line in lines:
             if line.kind in TYPES:
                 event = event_of(line, self._tenure.cluster_id)

@@ -33,7 +33,7 @@ MAX_CLOSE_REASON_BYTES = 123
 SERVICE_RESTART = 1012
 """The code of a close at the end of leadership (IANA's registry of RFC 6455 close codes)."""
 
-AGAIN = frozenset(
+RETRYABLE_CODES = frozenset(
     {
         "not_leader",
         "no_leader",
@@ -64,7 +64,7 @@ class HostEvent(Struct, frozen=True, forbid_unknown_fields=True):
         return self.type.casefold().startswith(OWN_TYPE_PREFIX)
 
 
-class _Named(Struct):
+class _WithId(Struct):
     """As much as a wrong message needs to have to be answered by its id."""
 
     id: str | None = None
@@ -72,7 +72,7 @@ class _Named(Struct):
 
 _decode_event = msgspec.json.Decoder(HostEvent).decode
 _decode_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_decode_id = msgspec.json.Decoder(_Named).decode
+_decode_id = msgspec.json.Decoder(_WithId).decode
 _encode = msgspec.json.Encoder().encode
 
 
@@ -130,7 +130,7 @@ def acknowledged(event_id: str) -> str:
 
 
 def refused(event_id: str | None, error: NefiaError) -> str:
-    again = error.code in AGAIN
+    again = error.code in RETRYABLE_CODES
     answer = {"code": error.code, "message": error.message, "again": again}
     if hint := SEND_AGAIN if again else error.hint:
         answer["hint"] = hint

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
-from ssl import SSLContext
 
 import structlog
 import trio
-from attrs import field, frozen
 from trio.abc import Listener as StreamListener
 from trio.abc import Stream
 from trio_websocket import ConnectionClosed, WebSocketConnection, wrap_server_stream
@@ -21,10 +18,16 @@ from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import Permission, first_of
 from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter
-from nefia.config.parsing.reactor_files import ALL_HOSTS, Hosts, read_tokens, server_context
+from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import ReactorConfig
+from nefia.services.reactor.auth import Authenticator
 from nefia.services.reactor.events import MAX_EVENT_BYTES, SERVICE_RESTART, refused
-from nefia.services.reactor.frames import FRAME_COST_BYTES, FRAMES_PER_EVENT, Pace, PacedStream
+from nefia.services.reactor.rate_limit import (
+    FRAME_COST_BYTES,
+    FRAMES_PER_EVENT,
+    RateLimitedStream,
+    TokenBucket,
+)
 
 HANDSHAKE_SECONDS = 10.0
 MAX_MESSAGE_CHARACTERS = 4 * MAX_EVENT_BYTES
@@ -44,10 +47,8 @@ DRAIN_SECONDS = 0.1
 CLOSE_SECONDS = 1.0
 """How long a beacon has to answer a close."""
 
-AUTHORIZATION = b"authorization"
-BEARER = b"Bearer "
 
-BROKEN = (
+CONNECTION_ERRORS = (
     ConnectionClosed,
     ProtocolError,
     OSError,
@@ -65,29 +66,29 @@ _log = structlog.get_logger()
 
 
 class Listener:
-    """`sockets` listen. `config` and `gate` may be replaced at a reload, for who comes after it."""
+    """Accepts the connections of beacons."""
 
     def __init__(
         self,
         config: ReactorConfig,
-        gate: Gate,
+        authenticator: Authenticator,
         clock: NodeClock,
         answer: AnswerFor,
         sockets: Sequence[StreamListener[Stream]] = (),
     ) -> None:
         self.config = config
-        self.gate = gate
+        self.authenticator = authenticator
         self._clock = clock
         self._answer = answer
         self._sockets = sockets
         self._streams: set[Stream] = set()
-        self._doorway = HandshakeLimiter()
-        self._turns = YieldBudget(ROUND_BYTES)
+        self._handshakes = HandshakeLimiter()
+        self._budget = YieldBudget(ROUND_BYTES)
         self._beacons: set[Beacon] = set()
         self._connected: Counter[str] = Counter()
         """By IP address."""
-        self._farewell: str | None = None
-        self._news = LogThrottle(clock)
+        self._close_reason: str | None = None
+        self._log_throttle = LogThrottle(clock)
 
     @property
     def connections(self) -> int:
@@ -98,12 +99,12 @@ class Listener:
         if self._sockets:
             await trio.serve_listeners(self.handle, list(self._sockets))
 
-    async def leave(self, reason: str) -> None:
+    async def shut_down(self, reason: str) -> None:
         """Close all connections with 1012, and from now on each that is made."""
-        self._farewell = reason
+        self._close_reason = reason
         async with trio.open_nursery() as nursery:
             for beacon in self._beacons:
-                nursery.start_soon(beacon.leave, reason)
+                nursery.start_soon(beacon.shut_down, reason)
 
     def fence(self) -> None:
         """Close every socket now. What the kernel has taken already may still go out."""
@@ -117,15 +118,15 @@ class Listener:
     async def handle(self, stream: Stream) -> None:
         """One connection from its beginning to its end. No fault of the other side escapes."""
         address = _address_of(stream)
-        if why := self._why_no_room(address):
+        if why := self._limit_reached(address):
             self._report("beacon_turned_away", address, why)
             await trio.aclose_forcefully(stream)
             return
         self._streams.add(stream)
         self._connected[address] += 1
         try:
-            await self._serve(self.gate.wrapped(stream), address)
-        except* BROKEN as group:
+            await self._serve(self.authenticator.wrapped(stream), address)
+        except* CONNECTION_ERRORS as group:
             self._report("beacon_lost", address, repr(first_of(group)))
         finally:
             self._streams.discard(stream)
@@ -134,12 +135,12 @@ class Listener:
                 del self._connected[address]
             await trio.aclose_forcefully(stream)
 
-    async def _answer_in_turn(self, hosts: Hosts, message: str | bytes) -> str:
+    async def _answer_within_budget(self, hosts: Hosts, message: str | bytes) -> str:
         """Many beacons may end their events at once; a large one takes some milliseconds."""
-        await self._turns.spend(FRAME_COST_BYTES + len(message))
+        await self._budget.spend(FRAME_COST_BYTES + len(message))
         return await self._answer(hosts, message)
 
-    def _why_no_room(self, address: str) -> str | None:
+    def _limit_reached(self, address: str) -> str | None:
         if self._connected.total() >= self.config.max_connections:
             return "max_connections are connected"
         if self._connected[address] >= self.config.max_connections_per_address:
@@ -150,12 +151,14 @@ class Listener:
         async with trio.open_nursery() as nursery:
             if admitted := await self._admit(nursery, stream, address):
                 socket, hosts = admitted
-                pace = Pace(self.config.events_per_second, self._clock.now())
-                beacon = Beacon(socket, self._clock, pace, partial(self._answer_in_turn, hosts))
+                bucket = TokenBucket(self.config.events_per_second, self._clock.now())
+                beacon = Beacon(
+                    socket, self._clock, bucket, partial(self._answer_within_budget, hosts)
+                )
                 self._beacons.add(beacon)
                 try:
-                    if self._farewell is not None:
-                        await beacon.leave(self._farewell)
+                    if self._close_reason is not None:
+                        await beacon.shut_down(self._close_reason)
                     await beacon.serve()
                 finally:
                     self._beacons.discard(beacon)
@@ -166,15 +169,17 @@ class Listener:
     ) -> tuple[WebSocketConnection, Hosts] | None:
         """The connection after its handshake, and whom it may speak for; None if there is none."""
         handshake = self._clock.deadline_scope(self._clock.now() + HANDSHAKE_SECONDS)
-        with handshake, self._doorway.entering(handshake):
+        with handshake, self._handshakes.entering(handshake):
             if isinstance(stream, trio.SSLStream):
                 await stream.do_handshake()
-            pace = Pace(FRAMES_PER_EVENT * self.config.events_per_second, self._clock.now())
-            paced = PacedStream(stream, self._clock, pace, self._turns)
-            request = await wrap_server_stream(
-                nursery, paced, max_message_size=MAX_MESSAGE_CHARACTERS
+            bucket = TokenBucket(
+                FRAMES_PER_EVENT * self.config.events_per_second, self._clock.now()
             )
-            if hosts := self.gate.hosts_of(request.headers):
+            limited = RateLimitedStream(stream, self._clock, bucket, self._budget)
+            request = await wrap_server_stream(
+                nursery, limited, max_message_size=MAX_MESSAGE_CHARACTERS
+            )
+            if hosts := self.authenticator.hosts_of(request.headers):
                 return await request.accept(), hosts
             self._report("beacon_refused", address, "it has not the right token")
             error = Permission("the token is missing or not the right one")
@@ -184,7 +189,7 @@ class Listener:
         return None
 
     def _report(self, event: str, address: str, reason: str) -> None:
-        if self._news.worth_telling(reason):
+        if self._log_throttle.worth_telling(reason):
             _log.warning(event, address=address, reason=reason)
 
 
@@ -205,14 +210,14 @@ class Beacon:
     """
 
     def __init__(
-        self, socket: WebSocketConnection, clock: NodeClock, pace: Pace, answer: Answer
+        self, socket: WebSocketConnection, clock: NodeClock, bucket: TokenBucket, answer: Answer
     ) -> None:
         self._socket = socket
         self._clock = clock
-        self._pace = pace
+        self._bucket = bucket
         self._answer = answer
-        self._room = trio.Semaphore(MAX_IN_FLIGHT)
-        self._is_held = False
+        self._in_flight = trio.Semaphore(MAX_IN_FLIGHT)
+        self._is_paused = False
         """Whether we do not read, by our own choice: a pong may be waiting then."""
         self._reading = trio.CancelScope()
         self._serving = trio.CancelScope()
@@ -229,23 +234,23 @@ class Beacon:
                 except ConnectionClosed:
                     nursery.cancel_scope.cancel()
 
-    async def leave(self, reason: str) -> None:
+    async def shut_down(self, reason: str) -> None:
         """Take no more events, answer those in flight if that is soon, and close with 1012."""
         self._reading.cancel()
         with self._until(DRAIN_SECONDS):
             for _ in range(MAX_IN_FLIGHT):
-                await self._room.acquire()
-        with self._until(CLOSE_SECONDS), suppress(*BROKEN):
+                await self._in_flight.acquire()
+        with self._until(CLOSE_SECONDS), suppress(*CONNECTION_ERRORS):
             await self._socket.aclose(SERVICE_RESTART, reason)
         self._serving.cancel()
 
     async def _read(self, nursery: trio.Nursery) -> None:
         while True:
             message = await self._socket.get_message()
-            self._is_held = True
-            await self._clock.sleep_until(self._pace.turn(self._clock.now()))
-            await self._room.acquire()
-            self._is_held = False
+            self._is_paused = True
+            await self._clock.sleep_until(self._bucket.reserve(self._clock.now()))
+            await self._in_flight.acquire()
+            self._is_paused = False
             nursery.start_soon(self._reply, message)
 
     async def _reply(self, message: str | bytes) -> None:
@@ -255,7 +260,7 @@ class Beacon:
             await self._socket.send_message(text)
         if sending.cancelled_caught:
             self._serving.cancel()
-        self._room.release()
+        self._in_flight.release()
 
     async def _ping(self) -> None:
         while True:
@@ -266,7 +271,7 @@ class Beacon:
                 while not pong.is_set():
                     with self._until(PONG_SECONDS):
                         await pong.wait()
-                    if not pong.is_set() and not self._is_held:
+                    if not pong.is_set() and not self._is_paused:
                         self._serving.cancel()
                         break
 
@@ -277,44 +282,3 @@ class Beacon:
 
     def _until(self, seconds: float) -> trio.CancelScope:
         return self._clock.deadline_scope(self._clock.now() + seconds)
-
-
-@frozen
-class Gate:
-    """Who may come in: TLS and tokens, as the files had them when they were last read.
-
-    Without tokens everybody may send; without a context there is no TLS. `tokens` are known by the
-    digest of their header, so that the time of a look-up tells nothing of any of them.
-    """
-
-    tokens: Mapping[bytes, Hosts] = field(factory=dict, repr=False)
-    context: SSLContext | None = None
-
-    @classmethod
-    def of(cls, tokens: Mapping[bytes, Hosts], context: SSLContext | None = None) -> Gate:
-        return cls({sha256(BEARER + each).digest(): tokens[each] for each in tokens}, context)
-
-    def wrapped(self, stream: Stream) -> Stream:
-        if self.context is None:
-            return stream
-        return trio.SSLStream(stream, self.context, server_side=True, https_compatible=True)
-
-    def hosts_of(self, headers: Iterable[tuple[bytes, bytes]]) -> Hosts:
-        """By the token among the headers of a handshake (RFC 6750, 2.1); none for a wrong one."""
-        if not self.tokens:
-            return ALL_HOSTS
-        given = next((value for name, value in headers if name.lower() == AUTHORIZATION), b"")
-        return self.tokens.get(sha256(given).digest(), ())
-
-
-async def open_gate(config: ReactorConfig) -> Gate:
-    """Reads the files. Raises InvalidConfiguration and TLSFailed, which name them."""
-    if config.token_file is None and config.tls_cert_file is None:
-        return Gate()
-    # A disk that hangs must not stop the loop, and with it the lease.
-    return await trio.to_thread.run_sync(_read, config, abandon_on_cancel=True)
-
-
-def _read(config: ReactorConfig) -> Gate:
-    tokens = {} if config.token_file is None else read_tokens(config.token_file)
-    return Gate.of(tokens, server_context(config))

@@ -20,8 +20,8 @@ import trio
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.node.node import Node
-from nefia.services.reactor.events import AGAIN
-from nefia.services.reactor.rules import OUTBOX_QUEUE, Order, decode_order
+from nefia.services.reactor.events import RETRYABLE_CODES
+from nefia.services.reactor.rules import OUTBOX_QUEUE, ActionRequest, decode_request
 from nefia.state.commands import AckTask, CancelTask, ClaimTasks, Command, ExtendTask, FailTask
 from nefia.state.limits import MAX_ERROR_BYTES, MAX_PAGE_RECORDS
 from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState
@@ -29,21 +29,21 @@ from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState
 WORKERS = 4
 """Actions of one target that are performed at a time."""
 FIRST_RETRY_MS, MAX_RETRY_MS = 1_000, 60_000
-REST_SECONDS = 0.1
+FAILURE_PAUSE_SECONDS = 0.1
 """Of a worker after a failure: however much waits for a target that is down, it costs little."""
 LEASE_SECONDS = 15.0
 """How long a command waits for the next leader, at most, when its own has died."""
 EXTENSIONS_PER_LEASE = 3
 MARGIN_SECONDS = 1.0
 """So long before its lease may be over an action is ended."""
-AGAIN_SECONDS = 0.5
-HAND_BACK_SECONDS = 0.1
+RETRY_SECONDS = 0.5
+RELEASE_SECONDS = 0.1
 MAX_ERROR_CHARACTERS = MAX_ERROR_BYTES // 4
 MAX_LOGGED_CHARACTERS = 500
 
 _log = structlog.get_logger()
 
-Perform = Callable[[Order, Task], Awaitable[dict[str, Any]]]
+Perform = Callable[[ActionRequest, Task], Awaitable[dict[str, Any]]]
 """Does what an order wants; gives what is kept with the task. Raises NefiaError."""
 
 
@@ -62,40 +62,40 @@ class Outbox:
         self._worker = worker
         self._perform = perform
         self._targets: set[str] = set()
-        self._more_targets = trio.Event()
-        self._news = LogThrottle(clock)
+        self._targets_added = trio.Event()
+        self._log_throttle = LogThrottle(clock)
 
-    def serve(self, targets: Iterable[str]) -> None:
+    def add_targets(self, targets: Iterable[str]) -> None:
         """These too, from now on. Those of before may still have tasks."""
         self._targets.update(targets)
-        self._more_targets.set()
+        self._targets_added.set()
 
     async def run(self) -> None:
         """Until cancelled; what is not finished then is handed back."""
         inherited = [task for page in self._pages(TaskState.LEASED) for task in page]
         served: set[str] = set()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take_over, inherited)
+            nursery.start_soon(self._resume_inherited, inherited)
             while True:
-                self._more_targets = trio.Event()
+                self._targets_added = trio.Event()
                 for target in sorted(self._targets - served):
                     nursery.start_soon(self._dispatch, target, nursery)
                 served |= self._targets
-                await self._more_targets.wait()
+                await self._targets_added.wait()
 
-    async def _take_over(self, leased: list[Task]) -> None:
+    async def _resume_inherited(self, leased: list[Task]) -> None:
         """What earlier tenures have left, also for targets that no rule has any more.
 
         An alert does not wait for the end of its lease: it may be the one that tells of a failover.
         A command does, since it may have outlived its daemon.
         """
-        self.serve(task.host for task in leased)
+        self.add_targets(task.host for task in leased)
         for task in leased:
             with suppress(InvalidArgument):
-                if _order_of(task).do == "alert":
-                    await self._say(_handed_back(task))
+                if _request_of(task).do == "alert":
+                    await self._report(_requeue_command(task))
         for page in self._pages(TaskState.PENDING):
-            self.serve(task.host for task in page)
+            self.add_targets(task.host for task in page)
             await trio.lowlevel.checkpoint()
 
     def _pages(self, state: TaskState) -> Iterator[tuple[Task, ...]]:
@@ -111,7 +111,7 @@ class Outbox:
         free = trio.Semaphore(WORKERS)
 
         async def work(task: Task, held_until: float) -> None:
-            await self._do(task, held_until)
+            await self._run_task(task, held_until)
             free.release()
 
         while True:
@@ -127,9 +127,9 @@ class Outbox:
                 if task := await self._claim(target):
                     return task, held_until
             except NefiaError as error:
-                if self._news.worth_telling(error.code):
+                if self._log_throttle.worth_telling(error.code):
                     _log.info("outbox_waits", reason=error.message)
-                await sleep(self._clock, AGAIN_SECONDS)
+                await sleep(self._clock, RETRY_SECONDS)
 
     async def _claim(self, target: str) -> Task | None:
         claim = ClaimTasks(
@@ -143,32 +143,32 @@ class Outbox:
         assert isinstance(outcome, TasksOutcome), outcome
         return outcome.tasks[0] if outcome.tasks else None
 
-    async def _do(self, task: Task, held_until: float) -> None:
+    async def _run_task(self, task: Task, held_until: float) -> None:
         """Perform it while it is ours, and say how it went."""
-        answer: Command = _handed_back(task)
+        answer: Command = _requeue_command(task)
         said = False
         held = self._clock.deadline_scope(held_until - MARGIN_SECONDS)
         try:
             with held:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._hold, task, held)
-                    answer = await self._performed(task)
+                    nursery.start_soon(self._extend_lease, task, held)
+                    answer = await self._outcome_of(task)
                     nursery.cancel_scope.cancel()
-                await self._say(answer)
+                await self._report(answer)
             said = True
         finally:
             if not said:
-                await self._hand_back(answer)
+                await self._release(answer)
         if held.cancelled_caught:
             _log.warning("outbox_task_lost", task=task.id, key=task.key)
         if isinstance(answer, FailTask):
-            await sleep(self._clock, REST_SECONDS)
+            await sleep(self._clock, FAILURE_PAUSE_SECONDS)
 
-    async def _performed(self, task: Task) -> Command:
+    async def _outcome_of(self, task: Task) -> Command:
         """The answer to a claim: done, or failed and why."""
         try:
-            order = _order_of(task)
-            result = await self._perform(order, task)
+            request = _request_of(task)
+            result = await self._perform(request, task)
         except NefiaError as error:
             return await self._failure(task, error)
         return AckTask(task.id, task.token, msgspec.json.encode(result))
@@ -177,18 +177,21 @@ class Outbox:
         """What the event itself makes impossible is not tried for hours, but cancelled."""
         about = {"target": task.host, "task": task.id, "attempt": task.attempt}
         reason = error.message[:MAX_ERROR_CHARACTERS]
-        is_last, is_hopeless = task.attempt >= task.max_attempts, isinstance(error, InvalidArgument)
-        if is_last or is_hopeless:
+        is_last, is_permanent = (
+            task.attempt >= task.max_attempts,
+            isinstance(error, InvalidArgument),
+        )
+        if is_last or is_permanent:
             _log.error("action_given_up", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
-        elif self._news.worth_telling(task.host):
+        elif self._log_throttle.worth_telling(task.host):
             _log.warning("action_failed", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
         failure = FailTask(task.id, task.token, reason, retry_after_ms(task))
-        if is_last or not is_hopeless:
+        if is_last or not is_permanent:
             return failure
-        await self._say(failure)  # so that the task says why
+        await self._report(failure)  # so that the task says why
         return CancelTask(task.id)
 
-    async def _hold(self, task: Task, held: trio.CancelScope) -> None:
+    async def _extend_lease(self, task: Task, held: trio.CancelScope) -> None:
         """Extend the lease while the action lasts; end it when the task is another's."""
         extend = ExtendTask(task.id, task.token, round(LEASE_SECONDS * 1000))
         while True:
@@ -197,27 +200,27 @@ class Outbox:
             try:
                 await self._change(extend)
             except NefiaError as error:
-                if error.code not in AGAIN:
+                if error.code not in RETRYABLE_CODES:
                     held.cancel()
             else:
                 end = asked_at + LEASE_SECONDS - MARGIN_SECONDS
                 self._clock.move_deadline(held, end)
 
-    async def _say(self, answer: Command) -> None:
+    async def _report(self, answer: Command) -> None:
         """Until it is heard, or the task is not ours any more."""
         while True:
             try:
                 await self._change(answer)
                 return
             except NefiaError as error:
-                if error.code not in AGAIN:
+                if error.code not in RETRYABLE_CODES:
                     _log.warning("outbox_answer_refused", reason=error.message)
                     return
-            await sleep(self._clock, AGAIN_SECONDS)
+            await sleep(self._clock, RETRY_SECONDS)
 
-    async def _hand_back(self, answer: Command) -> None:
+    async def _release(self, answer: Command) -> None:
         """At the end of leadership: so that nobody need wait for the end of the lease."""
-        with self._clock.deadline_scope(self._clock.now() + HAND_BACK_SECONDS) as handing:
+        with self._clock.deadline_scope(self._clock.now() + RELEASE_SECONDS) as handing:
             handing.shield = True
             with suppress(NefiaError):
                 await self._change(answer)
@@ -229,12 +232,12 @@ class Outbox:
         return outcome
 
 
-def _handed_back(task: Task) -> FailTask:
+def _requeue_command(task: Task) -> FailTask:
     return FailTask(task.id, task.token, "its leader stopped", 0)
 
 
-def _order_of(task: Task) -> Order:
+def _request_of(task: Task) -> ActionRequest:
     try:
-        return decode_order(task.payload)
+        return decode_request(task.payload)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise InvalidArgument(f"this is no order of a Reactor: {error}") from None

@@ -3,7 +3,7 @@
 An event becomes one task for each action of each rule that it passes. A task's key is made of the
 event's host and id, the rule's name and the action's number, so that the same event pushed again
 adds nothing while that task lives and for 24 h after (SPEC 8). What `exec` and `alert` want goes to
-nefia's own queue as an `Order`; it names the action, whose command and URL stay in the leader's
+nefia's own queue; it names the action, whose command and URL stay in the leader's
 configuration and are not for an event, or for whoever may push a task, to choose. Such an
 action is a *target*, and its name stands where other tasks have their host.
 """
@@ -52,7 +52,7 @@ _MISSING = object()
 _encode = msgspec.json.Encoder().encode
 
 
-class Order(Struct, frozen=True, forbid_unknown_fields=True):
+class ActionRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The payload of a task in the outbox: rule and number of an action, and the event as sent.
 
     `do` is for people who look at the queue.
@@ -64,7 +64,7 @@ class Order(Struct, frozen=True, forbid_unknown_fields=True):
     event: Raw
 
 
-decode_order = msgspec.json.Decoder(Order).decode
+decode_request = msgspec.json.Decoder(ActionRequest).decode
 
 
 @frozen
@@ -128,15 +128,15 @@ class Rules:
             ]
         )
 
-    def action(self, order: Order) -> ActionConfig:
+    def action(self, request: ActionRequest) -> ActionConfig:
         """What an order means in the present configuration. Raises NotFound."""
-        rule = self._rules.get(order.rule)
-        if rule is not None and order.action < len(rule.config.do):
-            action = rule.config.do[order.action]
-            if action.action == order.do:
+        rule = self._rules.get(request.rule)
+        if rule is not None and request.action < len(rule.config.do):
+            action = rule.config.do[request.action]
+            if action.action == request.do:
                 return action
         raise NotFound(
-            f'the rule "{order.rule}" has no action {order.action} of the kind {order.do} any more',
+            f'the rule "{request.rule}" no longer has action {request.action} ({request.do})',
             hint="put it back, or cancel the task",
         )
 
@@ -154,9 +154,9 @@ def _task(
     event: HostEvent, text: bytes, rule: str, number: int, action: ActionConfig, key: str
 ) -> NewTask:
     if not isinstance(action, EnqueueConfig):
-        order = Order(rule, number, action.action, Raw(text))
+        request = ActionRequest(rule, number, action.action, Raw(text))
         return NewTask(
-            _encode(order),
+            _encode(request),
             queue=OUTBOX_QUEUE,
             host=_target(rule, number),
             key=key,
@@ -234,7 +234,7 @@ def _rendered(template: Template, event: HostEvent) -> Any:
 
 def rendered_text(template: Template, event: HostEvent) -> str:
     """A missing value is empty text; one that is no text is JSON."""
-    return "".join(_pieces(template, event, missing=lambda place: ""))
+    return "".join(_parts(template, event, missing=lambda place: ""))
 
 
 def rendered_argument(template: Template, event: HostEvent) -> str:
@@ -243,13 +243,13 @@ def rendered_argument(template: Template, event: HostEvent) -> str:
     def refuse(place: tuple[str, ...]) -> str:
         raise InvalidArgument(f"the event has no {'.'.join(place)}, which the command needs")
 
-    text = "".join(_pieces(template, event, missing=refuse))
+    text = "".join(_parts(template, event, missing=refuse))
     if "\0" in text:
         raise InvalidArgument("an argument of the command would hold a NUL character")
     return text
 
 
-def _pieces(
+def _parts(
     template: Template, event: HostEvent, missing: Callable[[tuple[str, ...]], str]
 ) -> Iterator[str]:
     for part in template.parts:

@@ -77,7 +77,7 @@ async def open_beacon(
             await trio.aclose_forcefully(plain)
 
 
-class _Elsewhere(Exception):
+class _TryNextNode(Exception):
     """There is no acknowledgement to be had here, now; the text says why."""
 
 
@@ -90,7 +90,7 @@ class Sender:
     token: str = field(default="", repr=False)
     context: SSLContext | None = None
     is_sent: bool = False
-    why: str = "none was tried"
+    last_failure: str = "none was tried"
 
     async def send(self, event: bytes, timeout_seconds: float) -> str:
         """The URL that has acknowledged the event.
@@ -104,18 +104,19 @@ class Sender:
                     try:
                         await self._send_to(url, event.decode())
                         return url
-                    except _Elsewhere as elsewhere:
-                        self.why = f"{url}: {elsewhere}"
+                    except _TryNextNode as failure:
+                        self.last_failure = f"{url}: {failure}"
                 await sleep(self.clock, ROUND_SECONDS)
-        raise self._unheard()
+        raise self._timeout_error()
 
-    def _unheard(self) -> NefiaError:
+    def _timeout_error(self) -> NefiaError:
         if self.is_sent:
             return OutcomeUnknown(
-                f"no Reactor has acknowledged the event in time ({self.why})", hint=SEND_AGAIN
+                f"no Reactor has acknowledged the event in time ({self.last_failure})",
+                hint=SEND_AGAIN,
             )
         return NoLeader(
-            f"no Reactor takes events ({self.why})",
+            f"no Reactor takes events ({self.last_failure})",
             hint="see `nefia cluster status` for who leads, and whether its Reactor runs",
         )
 
@@ -134,24 +135,24 @@ class Sender:
                     f"the Reactor at {url} does not accept the token",
                     hint="name the file with the right one by --token-file",
                 ) from None
-            raise _Elsewhere(f"it answers with the status {rejected.status_code}") from None
+            raise _TryNextNode(f"it answers with the status {rejected.status_code}") from None
         except (OSError, trio.BrokenResourceError) as error:
-            raise _Elsewhere(f"cannot be reached: {_cause(error)}") from None
+            raise _TryNextNode(f"cannot be reached: {_cause(error)}") from None
         except ConnectionClosed as closed:
-            raise _Elsewhere(_why_closed(closed)) from None
+            raise _TryNextNode(_why_closed(closed)) from None
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise _Elsewhere("its answer is no JSON") from None
-        self._judge(answer)
+            raise _TryNextNode("its answer is no JSON") from None
+        self._check_answer(answer)
 
-    def _judge(self, answer: Any) -> None:
+    def _check_answer(self, answer: Any) -> None:
         match answer:
             case {"ack": str()}:
                 return
             case {"error": {"code": str(), "message": str(why), "again": bool(again)}}:
                 if again:
-                    raise _Elsewhere(why)
+                    raise _TryNextNode(why)
                 raise NefiaError.from_json(answer["error"] | {"changed": False})
-        raise _Elsewhere("its answer is not one of a Reactor")
+        raise _TryNextNode("its answer is not one of a Reactor")
 
 
 def _cause(error: BaseException) -> str:

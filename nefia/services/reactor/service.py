@@ -20,8 +20,9 @@ from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
-from nefia.services.reactor.actions import Alerts, Commands, Secrets, read_secrets
-from nefia.services.reactor.cluster_events import OwnEvents
+from nefia.services.reactor.actions import AlertSender, Commands, Secrets, read_secrets
+from nefia.services.reactor.auth import Authenticator, load_authenticator
+from nefia.services.reactor.cluster_events import ClusterEvents
 from nefia.services.reactor.events import (
     HostEvent,
     acknowledged,
@@ -31,9 +32,9 @@ from nefia.services.reactor.events import (
     parse_event,
     refused,
 )
-from nefia.services.reactor.listener import Gate, Listener, open_gate
+from nefia.services.reactor.listener import Listener
 from nefia.services.reactor.outbox import Outbox
-from nefia.services.reactor.rules import Order, Rules
+from nefia.services.reactor.rules import ActionRequest, Rules
 from nefia.state.commands import NewTask, PushTasks
 from nefia.state.records import Refusal, Task, TasksOutcome
 
@@ -59,7 +60,7 @@ class Reactor:
         self._clock = clock
         self._network = network
         self._nursery = nursery
-        self._running: Running | None = None
+        self._running: ReactorRun | None = None
         self._counts = Counter(dict.fromkeys(COUNTED, 0))
 
     async def start(self, tenure: Tenure) -> None:
@@ -67,16 +68,16 @@ class Reactor:
         self.fence()  # what an attempt that was cut short has left
         config = self.config
         try:
-            gate, secrets = await open_gate(config), await read_secrets(config)
+            authenticator, secrets = await load_authenticator(config), await read_secrets(config)
             sockets = await self._network.listen(config.listen) if config.listen else ()
         except (NefiaError, OSError) as error:
             why = error.message if isinstance(error, NefiaError) else error
             raise ServiceFailed(f"the Reactor {config.name} cannot start: {why}") from error
         if config.listen:
             _warn(config)
-        running = Running(
+        running = ReactorRun(
             config,
-            gate,
+            authenticator,
             secrets,
             tenure=tenure,
             node=self._node,
@@ -98,7 +99,7 @@ class Reactor:
 
     async def stop(self, reason: str) -> None:
         if self._running is not None:
-            await self._running.leave(self._farewell(self._running.tenure))
+            await self._running.shut_down(self._close_reason(self._running.tenure))
             self._running = None
 
     def fence(self) -> None:
@@ -124,19 +125,19 @@ class Reactor:
                 hint=f"run `nefia service restart {config.name}`",
             )
         try:
-            gate, secrets = await open_gate(config), await read_secrets(config)
+            authenticator, secrets = await load_authenticator(config), await read_secrets(config)
         except NefiaError as error:
             raise ServiceFailed(
                 f"the Reactor {config.name} goes on as it was: {error.message}"
             ) from error
-        running.take(config, gate, secrets)
+        running.take(config, authenticator, secrets)
 
     def status(self) -> dict[str, Any]:
         """The counts are of this daemon's life."""
         connections = self._running.listener.connections if self._running is not None else 0
         return {"listen": self.config.listen or None, "connections": connections, **self._counts}
 
-    def _farewell(self, tenure: Tenure) -> str:
+    def _close_reason(self, tenure: Tenure) -> str:
         """Who leads now, if that is known and not this node still."""
         view = self._node.view()
         is_another = view.leader_id not in (None, tenure.node_id)
@@ -164,7 +165,7 @@ def _warn(config: ReactorConfig) -> None:
         )
 
 
-class Running:
+class ReactorRun:
     """From its start to its stop or fence: one listener, one outbox, one tenure.
 
     `counts` go on from one tenure to the next. `failure` is why it has ended by itself.
@@ -173,7 +174,7 @@ class Running:
     def __init__(
         self,
         config: ReactorConfig,
-        gate: Gate,
+        authenticator: Authenticator,
         secrets: Mapping[AlertConfig, Secrets],
         *,
         tenure: Tenure,
@@ -183,30 +184,33 @@ class Running:
         sockets: Sequence[StreamListener[Stream]],
     ) -> None:
         self.tenure = tenure
-        self.listener = Listener(config, gate, clock, self._answer, sockets)
+        self.listener = Listener(config, authenticator, clock, self._answer, sockets)
         self.ended = trio.Event()
         self.failure: ServiceFailed | None = None
         self._name = config.name
         self._node = node
         self._counts = counts
         self._outbox = Outbox(node, clock, tenure.node_id, self._perform)
-        self._own_events = OwnEvents(node, clock, tenure, self._react)
+        self._cluster_events = ClusterEvents(node, clock, tenure, self._react)
         self._commands = Commands(clock)
-        self._alerts = Alerts(clock)
+        self._alerts = AlertSender(clock)
         self._everything = trio.CancelScope()
         self._performing = trio.CancelScope()
         self._fenced = False
-        self.take(config, gate, secrets)
+        self.take(config, authenticator, secrets)
 
     def take(
-        self, config: ReactorConfig, gate: Gate, secrets: Mapping[AlertConfig, Secrets]
+        self,
+        config: ReactorConfig,
+        authenticator: Authenticator,
+        secrets: Mapping[AlertConfig, Secrets],
     ) -> None:
         """A configuration with what is in its files, all in one step."""
-        self.listener.config, self.listener.gate = config, gate
+        self.listener.config, self.listener.authenticator = config, authenticator
         self.rules = Rules(config.rules)
         self._env = dict(config.env)
         self._alerts.secrets = secrets
-        self._outbox.serve(self.rules.targets)
+        self._outbox.add_targets(self.rules.targets)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         try:
@@ -227,12 +231,12 @@ class Running:
         with self._performing:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._outbox.run)
-                nursery.start_soon(self._own_events.run)
+                nursery.start_soon(self._cluster_events.run)
 
-    async def leave(self, reason: str) -> None:
+    async def shut_down(self, reason: str) -> None:
         """Hand back what is being performed, send all beacons away, and end."""
         self._performing.cancel()
-        await self.listener.leave(reason)
+        await self.listener.shut_down(reason)
         self._everything.cancel()
         await self.ended.wait()
 
@@ -255,14 +259,14 @@ class Running:
         Nothing comes of an event that no rule wants, so there is nothing to wait for.
         """
         try:
-            event_id, tasks = self._consequences(hosts, message)
+            event_id, tasks = self._tasks_for(hosts, message)
             self._counts[await self._push(tasks)] += 1
         except NefiaError as error:
             self._counts["refused"] += 1
             return refused(id_of(message), error)
         return acknowledged(event_id)
 
-    def _consequences(self, hosts: Hosts, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
+    def _tasks_for(self, hosts: Hosts, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
         """The event's id and what the rules make of it. All else of it is freed here, since many
         small objects that wait for their commit would each be looked at by Python's collector."""
         event, text = parse_event(message)
@@ -286,31 +290,31 @@ class Running:
 
     # Orders.
 
-    async def _perform(self, order: Order, task: Task) -> dict[str, Any]:
+    async def _perform(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""
         try:
-            result = await self._performed(order, task)
+            result = await self._run_action(request, task)
         except NefiaError:
             self._counts["failed"] += 1
             raise
         self._counts["performed"] += 1
         return result
 
-    async def _performed(self, order: Order, task: Task) -> dict[str, Any]:
-        event, text = parse_event(str(bytes(order.event), "utf-8"))
-        match self.rules.action(order):
+    async def _run_action(self, request: ActionRequest, task: Task) -> dict[str, Any]:
+        event, text = parse_event(str(bytes(request.event), "utf-8"))
+        match self.rules.action(request):
             case ExecConfig() as action:
-                environment = self._environment(order, task, event)
+                environment = self._environment(request, task, event)
                 return await self._commands.run(action, event, text, environment)
             case AlertConfig() as action:
-                return await self._alerts.tell(action, event, text, order.rule, task.key)
-        raise InvalidArgument(f'the action "{order.do}" is none for the outbox')
+                return await self._alerts.send(action, event, text, request.rule, task.key)
+        raise InvalidArgument(f'the action "{request.do}" is none for the outbox')
 
-    def _environment(self, order: Order, task: Task, event: HostEvent) -> dict[str, str]:
+    def _environment(self, request: ActionRequest, task: Task, event: HostEvent) -> dict[str, str]:
         return {
             **self._env,
             **self.tenure.environment("leader"),
-            "NEFIA_RULE": order.rule,
+            "NEFIA_RULE": request.rule,
             "NEFIA_EVENT_ID": event.id,
             "NEFIA_EVENT_TYPE": event.type,
             "NEFIA_EVENT_HOST": event.host,

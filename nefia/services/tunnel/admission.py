@@ -8,15 +8,15 @@ from ipaddress import ip_interface
 
 from attrs import evolve, field, frozen
 
-from nefia.config.tunnel.wg_quick import Hub, HubPeer, network_text
-from nefia.services.tunnel.overrides import Overrides
-from nefia.services.tunnel.routes import routes_of
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
+from nefia.services.tunnel.hook_overrides import HookOverrides
+from nefia.services.tunnel.routes import routed_networks
 from nefia.state.records import PeerState, TunnelPeer
 from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overlap
 
 
 @frozen
-class Register:
+class PeerRegistry:
     """What the replicated state says of all tunnels at `time_ms`; equal while that means the same.
 
     `peers` by service and public key. `members`: the id of each by its IP address, as a network.
@@ -29,7 +29,7 @@ class Register:
     members: Mapping[str, str]
     disabled: Collection[str] = field(default=frozenset(), eq=id)
 
-    def barred(self, service: str) -> set[str]:
+    def blocked_keys(self, service: str) -> set[str]:
         """The keys that no hook may let into a tunnel."""
         peers = self.peers.values()
         own = {p.public_key: p for p in peers if p.service == service and not p.is_undone}
@@ -37,7 +37,7 @@ class Register:
         removed = {p.public_key for p in peers if p.is_removed and p.public_key not in own}
         return out.union(removed, self.disabled)
 
-    def of(self, service: str, in_file: Container[str]) -> dict[str, TunnelPeer]:
+    def records_for(self, service: str, in_file: Container[str]) -> dict[str, TunnelPeer]:
         """The records that count for a tunnel, by public key.
 
         Against its file a removal counts under whatever name it was made: services are renamed.
@@ -51,11 +51,11 @@ class Register:
 
 @frozen
 class Admission:
-    peers: Mapping[str, HubPeer] = field(factory=dict)
+    peers: Mapping[str, WireguardPeer] = field(factory=dict)
     """By public key."""
     locked_out_names: tuple[str, ...] = ()
     """The peers of the file that are removed or have expired."""
-    troubles: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
     """A clause for each peer that does not get what it should."""
     left_out: frozenset[str] = frozenset()
     """The keys of those that get nothing."""
@@ -68,30 +68,34 @@ class Admission:
 
 
 def admit(
-    service: str, hub: Hub, register: Register, addresses: Mapping[str, str], hooks: Overrides
+    service: str,
+    hub: TunnelFile,
+    registry: PeerRegistry,
+    addresses: Mapping[str, str],
+    hooks: HookOverrides,
 ) -> Admission:
     """No peer keeps the hub from serving the others. For a thread, since there may be thousands.
 
     `addresses` are those of `named_endpoints`, as far as they are known.
     """
     in_file = {peer.public_key: peer for peer in hub.peers}
-    records = register.of(service, in_file)
-    valid = {k: p for k, p in records.items() if p.state(register.time_ms) is PeerState.ACTIVE}
-    active = {key: peer for key, peer in valid.items() if key not in register.disabled}
-    peers: dict[str, HubPeer] = {}
-    troubles, unresolved, members = [], set(), tuple(register.members.items())
+    records = registry.records_for(service, in_file)
+    valid = {k: p for k, p in records.items() if p.state(registry.time_ms) is PeerState.ACTIVE}
+    active = {key: peer for key, peer in valid.items() if key not in registry.disabled}
+    peers: dict[str, WireguardPeer] = {}
+    problems, unresolved, members = [], set(), tuple(registry.members.items())
     for key, record in active.items():
-        if member := _member_behind(record.allowed_ips, members):
-            troubles.append(f"{record.name} is left out, as it has the address of {member}")
-        elif opened := _opened(record, hub.private_key):
+        if member := _overlapped_member(record.allowed_ips, members):
+            problems.append(f"{record.name} is left out, as it has the address of {member}")
+        elif opened := _unsealed_peer(record, hub.private_key):
             peers[key] = opened
         else:
-            troubles.append(f"{record.name} is left out, as another PrivateKey sealed its key")
+            problems.append(f"{record.name} is left out, as another PrivateKey sealed its key")
     own = [peer for key, peer in in_file.items() if key not in records]
-    own = [peer for peer in own if peer.public_key not in register.disabled]
-    faulty = [peer for peer in own if peer.mistake]
-    troubles += [f"{peer.name} is left out, as it has {peer.mistake}" for peer in faulty]
-    own = [peer for peer in own if not peer.mistake]
+    own = [peer for peer in own if peer.public_key not in registry.disabled]
+    faulty = [peer for peer in own if peer.error]
+    problems += [f"{peer.name} is left out, as it has {peer.error}" for peer in faulty]
+    own = [peer for peer in own if not peer.error]
     # A network is one peer's: as with wg, the last one's.
     owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
     for peer in own:
@@ -101,7 +105,7 @@ def admit(
             given = evolve(given, allowed_ips=tuple(kept))
             if not kept:
                 faulty.append(peer)
-            troubles.append(f"{peer.name} of the file has the address of {owners[min(lost)].name}")
+            problems.append(f"{peer.name} of the file has the address of {owners[min(lost)].name}")
         if peer.endpoint in addresses:
             given = evolve(given, endpoint=addresses[peer.endpoint])
         elif _is_named(peer.endpoint):
@@ -112,17 +116,19 @@ def admit(
     removed = {key for key, record in records.items() if record.is_removed}
     left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
     return Admission(
-        peers=hooks.apply(peers, register.barred(service) if hooks.added else ()),
+        peers=hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ()),
         locked_out_names=tuple(locked_out),
-        troubles=tuple(sorted(troubles)),
+        problems=tuple(sorted(problems)),
         left_out=left_out,
         unresolved=frozenset(unresolved),
-        routes=frozenset(routes_of(hub, peers.values())),  # wg-quick routes before PostUp, too
+        routes=frozenset(
+            routed_networks(hub, peers.values())
+        ),  # wg-quick routes before PostUp, too
         known=frozenset({*in_file, *hooks.added, *records} - removed),
     )
 
 
-def named_endpoints(hub: Hub) -> set[str]:
+def named_endpoints(hub: TunnelFile) -> set[str]:
     """Those of the file that have to be resolved."""
     return {peer.endpoint for peer in hub.peers if _is_named(peer.endpoint)}
 
@@ -132,13 +138,13 @@ def _is_named(endpoint: str) -> bool:
 
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)
-def _member_behind(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
+def _overlapped_member(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
     """One that has come since the peer, whose route would take Raft into the tunnel."""
     return next((member for at, member in members for ip in allowed_ips if overlap(ip, at)), "")
 
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)
-def _opened(peer: TunnelPeer, hub_key: str) -> HubPeer | None:
+def _unsealed_peer(peer: TunnelPeer, hub_key: str) -> WireguardPeer | None:
     preshared_key: str | None = ""
     if peer.sealed_key:
         from nefia.tls.tunnel_keys import unseal  # it takes a while, and memory
@@ -146,7 +152,7 @@ def _opened(peer: TunnelPeer, hub_key: str) -> HubPeer | None:
         preshared_key = unseal(peer.sealed_key, hub_key=hub_key, peer_key=peer.public_key)
     if preshared_key is None:
         return None
-    return HubPeer(
+    return WireguardPeer(
         public_key=peer.public_key,
         name=peer.name,
         allowed_ips=tuple(map(ip_interface, peer.allowed_ips)),

@@ -20,7 +20,7 @@ import trio
 from attrs import evolve, field, frozen
 
 from nefia.base.text import format_second, parse_address
-from nefia.config.tunnel.wg_quick import Hub, HubPeer
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer
 from nefia.services.tunnel.execute import Execute, execute
 from nefia.state.tunnels.validation import is_endpoint
 
@@ -39,7 +39,7 @@ _IP_MTU, _IPV6_MTU = 14, 24  # ip(7), ipv6(7)
 
 
 @frozen(kw_only=True)
-class PeerFigures:
+class PeerStatus:
     """One line of `wg show INTERFACE dump`. `endpoint` is "" if none is known.
 
     `latest_handshake` in seconds of wall-clock time since 1970, 0 if there was none.
@@ -65,14 +65,14 @@ class PeerFigures:
         }
 
 
-def parse_dump(text: str) -> tuple[PeerFigures, ...]:
+def parse_dump(text: str) -> tuple[PeerStatus, ...]:
     """The peers of `wg show INTERFACE dump`: the first line is the interface, with its key.
 
     A line of another form, which a later wg may write, is left out.
     """
     lines = (line.split("\t") for line in text.splitlines()[1:])
     return tuple(
-        PeerFigures(
+        PeerStatus(
             public_key=public_key,
             endpoint="" if endpoint == _NONE else endpoint,
             latest_handshake=int(handshake),
@@ -98,13 +98,13 @@ class Device:
         self._name = name
         self._keepalive = str(keepalive)
         self._run = run
-        self._given: Mapping[str, HubPeer] = {}
-        self._uncalled: set[str] = set()
+        self._configured: Mapping[str, WireguardPeer] = {}
+        self._staged: set[str] = set()
         """Peers that `stage` has added. The next `set_peers` calls them."""
         self._without_keepalive: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
 
-    async def bring_up(self, hub: Hub) -> int:
+    async def bring_up(self, hub: TunnelFile) -> int:
         """Apply the [Interface] of `hub`. Returns the link's MTU."""
         own = {"PrivateKey": hub.private_key, "ListenPort": hub.listen_port, "FwMark": hub.fwmark}
         await self._add(_section("Interface", own))
@@ -114,7 +114,7 @@ class Device:
         await self._run(("ip", "-batch", "-"), "".join(lines))
         return mtu
 
-    async def _outer_mtu(self, peers: Iterable[HubPeer]) -> int:
+    async def _outer_mtu(self, peers: Iterable[WireguardPeer]) -> int:
         """As wg-quick finds it: the least towards any endpoint, or else the default route's."""
         hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
         if towards_peers := [mtu for mtu in map(_path_mtu, hosts) if mtu]:
@@ -128,10 +128,10 @@ class Device:
             return int([*limits, *(each["mtu"] for each in links if each["ifname"] == name)][0])
         return ETHERNET_MTU
 
-    async def figures(self) -> dict[str, PeerFigures]:
+    async def read_peers(self) -> dict[str, PeerStatus]:
         """By public key."""
         text = await self._dump()
-        return await _aside(lambda: {peer.public_key: peer for peer in parse_dump(text)})
+        return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
 
     async def identity(self) -> tuple[str, int]:
         """The private key and the port that are in force."""
@@ -149,8 +149,11 @@ class Device:
             await self._run(("wg", "set", self._name, *words), "")
 
     async def stage(
-        self, wanted: Mapping[str, HubPeer], dormant: Iterable[str], endpoints: Mapping[str, str]
-    ) -> dict[str, HubPeer]:
+        self,
+        wanted: Mapping[str, WireguardPeer],
+        dormant: Iterable[str],
+        endpoints: Mapping[str, str],
+    ) -> dict[str, WireguardPeer]:
         """Add the peers for PostUp to see, and return them as they were given.
 
         None is called yet, since the hooks may still set a key or open the firewall. `dormant` are
@@ -158,26 +161,27 @@ class Device:
         to find them too, so they are added with a random one and without networks.
         """
 
-        def compose() -> tuple[dict[str, HubPeer], str]:
+        def compose() -> tuple[dict[str, WireguardPeer], str]:
             unknown = b64encode(os.urandom(_KEY_BYTES)).decode()
             staged = {
-                key: HubPeer(public_key=key, name="", preshared_key=unknown) for key in dormant
+                key: WireguardPeer(public_key=key, name="", preshared_key=unknown)
+                for key in dormant
             }
             for key, peer in wanted.items():
-                endpoint = _usable(endpoints, key) or peer.endpoint
+                endpoint = _valid_endpoint(endpoints, key) or peer.endpoint
                 staged[key] = evolve(peer, endpoint=endpoint, keepalive="")
             return staged, _peer_sections(staged.values(), clears_key=False)
 
-        staged, sections = await _aside(compose)
+        staged, sections = await _in_thread(compose)
         await self._add(sections)
-        self._given = staged
-        self._uncalled = {key for key, peer in staged.items() if peer.endpoint}
+        self._configured = staged
+        self._staged = {key for key, peer in staged.items() if peer.endpoint}
         return staged
 
     async def set_peers(
         self,
-        wanted: Mapping[str, HubPeer],
-        present: Mapping[str, PeerFigures],
+        wanted: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
         endpoints: Mapping[str, str],
     ) -> None:
         """Add or correct these peers. A peer that is as it should be is not touched.
@@ -186,7 +190,7 @@ class Device:
         """
 
         def compose() -> tuple[set[str], set[str], str]:
-            due, held = dict(self._due(wanted, present, endpoints)), set()
+            due, held = dict(self._updates(wanted, present, endpoints)), set()
             for key, peer in due.items():
                 # A keepalive without an endpoint is a handshake with nobody, too.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
@@ -195,58 +199,62 @@ class Device:
                     held.add(key)
             return set(due), held, _peer_sections(due.values(), clears_key=True)
 
-        due, held, sections = await _aside(compose)
+        due, held, sections = await _in_thread(compose)
         if due:
             # Should wg end half-way, nobody knows what it has of these.
-            self._given = {key: peer for key, peer in self._given.items() if key not in due}
+            self._configured = {
+                key: peer for key, peer in self._configured.items() if key not in due
+            }
             await self._add(sections)
-        self._given, self._uncalled = wanted, set()
+        self._configured, self._staged = wanted, set()
         self._without_keepalive = (self._without_keepalive - due) | held
 
-    def _due(
+    def _updates(
         self,
-        wanted: Mapping[str, HubPeer],
-        present: Mapping[str, PeerFigures],
+        wanted: Mapping[str, WireguardPeer],
+        present: Mapping[str, PeerStatus],
         endpoints: Mapping[str, str],
-    ) -> Iterator[tuple[str, HubPeer]]:
+    ) -> Iterator[tuple[str, WireguardPeer]]:
         for key, peer in wanted.items():
-            figures = present.get(key)
-            if figures is None:
-                yield key, self._called(peer, _usable(endpoints, key))
-            elif key in self._uncalled:
-                heard = figures.endpoint if figures.latest_handshake else _usable(endpoints, key)
-                yield key, self._called(peer, heard)
-            elif self._differs(peer, figures):
-                yield key, _left_where_heard(peer, self._given.get(key), figures)
+            status = present.get(key)
+            if status is None:
+                yield key, self._with_handshake(peer, _valid_endpoint(endpoints, key))
+            elif key in self._staged:
+                heard = (
+                    status.endpoint if status.latest_handshake else _valid_endpoint(endpoints, key)
+                )
+                yield key, self._with_handshake(peer, heard)
+            elif self._differs(peer, status):
+                yield key, _keeping_roamed_endpoint(peer, self._configured.get(key), status)
 
-    def _differs(self, peer: HubPeer, figures: PeerFigures) -> bool:
+    def _differs(self, peer: WireguardPeer, status: PeerStatus) -> bool:
         return (
-            (figures.networks, figures.preshared_key) != (peer.networks, _key_of(peer))
-            or not _is_alike(self._given.get(peer.public_key), peer)
-            or (peer.public_key in self._without_keepalive and bool(figures.endpoint))
+            (status.networks, status.preshared_key) != (peer.networks, _shown_preshared_key(peer))
+            or not _is_equivalent(self._configured.get(peer.public_key), peer)
+            or (peer.public_key in self._without_keepalive and bool(status.endpoint))
         )
 
     async def _add(self, sections: str) -> None:
         if sections:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
 
-    def give_up_calls(self, present: Mapping[str, PeerFigures]) -> None:
+    def abandon_last_endpoints(self, present: Mapping[str, PeerStatus]) -> None:
         """Who has not answered where it was last heard gets its own endpoint by `set_peers`."""
         silent = {key: it.endpoint for key, it in present.items() if not it.latest_handshake}
-        self._given = {
+        self._configured = {
             key: peer
-            for key, peer in self._given.items()
+            for key, peer in self._configured.items()
             if key not in silent or peer.endpoint in ("", silent[key])
         }
 
-    def _called(self, peer: HubPeer, endpoint: str) -> HubPeer:
+    def _with_handshake(self, peer: WireguardPeer, endpoint: str) -> WireguardPeer:
         """An endpoint alone starts no handshake, a keepalive does."""
         if not endpoint:
             return peer
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
 
-def _usable(endpoints: Mapping[str, str], key: str) -> str:
+def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
     """Only an IP address and a port will do: another node wrote it, and wg gets it."""
     endpoint = endpoints.get(key, "")
     return endpoint if is_endpoint(endpoint) else ""
@@ -263,34 +271,36 @@ def _path_mtu(host: str) -> int | None:
     return None
 
 
-def _key_of(peer: HubPeer) -> str:
+def _shown_preshared_key(peer: WireguardPeer) -> str:
     """wg shows a preshared key of zeros as none."""
     return "" if peer.preshared_key == _NO_KEY else peer.preshared_key
 
 
-def _left_where_heard(peer: HubPeer, given: HubPeer | None, figures: PeerFigures) -> HubPeer:
+def _keeping_roamed_endpoint(
+    peer: WireguardPeer, given: WireguardPeer | None, status: PeerStatus
+) -> WireguardPeer:
     """Unless it is its endpoint that was changed."""
     has_moved = given is not None and given.endpoint not in ("", peer.endpoint)
-    return evolve(peer, endpoint="") if figures.latest_handshake and not has_moved else peer
+    return evolve(peer, endpoint="") if status.latest_handshake and not has_moved else peer
 
 
-def _is_alike(given: HubPeer | None, peer: HubPeer) -> bool:
+def _is_equivalent(given: WireguardPeer | None, peer: WireguardPeer) -> bool:
     """To wg, which knows no names."""
     return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
 
 
-async def _aside(work: Callable[[], T]) -> T:
+async def _in_thread(work: Callable[[], T]) -> T:
     """In a thread: with 10,000 peers, the event loop would miss its heartbeats."""
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
-def _peer_sections(peers: Iterable[HubPeer], *, clears_key: bool) -> str:
+def _peer_sections(peers: Iterable[WireguardPeer], *, clears_key: bool) -> str:
     # wireguard-go takes a second for a thousand, so those who wait for their call come first.
     in_order = sorted(peers, key=lambda peer: not peer.endpoint)
     return "".join([_peer_section(peer, clears_key) for peer in in_order])
 
 
-def _peer_section(peer: HubPeer, clears_key: bool) -> str:
+def _peer_section(peer: WireguardPeer, clears_key: bool) -> str:
     values = {
         "PublicKey": peer.public_key,
         "PresharedKey": peer.preshared_key or (_NO_KEY if clears_key else ""),

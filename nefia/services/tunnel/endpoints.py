@@ -13,13 +13,13 @@ from heapq import nlargest
 from typing import Protocol
 
 from nefia.base.errors import NefiaError, TooLarge
-from nefia.services.tunnel.device import PeerFigures
+from nefia.services.tunnel.device import PeerStatus
 from nefia.state.records import PeerSighting
 from nefia.state.tunnels.validation import is_endpoint
 
 CONNECTED_SECONDS = 180
 """A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
-SIGHTINGS_A_CHANGE = 250
+SIGHTINGS_PER_COMMAND = 250
 HANDSHAKE_SECONDS = 60.0
 """A handshake from a known endpoint is recorded within this time. A connected peer makes one every
 two minutes, and each alone is not worth a write to every disk."""
@@ -29,7 +29,7 @@ MAX_CHANGES = 100
 """Below feature level 3, each endpoint is a change of its own. So many are proposed at a time."""
 
 
-class EndpointMemory(Protocol):
+class EndpointStore(Protocol):
     """What the replicated state keeps for one service, by public key. Changes raise NefiaError."""
 
     @property
@@ -49,38 +49,36 @@ class EndpointMemory(Protocol):
         """Return once it is committed; "" forgets."""
 
 
-def last_endpoints(memory: EndpointMemory) -> dict[str, str]:
+def last_endpoints(memory: EndpointStore) -> dict[str, str]:
     sighted = {key: each.endpoint for key, each in memory.sightings().items()}
     return {**memory.remembered(), **sighted}
 
 
-class Recorder:
+class EndpointRecorder:
     """Records what a hub hears. What cannot be committed now is left to the next time."""
 
-    def __init__(self, memory: EndpointMemory) -> None:
+    def __init__(self, memory: EndpointStore) -> None:
         self._memory = memory
         self._handshakes_due = -math.inf
-        self.trouble = ""
+        self.problem = ""
         """A clause for the status if some endpoints cannot be kept."""
 
-    async def update(
-        self, peers: Collection[PeerFigures], kept: Container[str], now: float
-    ) -> None:
+    async def update(self, peers: Collection[PeerStatus], kept: Container[str], now: float) -> None:
         """`kept` are the keys that the tunnel still knows. All others are forgotten."""
         # Only a handshake shows that a peer is where its endpoint says.
         heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
-        self.trouble = ""
+        self.problem = ""
         with suppress(NefiaError):
             if self._memory.has_sightings:
                 await self._record(heard, kept, now)
             else:
                 await self._remember(heard, kept)
 
-    async def _record(self, heard: list[PeerFigures], kept: Container[str], now: float) -> None:
+    async def _record(self, heard: list[PeerStatus], kept: Container[str], now: float) -> None:
         memory, known = self._memory, self._memory.sightings()
         are_due = now >= self._handshakes_due
 
-        def is_news(peer: PeerFigures) -> bool:
+        def is_new(peer: PeerStatus) -> bool:
             before = known.get(peer.public_key)
             if before is None or before.endpoint != peer.endpoint:
                 return is_endpoint(peer.endpoint)
@@ -90,28 +88,28 @@ class Recorder:
         changes = [PeerSighting(memory.service, key, "", 0) for key in known if key not in kept]
         changes += [
             PeerSighting(memory.service, peer.public_key, peer.endpoint, peer.latest_handshake)
-            for peer in filter(is_news, heard)
+            for peer in filter(is_new, heard)
         ]
         try:
-            for first in range(0, len(changes), SIGHTINGS_A_CHANGE):
-                await memory.record(changes[first : first + SIGHTINGS_A_CHANGE])
+            for first in range(0, len(changes), SIGHTINGS_PER_COMMAND):
+                await memory.record(changes[first : first + SIGHTINGS_PER_COMMAND])
         except TooLarge as error:
-            self.trouble = f"endpoints are lost at a failover: {error.message.rstrip('.')}"
+            self.problem = f"endpoints are lost at a failover: {error.message.rstrip('.')}"
         if are_due:
             self._handshakes_due = now + HANDSHAKE_SECONDS
         superseded = [key for key in memory.remembered() if key in known or key not in kept]
         for key in superseded[:MAX_CHANGES]:
             await memory.remember(key, "")
 
-    async def _remember(self, heard: list[PeerFigures], kept: Container[str]) -> None:
+    async def _remember(self, heard: list[PeerStatus], kept: Container[str]) -> None:
         if len(heard) > MAX_ENDPOINTS:
-            self.trouble = f"only {MAX_ENDPOINTS} endpoints are kept until all members are upgraded"
+            self.problem = f"only {MAX_ENDPOINTS} endpoints are kept until all members are upgraded"
         for key, value in _changes(self._memory.remembered(), heard, kept)[:MAX_CHANGES]:
             await self._memory.remember(key, value)
 
 
 def _changes(
-    known: Mapping[str, str], peers: Collection[PeerFigures], admitted: Container[str]
+    known: Mapping[str, str], peers: Collection[PeerStatus], admitted: Container[str]
 ) -> list[tuple[str, str]]:
     """By public key; "" for a peer that the tunnel has no more, or that has to make room."""
     heard = {peer.public_key: peer for peer in peers if peer.endpoint}

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from nefia.config.tunnel.wg_quick import Hub
+from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.state.tunnels.validation import is_host
 
 SYSCTLS = Path("/proc/sys/net")
 
 
-def forwarding_trouble(interface: str, hub: Hub, routes: Iterable[str]) -> str:
+def forwarding_problem(interface: str, hub: TunnelFile, routes: Iterable[str]) -> str:
     """A clause for the status, or "" if all is well.
 
     A hub counts as a router if something beyond its own networks is routed to a peer, or if its

@@ -11,14 +11,14 @@ from attrs import frozen
 
 from nefia.base.text import parse_address
 from nefia.node.replication.replica import Replica
-from nefia.services.tunnel.admission import Register
-from nefia.services.tunnel.endpoints import EndpointMemory
+from nefia.services.tunnel.admission import PeerRegistry
+from nefia.services.tunnel.endpoints import EndpointStore
 from nefia.state.commands import Command, RecordSightings, Remember
 from nefia.state.records import PeerSighting, Refusal
 
 
-class SharedState(EndpointMemory, Protocol):
-    def register(self) -> Register:
+class TunnelStore(EndpointStore, Protocol):
+    def registry(self) -> PeerRegistry:
         """As it is applied here now."""
 
     async def applied(self) -> None:
@@ -31,8 +31,8 @@ class SharedState(EndpointMemory, Protocol):
 
 
 @frozen
-class OfReplica:
-    """Implements `SharedState`."""
+class ReplicaTunnelStore:
+    """Implements `TunnelStore`."""
 
     replica: Replica
     service: str
@@ -62,7 +62,7 @@ class OfReplica:
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
 
-    def register(self) -> Register:
+    def registry(self) -> PeerRegistry:
         machine, members = self.replica.applier.machine, {}
         for member in self.replica.raft.log.configuration.members:
             with suppress(ValueError):  # a host name
@@ -70,7 +70,7 @@ class OfReplica:
                 members[str(ip_network(host))] = member.id
         tunnels, now = machine.tunnels, machine.time_ms
         peers, disabled = tunnels.table.records, tunnels.disabled.records
-        return Register(peers, now, tunnels.next_expiry_ms(now), members, disabled)
+        return PeerRegistry(peers, now, tunnels.next_expiry_ms(now), members, disabled)
 
     async def applied(self) -> None:
         await self.replica.applier.applied.wait()

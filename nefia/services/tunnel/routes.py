@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 import structlog
 
-from nefia.config.tunnel.wg_quick import Hub, HubPeer, network_text
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.services.tunnel.execute import Execute
 from nefia.state.tunnels.validation import is_host, span_of
 
@@ -16,7 +16,7 @@ _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}
 _log = structlog.get_logger("nefia.services")
 
 
-def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
+def routed_networks(hub: TunnelFile, peers: Iterable[WireguardPeer]) -> set[str]:
     """What wg-quick would route into the interface, but for a default route of its own making."""
     if hub.table == "off":
         return set()
@@ -31,7 +31,7 @@ def routes_of(hub: Hub, peers: Iterable[HubPeer]) -> set[str]:
 class Routes:
     """The routes of one link, for as long as it is up. One task uses it at a time."""
 
-    def __init__(self, interface: str, hub: Hub, run: Execute) -> None:
+    def __init__(self, interface: str, hub: TunnelFile, run: Execute) -> None:
         self._interface = interface
         self._addresses = hub.addresses
         self._run = run

@@ -6,7 +6,7 @@ from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.limits import between, lasts, not_empty
 from nefia.state.records import DisabledKey, PeerSighting, TunnelPeer
-from nefia.state.tunnels import validation as tunnel_terms
+from nefia.state.tunnels import validation
 
 
 class AddTunnelPeer(Command, frozen=True, tag=30):
@@ -30,12 +30,12 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
     reserved: tuple[str, ...] = ()
 
     def check(self) -> None:
-        tunnel_terms.peer_terms(self, self.level)
-        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds, self.level)
+        validation.check_peer(self, self.level)
+        validation.check_link(self.sealed_key, self.endpoint, self.keepalive_seconds, self.level)
         lasts("expires", self.lifetime_ms, 0, limits.MAX_LIFETIME_MS)
-        tunnel_terms.networks("networks", self.networks)
-        tunnel_terms.routable(self.networks)
-        tunnel_terms.networks("reserved", self.reserved, tunnel_terms.MAX_RESERVED)
+        validation.check_networks("networks", self.networks)
+        validation.check_routable(self.networks)
+        validation.check_networks("reserved", self.reserved, validation.MAX_RESERVED)
 
 
 class RemoveTunnelPeer(Command, frozen=True, tag=31):
@@ -51,7 +51,7 @@ class RemoveTunnelPeer(Command, frozen=True, tag=31):
     allowed_ips: tuple[str, ...] = ()
 
     def check(self) -> None:
-        tunnel_terms.peer_terms(self, self.level)
+        validation.check_peer(self, self.level)
 
 
 class RestoreTunnelPeers(Command, frozen=True, tag=32):
@@ -110,7 +110,7 @@ class SetKeyDisabled(Command, frozen=True, tag=36):
     is_disabled: bool
 
     def check(self) -> None:
-        tunnel_terms.public_key(self.public_key)
+        validation.check_public_key(self.public_key)
 
 
 class RecordSightings(Command, frozen=True, tag=37):

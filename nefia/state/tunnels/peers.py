@@ -62,7 +62,7 @@ class _Index:
             if not self._keys[claim]:
                 del self._keys[claim]
 
-    def rivals(self, peer: TunnelPeer) -> set[str]:
+    def conflicting_keys(self, peer: TunnelPeer) -> set[str]:
         """The others that have its name, or any of its addresses."""
         claims = _claims(peer)
         for first, last in map(span_of, peer.allowed_ips):
@@ -139,9 +139,9 @@ class Tunnels:
             keepalive_seconds=command.keepalive_seconds or called.keepalive_seconds,
             expires_ms=now + command.lifetime_ms if command.lifetime_ms else 0,
         )
-        rivals = [self.table.records[peer.service, key] for key in index.rivals(peer)]
-        if clash := clash_among([*rivals, peer], now):
-            raise Conflict(clash)
+        others = [self.table.records[peer.service, key] for key in index.conflicting_keys(peer)]
+        if conflict := find_conflict([*others, peer], now):
+            raise Conflict(conflict)
         self._require_room(peer, former, command.level)
         self._put(peer)
         return TunnelOutcome(peer, peer != former)
@@ -278,7 +278,7 @@ def _require_same(former: TunnelPeer, command: AddTunnelPeer) -> None:
         raise Conflict(f"This is the key of {former.name}.")
 
 
-def clash_among(peers: Iterable[TunnelPeer], now: int) -> str:
+def find_conflict(peers: Iterable[TunnelPeer], now: int) -> str:
     """Why they cannot be together, in words that do not depend on their order; "" if they can."""
     active = [each for each in peers if each.state(now) is PeerState.ACTIVE]
     for (service, name), other in pairwise(sorted([(each.service, each.name) for each in active])):

@@ -42,7 +42,7 @@ _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 _NAME = re.compile(PEER_NAME)
 _NETWORK = re.compile(r"[0-9a-f:.]{2,39}/[0-9]{1,3}")
 _ENDPOINT = re.compile(r"(?:([0-9.]+)|\[([0-9a-f:.]+)\]):([0-9]{1,5})")
-_NOBODYS = (
+_UNROUTABLE = (
     *("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4"),
     *("::/64", "fe80::/10", "ff00::/8"),
 )
@@ -87,7 +87,7 @@ def is_endpoint(text: str) -> bool:
     return int(found[3]) <= MAX_16_BITS
 
 
-def networks(label: str, texts: tuple[str, ...], most: int = MAX_ALLOWED_IPS) -> None:
+def check_networks(label: str, texts: tuple[str, ...], most: int = MAX_ALLOWED_IPS) -> None:
     if len(texts) > most:
         raise TooLarge(f'"{label}" has {len(texts)} networks; at most {most} are allowed.')
     for text in texts:
@@ -100,10 +100,10 @@ def is_host(network: str) -> bool:
 
 def is_routable(network: str) -> bool:
     first, last = span_of(network)
-    return not any(first <= end and start <= last for start, end in map(span_of, _NOBODYS))
+    return not any(first <= end and start <= last for start, end in map(span_of, _UNROUTABLE))
 
 
-def routable(texts: tuple[str, ...]) -> None:
+def check_routable(texts: tuple[str, ...]) -> None:
     for text in texts:
         if not is_routable(text):
             raise InvalidArgument(
@@ -112,7 +112,7 @@ def routable(texts: tuple[str, ...]) -> None:
             )
 
 
-class PeerTerms(Protocol):
+class PeerFields(Protocol):
     @property
     def service(self) -> str: ...
     @property
@@ -123,12 +123,12 @@ class PeerTerms(Protocol):
     def allowed_ips(self) -> tuple[str, ...]: ...
 
 
-def public_key(text: str) -> None:
+def check_public_key(text: str) -> None:
     if not is_key(text):
         raise InvalidArgument("A public key is 44 characters of base64, as wg pubkey prints it.")
 
 
-def peer_terms(peer: PeerTerms, level: int) -> None:
+def check_peer(peer: PeerFields, level: int) -> None:
     """Names are ASCII below feature level 3."""
     not_empty("service", peer.service)
     if not _NAME.fullmatch(peer.name) or (level < 3 and not peer.name.isascii()):
@@ -136,12 +136,12 @@ def peer_terms(peer: PeerTerms, level: int) -> None:
             "A peer's name is 1 to 40 letters, digits and the characters ._@- that begin with a "
             "letter or digit."
         )
-    public_key(peer.public_key)
-    networks("allowed_ips", peer.allowed_ips)
-    routable(peer.allowed_ips)
+    check_public_key(peer.public_key)
+    check_networks("allowed_ips", peer.allowed_ips)
+    check_routable(peer.allowed_ips)
 
 
-def link_terms(sealed_key: bytes, endpoint: str, keepalive_seconds: int, level: int) -> None:
+def check_link(sealed_key: bytes, endpoint: str, keepalive_seconds: int, level: int) -> None:
     """A keepalive needs an endpoint below feature level 3."""
     if len(sealed_key) not in (0, SEALED_BYTES):
         raise InvalidArgument("This is no sealed preshared key.")

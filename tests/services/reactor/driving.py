@@ -79,11 +79,11 @@ class FakeNode:
             await self.gate.wait()
         if self.error is not None:
             if self.loses:
-                self._do(command)
+                self._run_task(command)
             raise self.error
-        return self._do(command)
+        return self._run_task(command)
 
-    def _do(self, command: Command) -> Outcome:
+    def _run_task(self, command: Command) -> Outcome:
         self.commands.append(command)
         self.driver.now_ms = 1_000_000 + round(trio.current_time() * 1000)
         return self.driver.do(command)
@@ -97,7 +97,7 @@ class FakeNode:
                 expiry_ms = self.driver.machine.next_expiry_ms()
                 soonest = min(each for each in (due_ms, expiry_ms, math.inf) if each is not None)
                 if soonest <= 1_000_000 + trio.current_time() * 1000:
-                    self._do(AdvanceTime())
+                    self._run_task(AdvanceTime())
 
     def view(self) -> View:
         leader_id, leader_addr = self.leader

@@ -18,13 +18,13 @@ from nefia.node.node import Node
 from nefia.services.reactor.actions import ActionFailed
 from nefia.services.reactor.events import parse_event
 from nefia.services.reactor.outbox import (
+    FAILURE_PAUSE_SECONDS,
     LEASE_SECONDS,
-    REST_SECONDS,
     WORKERS,
     Outbox,
     retry_after_ms,
 )
-from nefia.services.reactor.rules import OUTBOX_QUEUE, Order, Rules
+from nefia.services.reactor.rules import OUTBOX_QUEUE, ActionRequest, Rules
 from nefia.state.commands import AckTask, CancelTask, FailTask, PushTasks
 from nefia.state.records import Task, TaskState
 from tests.services.reactor.driving import EVENT, FakeNode, rule
@@ -51,7 +51,7 @@ class Performer:
         self.times: list[float] = []
         self._act = act
 
-    async def __call__(self, order: Order, task: Task) -> dict[str, Any]:
+    async def __call__(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         self.done.append(task.number)
         self.times.append(trio.current_time())
         return await self._act()
@@ -68,7 +68,7 @@ async def never() -> dict[str, Any]:
 
 def begun(nursery: trio.Nursery, node: FakeNode, perform: Performer, worker: str = "n1") -> None:
     outbox = Outbox(cast("Node", node), TrioNodeClock(), worker, perform)
-    outbox.serve(["rule:0"])
+    outbox.add_targets(["rule:0"])
     nursery.start_soon(outbox.run)
 
 
@@ -309,7 +309,9 @@ async def failing_for(seconds: float, node: FakeNode, error: NefiaError) -> int:
 async def test_a_target_that_is_down_is_not_tried_in_a_flood(autojump_clock: MockClock) -> None:
     node = FakeNode()
     ordered(node, 200)
-    assert await failing_for(9.5 * REST_SECONDS, node, ActionFailed("down")) == 10 * WORKERS
+    assert (
+        await failing_for(9.5 * FAILURE_PAUSE_SECONDS, node, ActionFailed("down")) == 10 * WORKERS
+    )
 
 
 async def test_what_can_never_be_done_is_tried_once(autojump_clock: MockClock) -> None:

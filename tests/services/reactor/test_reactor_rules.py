@@ -22,9 +22,9 @@ from nefia.config.schema.reactor import (
 from nefia.services.reactor.events import HostEvent, parse_event
 from nefia.services.reactor.rules import (
     OUTBOX_QUEUE,
-    Order,
+    ActionRequest,
     Rules,
-    decode_order,
+    decode_request,
     rendered_argument,
     rendered_text,
     rendered_values,
@@ -188,7 +188,7 @@ def test_what_exec_and_alert_make() -> None:
     _, execution, alert = tasks(rules, raw)
     assert (execution.queue, alert.queue) == (OUTBOX_QUEUE, OUTBOX_QUEUE)
     assert execution.max_attempts == 2
-    order = decode_order(execution.payload)
+    order = decode_request(execution.payload)
     assert (order.rule, order.action, order.do) == ("rule", 1, "exec")
     assert json.loads(bytes(order.event)) == raw
     assert rules.action(order) is command
@@ -199,12 +199,12 @@ def test_what_exec_and_alert_make() -> None:
 @pytest.mark.parametrize(
     "order",
     [
-        Order("other", 0, "exec", b"{}"),  # type: ignore[arg-type]
-        Order("rule", 5, "exec", b"{}"),  # type: ignore[arg-type]
-        Order("rule", 0, "exec", b"{}"),  # type: ignore[arg-type]
+        ActionRequest("other", 0, "exec", b"{}"),  # type: ignore[arg-type]
+        ActionRequest("rule", 5, "exec", b"{}"),  # type: ignore[arg-type]
+        ActionRequest("rule", 0, "exec", b"{}"),  # type: ignore[arg-type]
     ],
 )
-def test_an_order_that_the_configuration_no_longer_knows(order: Order) -> None:
+def test_a_request_that_the_configuration_no_longer_knows(order: ActionRequest) -> None:
     with pytest.raises(NotFound, match=order.rule):
         Rules([rule(AlertConfig())]).action(order)
 

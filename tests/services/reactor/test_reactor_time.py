@@ -15,8 +15,8 @@ from trio.testing import MockClock, memory_stream_pair
 from trio_websocket import ConnectionClosed, WebSocketConnection, wrap_client_stream
 
 from nefia.base.clock import TrioNodeClock
+from nefia.services.reactor.auth import Authenticator
 from nefia.services.reactor.events import acknowledged
-from nefia.services.reactor.frames import BURST_SECONDS, Pace
 from nefia.services.reactor.listener import (
     HANDSHAKE_SECONDS,
     MAX_IN_FLIGHT,
@@ -25,9 +25,9 @@ from nefia.services.reactor.listener import (
     ROUND_BYTES,
     SEND_SECONDS,
     Answer,
-    Gate,
     Listener,
 )
+from nefia.services.reactor.rate_limit import BURST_SECONDS, TokenBucket
 from tests.rounds import counted_rounds
 from tests.services.reactor.driving import EVENT, asked, heard, reactor_config, say
 
@@ -40,7 +40,7 @@ async def acknowledge(message: str | bytes) -> str:
 
 def made_listener(answer: Answer = acknowledge, rate: int = 100_000) -> Listener:
     config = reactor_config(events_per_second=rate)
-    return Listener(config, Gate(), TrioNodeClock(), lambda _, message: answer(message))
+    return Listener(config, Authenticator(), TrioNodeClock(), lambda _, message: answer(message))
 
 
 async def beacon_on(nursery: trio.Nursery, stream: trio.abc.Stream) -> WebSocketConnection:
@@ -154,18 +154,18 @@ async def test_what_comes_too_fast_waits_and_is_not_lost(autojump_clock: MockClo
     st.lists(st.floats(0, 10), min_size=1, max_size=200),
 )
 def test_a_pace_is_kept_over_any_time(per_second: float, gaps: list[float]) -> None:
-    pace = Pace(per_second, 0.0)
+    bucket = TokenBucket(per_second, 0.0)
     now = 0.0
-    turns: list[float] = []
+    budget: list[float] = []
     for gap in gaps:
-        now = max(now + gap, turns[-1] if turns else 0.0)
-        turn = pace.turn(now)
+        now = max(now + gap, budget[-1] if budget else 0.0)
+        turn = bucket.reserve(now)
         assert turn >= now
-        turns.append(turn)
-    for first, begin in enumerate(turns):
-        for last in range(first, len(turns)):
-            allowed = (turns[last] - begin + BURST_SECONDS) * per_second + 1
-            assert last - first + 1 <= allowed + 1e-6 * len(turns) + 1
+        budget.append(turn)
+    for first, begin in enumerate(budget):
+        for last in range(first, len(budget)):
+            allowed = (budget[last] - begin + BURST_SECONDS) * per_second + 1
+            assert last - first + 1 <= allowed + 1e-6 * len(budget) + 1
 
 
 async def test_large_events_that_end_together_are_taken_in_turns(autojump_clock: MockClock) -> None:

@@ -20,7 +20,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidArgument
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, parse_template
 from nefia.services.reactor import actions
-from nefia.services.reactor.actions import ActionFailed, Alerts, Commands, Secrets
+from nefia.services.reactor.actions import ActionFailed, AlertSender, Commands, Secrets
 from nefia.services.reactor.events import parse_event
 from tests.end_to_end.documents import program
 from tests.processes import lives
@@ -184,80 +184,88 @@ def webhook() -> Iterator[Webhook]:
 
 
 @pytest.fixture
-async def alerts() -> AsyncIterator[Alerts]:
-    async with Alerts(TrioNodeClock()) as made:
+async def alerts() -> AsyncIterator[AlertSender]:
+    async with AlertSender(TrioNodeClock()) as made:
         yield made
 
 
-async def tell(alerts: Alerts, action: AlertConfig) -> dict[str, Any]:
-    return await alerts.tell(action, EVENT_VALUE, EVENT_TEXT, "rule", "event:1:rule:0")
+async def send(alerts: AlertSender, action: AlertConfig) -> dict[str, Any]:
+    return await alerts.send(action, EVENT_VALUE, EVENT_TEXT, "rule", "event:1:rule:0")
 
 
 class TestAlerts:
-    async def test_a_webhook_gets_rule_and_event(self, alerts: Alerts, webhook: Webhook) -> None:
-        assert await tell(alerts, AlertConfig(webhook=webhook.url)) == {"status": 204}
+    async def test_a_webhook_gets_rule_and_event(
+        self, alerts: AlertSender, webhook: Webhook
+    ) -> None:
+        assert await send(alerts, AlertConfig(webhook=webhook.url)) == {"status": 204}
         [(headers, body)] = webhook.requests
         assert body == {"rule": "rule", "event": EVENT}
         assert headers["Content-Type"] == "application/json"
         assert headers["Idempotency-Key"] == "event:1:rule:0"
         assert headers["User-Agent"].startswith("nefia/")
 
-    async def test_its_json_can_be_of_another_form(self, alerts: Alerts, webhook: Webhook) -> None:
+    async def test_its_json_can_be_of_another_form(
+        self, alerts: AlertSender, webhook: Webhook
+    ) -> None:
         payload = (("text", parse_template("${host}: ${type} is at ${data.n}")),)
-        await tell(alerts, AlertConfig(webhook=webhook.url, payload=payload))
+        await send(alerts, AlertConfig(webhook=webhook.url, payload=payload))
         assert webhook.requests[0][1] == {"text": "web-1: disk.usage is at 1"}
 
     @pytest.mark.parametrize("status", [302, 404, 500])
     async def test_any_other_answer_is_a_failure(
-        self, alerts: Alerts, webhook: Webhook, status: int
+        self, alerts: AlertSender, webhook: Webhook, status: int
     ) -> None:
         webhook.status = status
         with pytest.raises(ActionFailed, match=str(status)):
-            await tell(alerts, AlertConfig(webhook=webhook.url))
+            await send(alerts, AlertConfig(webhook=webhook.url))
         assert len(webhook.requests) == 1, "a redirect is not followed"
 
     @pytest.mark.parametrize("cookie", ["a=b", "a=\xff"])
-    async def test_no_cookie_is_kept(self, alerts: Alerts, webhook: Webhook, cookie: str) -> None:
+    async def test_no_cookie_is_kept(
+        self, alerts: AlertSender, webhook: Webhook, cookie: str
+    ) -> None:
         webhook.headers["Set-Cookie"] = cookie
         for _ in range(2):
-            await tell(alerts, AlertConfig(webhook=webhook.url))
+            await send(alerts, AlertConfig(webhook=webhook.url))
         assert "Cookie" not in webhook.requests[1][0]
 
     @pytest.mark.parametrize("proxy", ["socks5://127.0.0.1:1", "ftp://secret@a", "http://a:secret"])
     async def test_a_proxy_that_cannot_be_used(
-        self, alerts: Alerts, monkeypatch: pytest.MonkeyPatch, proxy: str
+        self, alerts: AlertSender, monkeypatch: pytest.MonkeyPatch, proxy: str
     ) -> None:
         monkeypatch.setenv("all_proxy", proxy)
         with pytest.raises(ActionFailed) as failure:
-            await tell(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
+            await send(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
         assert "secret" not in failure.value.message
 
-    async def test_one_that_cannot_be_reached(self, alerts: Alerts) -> None:
+    async def test_one_that_cannot_be_reached(self, alerts: AlertSender) -> None:
         with pytest.raises(ActionFailed, match="cannot be reached"):
-            await tell(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
+            await send(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
 
-    async def test_one_that_does_not_answer(self, alerts: Alerts, webhook: Webhook) -> None:
+    async def test_one_that_does_not_answer(self, alerts: AlertSender, webhook: Webhook) -> None:
         webhook.hang.clear()
         with pytest.raises(ActionFailed, match="timeout"):
-            await tell(alerts, AlertConfig(webhook=webhook.url, timeout=0.2))
+            await send(alerts, AlertConfig(webhook=webhook.url, timeout=0.2))
 
-    async def test_a_line_in_the_log(self, alerts: Alerts) -> None:
+    async def test_a_line_in_the_log(self, alerts: AlertSender) -> None:
         with structlog.testing.capture_logs() as lines:
-            assert await tell(alerts, AlertConfig()) == {"logged": True}
+            assert await send(alerts, AlertConfig()) == {"logged": True}
         [told] = lines
         assert (told["event"], told["log_level"]) == ("alert", "warning")
         assert (told["rule"], told["host"], told["type"]) == ("rule", "web-1", "disk.usage")
         assert told["content"] == {"rule": "rule", "event": EVENT}
 
-    async def test_headers_of_ones_own(self, alerts: Alerts, webhook: Webhook) -> None:
+    async def test_headers_of_ones_own(self, alerts: AlertSender, webhook: Webhook) -> None:
         action = AlertConfig(webhook=webhook.url, headers=(("content-type", "a/b"),))
         alerts.secrets = {action: Secrets(headers={"Authorization": "Bearer x"})}
-        await tell(alerts, action)
+        await send(alerts, action)
         [(headers, _)] = webhook.requests
         assert (headers["content-type"], headers["Authorization"]) == ("a/b", "Bearer x")
         assert not {"Content-Type", "X-Nefia-Signature-256"} & headers.keys()
 
-    async def test_a_failure_quotes_no_request(self, alerts: Alerts, nursery: trio.Nursery) -> None:
+    async def test_a_failure_quotes_no_request(
+        self, alerts: AlertSender, nursery: trio.Nursery
+    ) -> None:
         async def echo(stream: trio.SocketStream) -> None:
             with suppress(trio.BrokenResourceError):
                 async for data in stream:
@@ -267,7 +275,7 @@ class TestAlerts:
         nursery.start_soon(trio.serve_listeners, echo, [listener])
         url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/secret"
         with pytest.raises(ActionFailed, match="ProtocolError") as caught:
-            await tell(alerts, AlertConfig(webhook=url))
+            await send(alerts, AlertConfig(webhook=url))
         assert "secret" not in caught.value.message
 
 

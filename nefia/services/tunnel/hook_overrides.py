@@ -12,58 +12,62 @@ from typing import Any
 
 from attrs import evolve, field, frozen
 
-from nefia.config.tunnel.wg_quick import HubPeer, name_for, network_text
-from nefia.services.tunnel.device import PeerFigures
+from nefia.config.tunnel.wg_quick import WireguardPeer, name_for, network_text
+from nefia.services.tunnel.device import PeerStatus
 
 
 @frozen
-class Overrides:
+class HookOverrides:
     """All are by public key."""
 
     settings: Mapping[str, Mapping[str, Any]] = field(factory=dict, repr=False)
-    """The fields of `HubPeer` that hooks have set."""
+    """The fields of `WireguardPeer` that hooks have set."""
     added: frozenset[str] = frozenset()
     deleted: frozenset[str] = frozenset()
 
     def after(
         self,
-        given: Mapping[str, HubPeer],
-        found: Mapping[str, PeerFigures],
-        barred: set[str],
-        of_file: Iterable[HubPeer],
-    ) -> Overrides:
+        given: Mapping[str, WireguardPeer],
+        found: Mapping[str, PeerStatus],
+        blocked: set[str],
+        of_file: Iterable[WireguardPeer],
+    ) -> HookOverrides:
         """These, and what has happened to a link that was `given` peers and now has `found`.
 
-        The settings of a `barred` key are kept too, since a disabled one may be let in again.
+        The settings of a `blocked` key are kept too, since a disabled one may be let in again.
         """
         settings = dict(self.settings)
         # wg moves a network to the last peer that claims it. A barred one gives it back.
-        stolen = {network for key in found.keys() & barred for network in found[key].networks}
-        for key, figures in found.items():
+        stolen = {network for key in found.keys() & blocked for network in found[key].networks}
+        for key, status in found.items():
             peer = given.get(key) or _blank(key)
             if not stolen.isdisjoint(peer.networks):
-                figures = evolve(figures, networks=figures.networks | (peer.networks & stolen))
-            if changes := _changes(peer, figures):
+                status = evolve(status, networks=status.networks | (peer.networks & stolen))
+            if changes := _changes(peer, status):
                 settings[key] = {**settings.get(key, {}), **changes}
         # A hook such as `wg syncconf` does not mean to delete the peers that only the cluster has.
         deleted = (given.keys() - found.keys()) & {peer.public_key for peer in of_file}
-        return Overrides(settings, self.added | (found.keys() - given.keys()), frozenset(deleted))
+        return HookOverrides(
+            settings, self.added | (found.keys() - given.keys()), frozenset(deleted)
+        )
 
     @property
-    def peers(self) -> list[HubPeer]:
+    def peers(self) -> list[WireguardPeer]:
         """The peers that hooks have added."""
         made = [self.of(_blank(key)) for key in sorted(self.added)]
         return [evolve(peer, name=name_for(peer.public_key, peer.allowed_ips)) for peer in made]
 
-    def of(self, peer: HubPeer) -> HubPeer:
+    def of(self, peer: WireguardPeer) -> WireguardPeer:
         changes = self.settings.get(peer.public_key)
         return evolve(peer, **changes) if changes else peer
 
-    def apply(self, peers: Mapping[str, HubPeer], barred: Container[str]) -> Mapping[str, HubPeer]:
-        """`peers` as the hooks want them. No hook lets in a key that is `barred`."""
-        if self == Overrides():
+    def apply(
+        self, peers: Mapping[str, WireguardPeer], blocked: Container[str]
+    ) -> Mapping[str, WireguardPeer]:
+        """`peers` as the hooks want them. No hook lets in a key that is `blocked`."""
+        if self == HookOverrides():
             return peers
-        added = {p.public_key: p for p in self.peers if p.public_key not in barred}
+        added = {p.public_key: p for p in self.peers if p.public_key not in blocked}
         result = added | {k: self.of(peer) for k, peer in peers.items() if k not in self.deleted}
         # A network is one peer's only. Two that both claimed it would take turns.
         moved = {key for key in result if "allowed_ips" in self.settings.get(key, ())}
@@ -75,11 +79,11 @@ class Overrides:
         return result
 
 
-def _blank(key: str) -> HubPeer:
-    return HubPeer(public_key=key, name="")
+def _blank(key: str) -> WireguardPeer:
+    return WireguardPeer(public_key=key, name="")
 
 
-def _changes(given: HubPeer, found: PeerFigures) -> dict[str, Any]:
+def _changes(given: WireguardPeer, found: PeerStatus) -> dict[str, Any]:
     changes: dict[str, Any] = {}
     if found.preshared_key != given.preshared_key:
         changes["preshared_key"] = found.preshared_key

@@ -31,7 +31,7 @@ _LENGTH_BYTES = {126: 2, 127: 8}
 _MASK_BYTES = 4
 
 
-class Pace:
+class TokenBucket:
     """How fast a connection may send: a token bucket.
 
     `per_second` events on average, `BURST_SECONDS` worth of them at once.
@@ -42,7 +42,7 @@ class Pace:
         self._earliest = now - BURST_SECONDS
         """When the next event would be due if all came at the rate; it lags behind by the burst."""
 
-    def turn(self, now: float, count: int = 1) -> float:
+    def reserve(self, now: float, count: int = 1) -> float:
         """From when on what has come may be looked at: an event, or `count` of them."""
         self._earliest = max(self._earliest, now - BURST_SECONDS) + count * self._interval
         return max(self._earliest, now)
@@ -92,17 +92,19 @@ class FrameCounter:
         return begin + length
 
 
-class PacedStream(Stream):
+class RateLimitedStream(Stream):
     """A beacon's connection, read no faster than its frames may come.
 
-    `turns` are those of all connections. A message in too many frames breaks the connection.
+    `budget` are those of all connections. A message in too many frames breaks the connection.
     """
 
-    def __init__(self, stream: Stream, clock: NodeClock, pace: Pace, turns: YieldBudget) -> None:
+    def __init__(
+        self, stream: Stream, clock: NodeClock, bucket: TokenBucket, budget: YieldBudget
+    ) -> None:
         self._stream = stream
         self._clock = clock
-        self._pace = pace
-        self._turns = turns
+        self._bucket = bucket
+        self._budget = budget
         self._counter = FrameCounter()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
@@ -111,10 +113,10 @@ class PacedStream(Stream):
         if self._counter.parts > MAX_FRAMES_PER_MESSAGE:
             raise trio.BrokenResourceError(f"a message in over {MAX_FRAMES_PER_MESSAGE} frames")
         now = self._clock.now()
-        due = self._pace.turn(now, count)
+        due = self._bucket.reserve(now, count)
         if due > now:
             await self._clock.sleep_until(due)
-        await self._turns.spend(FRAME_COST_BYTES * (1 + count))
+        await self._budget.spend(FRAME_COST_BYTES * (1 + count))
         return data
 
     async def send_all(self, data: Any) -> None:

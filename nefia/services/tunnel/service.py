@@ -19,29 +19,29 @@ from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.diff import listed
 from nefia.config.schema.services import WireguardConfig
-from nefia.config.tunnel.wg_quick import Hub, HubPeer, read_hub, without_keys
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, read_tunnel_file, without_keys
 from nefia.services.interface import GuardedService, Tenure
 from nefia.services.tunnel import quarantine
-from nefia.services.tunnel.admission import Admission, Register, admit, named_endpoints
-from nefia.services.tunnel.device import USUAL_MTU, Device, PeerFigures
-from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, Recorder, last_endpoints
+from nefia.services.tunnel.admission import Admission, PeerRegistry, admit, named_endpoints
+from nefia.services.tunnel.device import USUAL_MTU, Device, PeerStatus
+from nefia.services.tunnel.endpoints import CONNECTED_SECONDS, EndpointRecorder, last_endpoints
 from nefia.services.tunnel.execute import Execute, execute
-from nefia.services.tunnel.forwarding import forwarding_trouble
-from nefia.services.tunnel.overrides import Overrides
-from nefia.services.tunnel.replicated_state import SharedState
+from nefia.services.tunnel.forwarding import forwarding_problem
+from nefia.services.tunnel.hook_overrides import HookOverrides
+from nefia.services.tunnel.replicated_state import TunnelStore
 from nefia.services.tunnel.resolver import Resolver
-from nefia.services.tunnel.routes import Routes, routes_of
+from nefia.services.tunnel.routes import Routes, routed_networks
 
 POLL_SECONDS = 3.0
-HEED_SECONDS = 0.2
+STATE_POLL_SECONDS = 0.2
 """Between looks at the replicated state, which may change a thousand times a second."""
 RESOLVE_SECONDS = 2.0
 """How long a reload waits for host names."""
-PATIENCE_SECONDS = 5.0
+COMMAND_TIMEOUT_SECONDS = 5.0
 """With wg, and with the disk that has the tunnel's file."""
 HUNG_SECONDS = 15.0
 """An interface that has not answered wg for so long forwards nothing either: the service fails."""
-CALL_SECONDS = 10.0
+LAST_ENDPOINT_SECONDS = 10.0
 """For two handshakes where a peer was last heard; then the endpoint that it was given counts."""
 MAX_READS = 2
 """Threads that may wait for that file."""
@@ -58,68 +58,70 @@ class Tunnel:
     """Implements `Service` around the guard's. Peers are watched while the tunnel runs."""
 
     # These are there from the first start on.
-    _file: Hub
+    _file: TunnelFile
     """What is in force of the file."""
-    _hub: Hub
+    _hub: TunnelFile
     """The same, with the key and the port that its hooks have set."""
     _device: Device
     _routes: Routes
 
     def __init__(
-        self, inner: GuardedService, shared: SharedState, clock: NodeClock, run: Execute = execute
+        self, inner: GuardedService, store: TunnelStore, clock: NodeClock, run: Execute = execute
     ) -> None:
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
         self._inner = inner
         self._first_endpoint = self.config.endpoint
-        self.shared = shared
+        self.store = store
         self._clock = clock
         self._run = run
         self._reads = trio.CapacityLimiter(MAX_READS)
-        self._turn, self._catching_up = trio.Lock(), trio.Lock()
-        self.figures: Mapping[str, PeerFigures] = {}
+        self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
+        self.peer_status: Mapping[str, PeerStatus] = {}
         """By public key, as last read."""
         self._term = 0
         """In which it was brought up; 0 once it has been stopped."""
         self._admission = Admission()
-        self._admitted_by: tuple[Hub, Register, Mapping[str, str], Overrides] | None = None
-        self.overrides = Overrides()
-        self._forwarding = ""
-        self._recorder = Recorder(shared)
+        self._last_inputs: (
+            tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides] | None
+        ) = None
+        self.overrides = HookOverrides()
+        self._forwarding_problem = ""
+        self._recorder = EndpointRecorder(store)
         self.client_mtu: int | None = None
         """What clients are told if the link's is less than usual and the file does not say."""
         self._resolver = Resolver()
         self._needs_restart = False
-        self._unanswered_since = self._calls_end = math.inf
-        self._trouble = ""
+        self._unanswered_since = self._last_endpoints_deadline = math.inf
+        self._error = ""
         self._has_warned = False
 
     async def start(self, tenure: Tenure) -> None:
-        config, self.figures, self._term = self.config, {}, 0
-        self._trouble = self._forwarding = ""
+        config, self.peer_status, self._term = self.config, {}, 0
+        self._error = self._forwarding_problem = ""
         self._needs_restart = False
         self._unanswered_since = math.inf
         self._resolver.keep(())
-        self.overrides = Overrides()
+        self.overrides = HookOverrides()
         try:
             self._file = self._hub = await self._read()
             await _hiding_keys(self._inner.start(tenure))
-            async with self._turn:
+            async with self._device_lock:
                 self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
                 self._routes = Routes(config.interface, self._file, self._run)
                 present = await self._bring_up()
                 self._term = tenure.term
-                await self._give(self._hub, present)
-                self._calls_end = self._clock.now() + CALL_SECONDS
+                await self._apply_peers(self._hub, present)
+                self._last_endpoints_deadline = self._clock.now() + LAST_ENDPOINT_SECONDS
         except (OSError, ValueError) as error:
             raise self._failure("did not start", error) from None
 
-    async def _bring_up(self) -> Mapping[str, PeerFigures]:
+    async def _bring_up(self) -> Mapping[str, PeerStatus]:
         """Configure the link and have PostUp run. Returns the peers that it has afterwards."""
         file, device = self._file, self._device
-        barred = self.shared.register().barred(self.config.name)
+        blocked = self.store.registry().blocked_keys(self.config.name)
         if file.pre_up:
-            await self._adopt({}, barred)
+            await self._adopt_hook_changes({}, blocked)
         mtu = await device.bring_up(file)
         self.client_mtu = mtu if mtu < USUAL_MTU else None
         if not (file.pre_up or file.post_up):
@@ -130,12 +132,12 @@ class Tunnel:
         await self._admit(file)
         admitted = self._admission
         dormant = admitted.known - admitted.peers.keys() - admitted.left_out
-        staged = await device.stage(admitted.peers, dormant, last_endpoints(self.shared))
-        routes = await trio.to_thread.run_sync(routes_of, file, file.peers)
+        staged = await device.stage(admitted.peers, dormant, last_endpoints(self.store))
+        routes = await trio.to_thread.run_sync(routed_networks, file, file.peers)
         await self._routes.route(routes & admitted.routes)
-        is_quarantined = bool(barred) and await self._quarantine()
+        is_quarantined = bool(blocked) and await self._quarantine()
         await _hiding_keys(self._inner.finish())
-        present = await self._adopt(staged, barred)
+        present = await self._adopt_hook_changes(staged, blocked)
         if is_quarantined:
             await trio.to_thread.run_sync(quarantine.end, self.config.interface)
         await self._routes.accept_changes()
@@ -150,25 +152,25 @@ class Tunnel:
             return True
         return False
 
-    async def _adopt(
-        self, staged: Mapping[str, HubPeer], barred: set[str]
-    ) -> dict[str, PeerFigures]:
+    async def _adopt_hook_changes(
+        self, staged: Mapping[str, WireguardPeer], blocked: set[str]
+    ) -> dict[str, PeerStatus]:
         """Keep what hooks have made of the `staged` peers, and return those that stay."""
-        present = await self._device.figures()
+        present = await self._device.read_peers()
         self.overrides = await trio.to_thread.run_sync(
-            self.overrides.after, staged, present, barred, self._file.peers
+            self.overrides.after, staged, present, blocked, self._file.peers
         )
         # A handshake from before a hook set the preshared key has to be made again.
         rekeyed = {
             key
-            for key, figures in present.items()
-            if (figures.received_bytes or figures.sent_bytes)
+            for key, status in present.items()
+            if (status.received_bytes or status.sent_bytes)
             and key in staged
-            and figures.preshared_key != staged[key].preshared_key
+            and status.preshared_key != staged[key].preshared_key
         }
-        out = rekeyed | (present.keys() & barred)
+        out = rekeyed | (present.keys() & blocked)
         await self._device.remove(out)
-        return {key: figures for key, figures in present.items() if key not in out}
+        return {key: status for key, status in present.items() if key not in out}
 
     async def failed(self) -> ServiceFailed:
         failures: list[ServiceFailed] = []
@@ -179,17 +181,17 @@ class Tunnel:
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(end_with, self._inner.failed)
-            nursery.start_soon(end_with, self._watch)
-            nursery.start_soon(self._heed)
+            nursery.start_soon(end_with, self._monitor)
+            nursery.start_soon(self._follow_state)
             nursery.start_soon(self._resolve)
         return failures[0]
 
-    async def _watch(self) -> ServiceFailed:
+    async def _monitor(self) -> ServiceFailed:
         """Until the interface hangs. That also undoes what others do to the peers: a `wg syncconf`
         of the file, out of habit, would let in those that were removed."""
         while True:
-            if await self._attempt(self._inspect):
-                heard, known = self.figures.values(), self._admission.known
+            if await self._try(self._inspect):
+                heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
                 self.fence()  # it would not end by itself
@@ -198,20 +200,20 @@ class Tunnel:
             await sleep(self._clock, POLL_SECONDS)
             self._warn_once()
 
-    async def _heed(self) -> None:
+    async def _follow_state(self) -> None:
         """What nobody waits for: peers expire, and come by changes whose client has gone."""
-        seen = self.shared.register()
+        seen = self.store.registry()
         while True:
-            while seen == (now := self.shared.register()):
-                await self.shared.applied()
-                await sleep(self._clock, HEED_SECONDS)
+            while seen == (now := self.store.registry()):
+                await self.store.applied()
+                await sleep(self._clock, STATE_POLL_SECONDS)
             seen = now
-            await self._catch_up()
+            await self._sync_if_changed()
 
     async def _resolve(self) -> None:
         async def call(name: str) -> None:
             if await self._resolver.resolve(name):
-                await self._catch_up()
+                await self._sync_if_changed()
 
         while True:
             async with trio.open_nursery() as nursery:
@@ -219,67 +221,67 @@ class Tunnel:
                     nursery.start_soon(call, name)
             await sleep(self._clock, POLL_SECONDS)
 
-    async def _catch_up(self) -> None:
-        async with self._catching_up:
-            if self._admitted_by != self._grounds(self._hub):
-                await self.align()
+    async def _sync_if_changed(self) -> None:
+        async with self._sync_lock:
+            if self._last_inputs != self._admission_inputs(self._hub):
+                await self.sync_peers()
 
-    def leaves_out(self, public_key: str) -> bool:
+    def is_left_out(self, public_key: str) -> bool:
         """Whether the hub cannot serve this active peer; `status` says why."""
         return self.is_up and public_key in self._admission.left_out
 
     @property
     def is_up(self) -> bool:
-        return self.shared.leads_in(self._term)
+        return self.store.leads_in(self._term)
 
-    async def align(self) -> bool:
+    async def sync_peers(self) -> bool:
         """Give the hub the peers that it should have now. False if it is not up, or wg fails."""
-        return await self._attempt(self._align)
+        return await self._try(self._sync_peers)
 
-    async def _attempt(self, change: Callable[[], Awaitable[None]]) -> bool:
+    async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
         if not self.is_up:
             return False
         try:
-            await self._within_time(change)
+            await self._with_timeout(change)
         except OSError as error:
-            if not self._trouble:
+            if not self._error:
                 _log.error("peers_not_set", service=self.config.name, error=str(error))
-            self._trouble = f"its peers cannot be set: {error}"
+            self._error = f"its peers cannot be set: {error}"
             return False
-        self._trouble = ""
+        self._error = ""
         return True
 
     async def _inspect(self) -> None:
-        await self._align()
-        async with self._turn:
+        await self._sync_peers()
+        async with self._device_lock:
             await self._routes.restore()
-        self._forwarding = forwarding_trouble(
+        self._forwarding_problem = forwarding_problem(
             self.config.interface, self._hub, self._admission.routes
         )
 
-    async def _align(self) -> None:
-        async with self._turn:
-            self.figures = await self._look()
-            if self._clock.now() > self._calls_end:
-                self._calls_end = math.inf
-                self._device.give_up_calls(self.figures)
-            await self._give(self._hub, self.figures)
+    async def _sync_peers(self) -> None:
+        async with self._device_lock:
+            self.peer_status = await self._read_peers()
+            if self._clock.now() > self._last_endpoints_deadline:
+                self._last_endpoints_deadline = math.inf
+                self._device.abandon_last_endpoints(self.peer_status)
+            await self._apply_peers(self._hub, self.peer_status)
 
-    async def _look(self) -> Mapping[str, PeerFigures]:
+    async def _read_peers(self) -> Mapping[str, PeerStatus]:
         """An error is an answer too: that wg cannot be run is no reason to end the tunnel."""
         self._unanswered_since = min(self._unanswered_since, self._clock.now())
         try:
-            figures = await self._device.figures()
+            status = await self._device.read_peers()
         except OSError:
             self._unanswered_since = math.inf
             raise
         self._unanswered_since = math.inf
-        return figures
+        return status
 
-    async def file(self) -> Hub:
+    async def file(self) -> TunnelFile:
         """As the hub has taken it up, or else as it is. Raises ServiceFailed."""
         try:
-            return self._hub if self.is_up else await self._within_time(self._read)
+            return self._hub if self.is_up else await self._with_timeout(self._read)
         except (OSError, ValueError) as error:
             raise self._failure("cannot use its file", error) from None
 
@@ -312,13 +314,13 @@ class Tunnel:
         """Take up the file's peers and key. Where that fails, those of before count."""
         await self._inner.reload()
         try:
-            await self._within_time(self._take_up)
+            await self._with_timeout(self._reload_file)
         except (OSError, ValueError) as error:
             raise self._failure("was not reloaded", error) from None
 
-    async def _take_up(self) -> None:
+    async def _reload_file(self) -> None:
         file = await self._read()
-        if mistake := next(file.faulty_peers(), ""):
+        if mistake := next(file.peer_errors(), ""):
             raise ValueError(mistake)
         has_new_key = file.private_key not in ("", self._file.private_key)
         key = file.private_key if has_new_key else self._hub.private_key
@@ -328,8 +330,8 @@ class Tunnel:
             async with trio.open_nursery() as nursery:
                 for name in names:
                     nursery.start_soon(self._resolver.resolve, name)
-        async with self._turn:
-            await self._give(hub, await self._device.figures())
+        async with self._device_lock:
+            await self._apply_peers(hub, await self._device.read_peers())
             if has_new_key:
                 await self._device.set_key(key)
                 self._file = evolve(self._file, private_key=key)
@@ -337,56 +339,60 @@ class Tunnel:
             self._hub, self._needs_restart = hub, self._file != file
             self._resolver.keep(names)
 
-    async def _give(self, hub: Hub, present: Mapping[str, PeerFigures]) -> None:
+    async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
         """Peers that are new to the link are called where they were last heard."""
         await self._admit(hub)
         wanted = self._admission.peers
         await self._device.remove(present.keys() - wanted.keys())
         await self._routes.route(self._admission.routes)
-        await self._device.set_peers(wanted, present, last_endpoints(self.shared))
+        await self._device.set_peers(wanted, present, last_endpoints(self.store))
 
-    def _grounds(self, hub: Hub) -> tuple[Hub, Register, Mapping[str, str], Overrides]:
+    def _admission_inputs(
+        self, hub: TunnelFile
+    ) -> tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]:
         """All that decides who is admitted."""
-        return hub, self.shared.register(), self._resolver.addresses, self.overrides
+        return hub, self.store.registry(), self._resolver.addresses, self.overrides
 
-    async def _admit(self, hub: Hub) -> None:
-        by = self._grounds(hub)
-        if by != self._admitted_by:
+    async def _admit(self, hub: TunnelFile) -> None:
+        by = self._admission_inputs(hub)
+        if by != self._last_inputs:
             admission = await trio.to_thread.run_sync(
                 admit, self.config.name, *by, abandon_on_cancel=True
             )
-            self._admission, self._admitted_by = admission, by
+            self._admission, self._last_inputs = admission, by
 
-    async def _read(self) -> Hub:
+    async def _read(self) -> TunnelFile:
         """Raises OSError and ValueError. In a thread, since a disk may hang."""
         hub = await trio.to_thread.run_sync(
-            read_hub, self.config.config, abandon_on_cancel=True, limiter=self._reads
+            read_tunnel_file, self.config.config, abandon_on_cancel=True, limiter=self._reads
         )
-        if hub == Hub():  # as a full disk leaves it; wg-quick would make a tunnel for nobody of it
+        if (
+            hub == TunnelFile()
+        ):  # as a full disk leaves it; wg-quick would make a tunnel for nobody of it
             raise ValueError("is empty")
         return hub
 
-    async def _within_time(self, do: Callable[[], Awaitable[T]]) -> T:
+    async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
         """Raises TimeoutError, which is an OSError."""
-        with self._clock.deadline_scope(self._clock.now() + PATIENCE_SECONDS):
+        with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
             return await do()
-        raise TimeoutError(f"wg or the disk has not answered for {PATIENCE_SECONDS:g} s")
+        raise TimeoutError(f"wg or the disk has not answered for {COMMAND_TIMEOUT_SECONDS:g} s")
 
     def _failure(self, what: str, error: Exception) -> ServiceFailed:
         return ServiceFailed(f"{self.config.name} {what}: {self.config.config}: {error}")
 
-    def _troubles(self) -> Iterator[str]:
-        if self._trouble:
-            yield self._trouble
-        yield from self._admission.troubles
+    def _problems(self) -> Iterator[str]:
+        if self._error:
+            yield self._error
+        yield from self._admission.problems
         if not self.is_up:
             return
         if self._inner.status().get("lacks_nat"):
             yield "a masquerade rule would defeat source; load the kernel module nft_nat"
         if self._needs_restart:
             yield "what has changed in [Interface] waits for nefia service restart"
-        yield from filter(None, (self._forwarding, self._recorder.trouble))
-        for count, most, what in self.shared.usage():
+        yield from filter(None, (self._forwarding_problem, self._recorder.problem))
+        for count, most, what in self.store.usage():
             if count >= NEARLY_FULL * most:
                 yield f"the tunnels have {count} of at most {most} {what}"
         for name in sorted(self._admission.unresolved & self._resolver.failed):
@@ -397,7 +403,7 @@ class Tunnel:
     def status(self) -> dict[str, Any]:
         """Peers as last read, those with the newest handshake first."""
         admitted, name = self._admission, self.config.name
-        peers = [each for key, each in self.figures.items() if key in admitted.peers]
+        peers = [each for key, each in self.peer_status.items() if key in admitted.peers]
         newest = nlargest(MAX_SHOWN_PEERS, peers, attrgetter("latest_handshake"))
         since = time.time() - CONNECTED_SECONDS
         shown = self._inner.status() | {
@@ -405,8 +411,8 @@ class Tunnel:
             "connected_count": sum([each.latest_handshake > since for each in peers]),
             "peers": [{"name": admitted.peers[p.public_key].name} | p.to_json() for p in newest],
         }
-        if troubles := [*self._troubles()]:
-            shown["warning"] = f"{name}: {listed(troubles)}; see nefia tunnel list"
+        if problems := [*self._problems()]:
+            shown["warning"] = f"{name}: {listed(problems)}; see nefia tunnel list"
         if admitted.locked_out_names:
             shown["note"] = (
                 f"{self.config.config} still names {listed(admitted.locked_out_names)}: "

@@ -11,12 +11,12 @@ from wsproto.frame_protocol import FrameProtocol, Opcode
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.fairness import YieldBudget
-from nefia.services.reactor.frames import (
+from nefia.services.reactor.rate_limit import (
     BURST_SECONDS,
     MAX_FRAMES_PER_MESSAGE,
     FrameCounter,
-    Pace,
-    PacedStream,
+    RateLimitedStream,
+    TokenBucket,
 )
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -46,10 +46,10 @@ def test_they_are_counted_wherever_the_bytes_are_cut(seed: int) -> None:
 async def test_who_sends_nothing_but_frames_is_slowed_down(autojump_clock: MockClock) -> None:
     mine, theirs = memory_stream_pair()
     clock = TrioNodeClock()
-    paced = PacedStream(theirs, clock, Pace(100, clock.now()), YieldBudget(1 << 20))
+    limited = RateLimitedStream(theirs, clock, TokenBucket(100, clock.now()), YieldBudget(1 << 20))
     await mine.send_all(REQUEST + bytes([Opcode.TEXT]) + EMPTY[1:] + 499 * EMPTY)
-    await paced.receive_some()
+    await limited.receive_some()
     assert trio.current_time() == pytest.approx(500 / 100 - BURST_SECONDS)
     await mine.send_all((MAX_FRAMES_PER_MESSAGE - 499) * EMPTY)
     with pytest.raises(trio.BrokenResourceError):
-        await paced.receive_some()
+        await limited.receive_some()

@@ -24,7 +24,7 @@ from nefia.config.parsing.reactor_files import (
     read_tokens,
     server_context,
 )
-from nefia.services.reactor.listener import Gate
+from nefia.services.reactor.auth import Authenticator
 from tests.processes import free_ports
 from tests.services.reactor.certificates import certified
 from tests.services.reactor.driving import (
@@ -109,11 +109,13 @@ def test_a_wrong_secret_is_not_quoted(
 
 @given(st.lists(st.binary(min_size=1), min_size=1, max_size=5), st.binary())
 def test_only_a_token_is_one(tokens: list[bytes], given_: bytes) -> None:
-    gate = Gate.of(dict.fromkeys(tokens, ALL_HOSTS))
-    assert bool(gate.hosts_of([(b"authorization", b"Bearer " + given_)])) is (given_ in tokens)
-    assert not gate.hosts_of([(b"cookie", b"Bearer " + tokens[0])])
-    assert tokens[0].hex() not in repr(gate)
-    assert str(tokens[0]) not in repr(gate)
+    authenticator = Authenticator.of(dict.fromkeys(tokens, ALL_HOSTS))
+    assert bool(authenticator.hosts_of([(b"authorization", b"Bearer " + given_)])) is (
+        given_ in tokens
+    )
+    assert not authenticator.hosts_of([(b"cookie", b"Bearer " + tokens[0])])
+    assert tokens[0].hex() not in repr(authenticator)
+    assert str(tokens[0]) not in repr(authenticator)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from shlex import join, quote
 
 from nefia.config.schema.services import WireguardConfig
-from nefia.config.tunnel.wg_quick import Hub, is_name_server
+from nefia.config.tunnel.wg_quick import TunnelFile, is_name_server
 from nefia.guard.ipc import HubFacts
 from nefia.guard.kinds.wireguard import CREATE, POST_DOWN, POST_UP, PRE_DOWN
 
@@ -41,7 +41,7 @@ dns_name() {
 """
 
 
-def facts_of(config: WireguardConfig, hub: Hub) -> HubFacts:
+def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
     """What the guard needs of a tunnel's file."""
     servers = [each for each in hub.dns if is_name_server(each)]
     domains = [each for each in hub.dns if each not in servers]

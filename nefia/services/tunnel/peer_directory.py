@@ -24,10 +24,10 @@ from msgspec.structs import replace
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, ServiceFailed
 from nefia.base.text import parse_address
 from nefia.config.tunnel.peer_names import as_name
-from nefia.config.tunnel.wg_quick import Hub, HubPeer, name_for
+from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.raft.configuration import Member
-from nefia.services.tunnel.admission import Register
-from nefia.services.tunnel.overrides import Overrides
+from nefia.services.tunnel.admission import PeerRegistry
+from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.state.commands import AddTunnelPeer, RemoveTunnelPeer, RemoveTunnelPeerV3
 from nefia.state.records import PeerState, TunnelPeer
 from nefia.state.tunnels.validation import (
@@ -64,7 +64,7 @@ class KnownPeer:
     expires_ms: int = 0
 
     @classmethod
-    def of_file(cls, peer: HubPeer) -> KnownPeer:
+    def of_file(cls, peer: WireguardPeer) -> KnownPeer:
         ips = tuple([str(ip.network) for ip in peer.allowed_ips])
         return cls(peer.name, peer.public_key, ips, has_preshared_key=bool(peer.preshared_key))
 
@@ -87,11 +87,11 @@ class KnownPeer:
 class FilePeers:
     """The peers of a tunnel's file and of its hooks, indexed once for many requests."""
 
-    hub: Hub
-    hooks: Overrides = field(factory=Overrides)
+    hub: TunnelFile
+    hooks: HookOverrides = field(factory=HookOverrides)
 
     @cached_property
-    def by_key(self) -> dict[str, HubPeer]:
+    def by_key(self) -> dict[str, WireguardPeer]:
         """A key for which a hook only sets a preshared key, say, is no peer yet."""
         added = [peer for peer in self.hooks.peers if peer.allowed_ips]
         return {peer.public_key: peer for peer in (*added, *self.hub.peers)}
@@ -128,9 +128,9 @@ class FilePeers:
     def overlapping(self, network: str) -> Iterator[tuple[str, KnownPeer]]:
         """The networks around and within `network`, each with its peer."""
         first, last = span_of(network)
-        around = [(first & ~mask, first | mask) for mask in self._host_masks]
+        protected = [(first & ~mask, first | mask) for mask in self._host_masks]
         start, end = (bisect_left(self._spans, (at,)) for at in (first, last + 1))
-        for span in (*around, *self._spans[start:end]):
+        for span in (*protected, *self._spans[start:end]):
             yield from self._by_span.get(span, ())
 
     @cached_property
@@ -152,20 +152,20 @@ class FilePeers:
 
 @frozen
 class PeerDirectory:
-    """All peers of one tunnel, as of `register`."""
+    """All peers of one tunnel, as of `registry`."""
 
     service: str
     file: FilePeers
-    register: Register
+    registry: PeerRegistry
 
     @property
-    def hub(self) -> Hub:
+    def hub(self) -> TunnelFile:
         return self.file.hub
 
     @cached_property
     def records(self) -> Mapping[str, TunnelPeer]:
         """By public key."""
-        return self.register.of(self.service, self.file.by_key)
+        return self.registry.records_for(self.service, self.file.by_key)
 
     @cached_property
     def peers(self) -> list[KnownPeer]:
@@ -175,7 +175,7 @@ class PeerDirectory:
         return sorted([*of_file, *added], key=attrgetter("cursor"))
 
     def of_record(self, record: TunnelPeer) -> KnownPeer:
-        peer = KnownPeer.of_record(record, self.register.time_ms)
+        peer = KnownPeer.of_record(record, self.registry.time_ms)
         by_hook = self.file.hooks.settings.get(peer.public_key, {})
         if "preshared_key" in by_hook:
             peer = evolve(peer, has_preshared_key=bool(by_hook["preshared_key"]))
@@ -184,7 +184,7 @@ class PeerDirectory:
         return self._shown(peer)
 
     def _shown(self, peer: KnownPeer) -> KnownPeer:
-        is_disabled = peer.public_key in self.register.disabled
+        is_disabled = peer.public_key in self.registry.disabled
         if is_disabled and peer.state is not PeerState.REMOVED:
             return evolve(peer, state=PeerState.DISABLED)
         return peer
@@ -219,9 +219,9 @@ class PeerDirectory:
         )
 
     def addition(
-        self, asked: AddTunnelPeer, preshared_key: str, around: Mapping[str, str]
+        self, asked: AddTunnelPeer, preshared_key: str, protected: Mapping[str, str]
     ) -> AddTunnelPeer:
-        """`asked`, complete. `around`: see `networks_around`. Raises InvalidArgument, Conflict."""
+        """Complete the command. Raises InvalidArgument and Conflict."""
         asked.check()
         key = asked.public_key
         if key in (self.public_key, self.hub.private_key):
@@ -234,7 +234,7 @@ class PeerDirectory:
                 hint="choose another name",
             )
         for ip in asked.allowed_ips:
-            for taken, owner in self._overlapping(ip, key, around):
+            for taken, owner in self._overlapping(ip, key, protected):
                 what = f"{ip} overlaps {taken} of {owner}"
                 raise Conflict(what, hint="give addresses that only this peer has")
         sealed = self._sealed(preshared_key, key) if preshared_key else b""
@@ -249,10 +249,10 @@ class PeerDirectory:
         return replace(asked, sealed_key=sealed, networks=file.networks, reserved=file.reserved)
 
     def _overlapping(
-        self, network: str, key: str, around: Mapping[str, str]
+        self, network: str, key: str, protected: Mapping[str, str]
     ) -> Iterator[tuple[str, str]]:
         """What is not to be had of `network` for the peer with `key`, and whose each is."""
-        others = (*self._own_addresses.items(), *around.items())
+        others = (*self._own_addresses.items(), *protected.items())
         yield from ((ip, owner) for ip, owner in others if overlap(ip, network))
         for ip, peer in self.file.overlapping(network):
             if peer.public_key != key and peer.public_key not in self.records:
@@ -269,7 +269,7 @@ class PeerDirectory:
 
         return public_key_of(self.hub.private_key) if self.hub.private_key else None
 
-    def only_in_file(self, public_key: str) -> HubPeer | None:
+    def only_in_file(self, public_key: str) -> WireguardPeer | None:
         return None if public_key in self.records else self.file.by_key.get(public_key)
 
     def _require_as_in_file(self, asked: AddTunnelPeer, preshared_key: str) -> None:
@@ -295,7 +295,7 @@ class PeerDirectory:
         return seal(preshared_key, hub_key=self.hub.private_key, peer_key=public_key)
 
 
-def networks_around(interface: str, members: Iterable[Member]) -> dict[str, str]:
+def protected_networks(interface: str, members: Iterable[Member]) -> dict[str, str]:
     """What must not be routed into the tunnel, and whose each is. Raises ServiceFailed."""
     found = {}
     for member in members:
