@@ -21,8 +21,8 @@ from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import keep_recipients
 from nefia.services.interface import Guard, Service
 from nefia.services.tenure import TenureManager
-from nefia.services.tunnel.hub import Tunnel
-from nefia.services.tunnel.replicated_state import OfReplica
+from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
+from nefia.services.tunnel.service import Tunnel
 
 STRAYS_SECONDS = 10.0
 
@@ -114,7 +114,7 @@ class ServiceFactory:
         assert self._guard is not None
         service = self._guard.service(config)
         if isinstance(config, WireguardConfig):
-            return Tunnel(service, OfReplica(self._node.replica, config.name), self._clock)
+            return Tunnel(service, ReplicaTunnelStore(self._node.replica, config.name), self._clock)
         return service
 
     async def _watch_for_strays(self) -> None:

@@ -24,7 +24,7 @@ from nefia.state.records import (
     TaskState,
     TunnelPeer,
 )
-from nefia.state.tunnels.peers import clash_among
+from nefia.state.tunnels.peers import find_conflict
 
 
 class Consistency:
@@ -149,5 +149,5 @@ def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level
 
 
 def _require_together(peers: Iterable[TunnelPeer], time_ms: int) -> None:
-    if clash := clash_among(peers, time_ms):
+    if clash := find_conflict(peers, time_ms):
         raise InvalidArgument(clash)

@@ -61,7 +61,7 @@ from nefia.state.records import (
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, sum_of
-from nefia.state.tunnels.peers import Tunnels, clash_among
+from nefia.state.tunnels.peers import Tunnels, find_conflict
 
 T = TypeVar("T")
 
@@ -330,7 +330,7 @@ class Machine:
                 f"The snapshot is {ahead} epochs ahead, and members believe {MAX_EPOCHS_AHEAD}.",
             )
         old, self._replacement = self._queue, None
-        if clash := clash_among(new.peers.values(), new.begin.time_ms):
+        if clash := find_conflict(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{clash} The restore has ended.")
         self.tunnels = self.tunnels.replaced_by([*new.peers.values(), *new.disabled], new.level)
         new.queue.index.inserted()

@@ -258,8 +258,8 @@ class TunnelPeer(_Value, frozen=True):
     is_undone: bool = False
 
     def check(self, level: int = 3) -> None:
-        tunnel_terms.peer_terms(self, level)
-        tunnel_terms.link_terms(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
+        tunnel_terms.check_peer(self, level)
+        tunnel_terms.check_link(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
 
     def state(self, now: int) -> PeerState:
@@ -276,7 +276,7 @@ class DisabledKey(_Value, frozen=True):
     public_key: str
 
     def check(self) -> None:
-        tunnel_terms.public_key(self.public_key)
+        tunnel_terms.check_public_key(self.public_key)
 
 
 class PeerSighting(_Value, frozen=True):
@@ -292,8 +292,8 @@ class PeerSighting(_Value, frozen=True):
 
     def check(self) -> None:
         limits.not_empty("service", self.service)
-        tunnel_terms.public_key(self.public_key)
-        tunnel_terms.link_terms(b"", self.endpoint, 0, level=3)
+        tunnel_terms.check_public_key(self.public_key)
+        tunnel_terms.check_link(b"", self.endpoint, 0, level=3)
         between("handshake", self.handshake, 0, limits.MAX_UTC_MS // 1000)
 
 

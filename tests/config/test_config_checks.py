@@ -17,10 +17,10 @@ from nefia.config import Config
 from nefia.config.tunnel.wg_quick import (
     MAX_FILE_BYTES,
     MAX_PEERS,
-    Hub,
-    HubPeer,
-    parse_hub,
-    read_hub,
+    TunnelFile,
+    WireguardPeer,
+    parse_tunnel_file,
+    read_tunnel_file,
 )
 from nefia.config.validation import wireguard
 from nefia.config.validation.programs import lacking
@@ -286,7 +286,7 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
         "[Peer] # the first\nPublicKey=A=\nAllowedIPs=10.0.0.2\nEndpoint = x:1\n"
         "PersistentKeepalive = 25\n[Peer]\nPublicKey = B=\n"
     )
-    assert parse_hub(text) == Hub(
+    assert parse_tunnel_file(text) == TunnelFile(
         listen_port=7,
         addresses=tuple(map(ip_interface, ("10.0.0.1/24", "fd00::1/64", "10.1.0.1/16"))),
         table="off",
@@ -294,14 +294,14 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
         pre_down=("d",),
         post_down=("a = b %i # no", "c"),
         peers=(
-            HubPeer(
+            WireguardPeer(
                 public_key="A=",
                 name="the-first",
                 allowed_ips=(ip_interface("10.0.0.2/32"),),
                 endpoint="x:1",
                 keepalive="25",
             ),
-            HubPeer(public_key="B=", name="peer-B-"),
+            WireguardPeer(public_key="B=", name="peer-B-"),
         ),
     )
 
@@ -317,7 +317,7 @@ def test_a_hub_is_bounded(tmp_path: Path, write: Callable[[Path], int], part: st
     path = tmp_path / "wg0.conf"
     write(path)
     with pytest.raises(ValueError, match=part):
-        read_hub(path)
+        read_tunnel_file(path)
 
 
 def test_all_that_is_wrong_with_one_tunnel_is_said_at_once(place: Place) -> None:
@@ -348,7 +348,7 @@ def test_a_command_has_something_to_run(place: Place) -> None:
 def test_what_wg_would_show_with_its_secret_never_comes_to_it(text: str, part: str) -> None:
     """Its messages quote the line or key; they would stand in log, status and history."""
     with pytest.raises(ValueError, match=escape(part)) as caught:
-        parse_hub(text)
+        parse_tunnel_file(text)
     assert SECRET[1:20] not in str(caught.value)
 
 

@@ -21,15 +21,15 @@ import trio
 from attrs import evolve
 
 from nefia.config.schema.services import AddressConfig, WireguardConfig
-from nefia.config.tunnel.wg_quick import read_hub
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.kinds import wireguard
 from nefia.guard.kinds.virtual_ip import service as address
 from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, Plan, Step
 from nefia.services.tunnel.device import Device
 from nefia.services.tunnel.execute import execute
-from nefia.services.tunnel.routes import Routes, routes_of
-from nefia.services.tunnel.script import facts_of
+from nefia.services.tunnel.hook_script import build_hook_script
+from nefia.services.tunnel.routes import Routes, routed_networks
 from tests.hosts import Host
 from tests.opened import Opened
 
@@ -86,17 +86,17 @@ def _plan(values: dict[str, Any]) -> Plan:
         return address.plan_of(msgspec.convert({"name": "floating", **values}, AddressConfig))
     endpoints = values.pop("endpoints", {})
     config = WireguardConfig(name="tunnel", config=Path(values.pop("config")), **values)
-    hub = read_hub(config.config)
+    hub = read_tunnel_file(config.config)
     device = Device(config.interface, round(config.keepalive))
 
     async def give_peers() -> None:
-        wanted = {peer.public_key: peer for peer in read_hub(config.config).peers}
-        await Routes(config.interface, hub, execute).route(routes_of(hub, wanted.values()))
-        await device.set_peers(wanted, await device.figures(), endpoints)
+        wanted = {peer.public_key: peer for peer in read_tunnel_file(config.config).peers}
+        await Routes(config.interface, hub, execute).route(routed_networks(hub, wanted.values()))
+        await device.set_peers(wanted, await device.read_peers(), endpoints)
 
     link_comes_up = Do("the daemon's part", lambda: trio.run(device.bring_up, hub))
     peers_come = Do("the daemon's part", lambda: trio.run(give_peers))
-    plan = wireguard.plan_of(config, facts_of(config, hub))
+    plan = wireguard.plan_of(config, build_hook_script(config, hub))
 
     def fence() -> None:
         """As a guard does: again and again, until nothing is there."""

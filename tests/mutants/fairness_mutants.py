@@ -52,7 +52,7 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "large events of beacons are all taken at once",
         LISTENER,
-        "        await self._turns.spend(FRAME_COST_BYTES + len(message))\n",
+        "        await self._budget.spend(FRAME_COST_BYTES + len(message))\n",
         "",
         ("tests/services/reactor/test_reactor_time.py",),
     ),

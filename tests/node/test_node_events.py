@@ -14,7 +14,7 @@ from nefia.base.errors import Overloaded
 from nefia.config.schema.reactor import EnqueueConfig, ReactorConfig
 from nefia.node.leader_tasks import EventRecorder
 from nefia.node.monitors import health_events
-from nefia.services.reactor.cluster_events import MEMORY, OwnEvents
+from nefia.services.reactor.cluster_events import MEMORY, ClusterEvents
 from nefia.services.reactor.service import Reactor
 from nefia.services.tenure import TenureManager
 from nefia.state.commands import Command, PushTasks, Remember
@@ -106,14 +106,14 @@ async def test_what_a_leader_left_half_done_is_told_once(
 async def test_without_the_cursor_a_failover_is_lost(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    beginning = OwnEvents._beginning
+    beginning = ClusterEvents._first_cursor
 
-    def forgetful(self: OwnEvents) -> int:
+    def forgetful(self: ClusterEvents) -> int:
         with monkeypatch.context() as patch:
             patch.setattr("nefia.services.reactor.cluster_events.CURSOR", "another")
             return beginning(self)
 
-    monkeypatch.setattr(OwnEvents, "_beginning", forgetful)
+    monkeypatch.setattr(ClusterEvents, "_first_cursor", forgetful)
     leaders = await through_a_leader_that_cannot(own, PushTasks)
     assert await own.hosts("leader_changed") == leaders[::2]
 

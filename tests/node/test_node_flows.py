@@ -14,8 +14,8 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.schema.services import AddressConfig, WireguardConfig
 from nefia.services.conntrack import conntrackd
 from nefia.services.conntrack import sync as flows
-from nefia.services.conntrack.conntrackd import CacheFigures, Control, SyncLink
-from nefia.services.conntrack.sync import LOOK_SECONDS, ConntrackSync
+from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
+from nefia.services.conntrack.sync import POLL_SECONDS, ConntrackSync
 from nefia.state.commands import AcquireTenure
 from tests.node.cluster import Cluster
 
@@ -43,16 +43,16 @@ class Gateway:
         return before != self.text
 
     async def ask(self, control: Control) -> None:
-        await self.figures()
+        await self.stats()
         self.asked.append(control)
 
-    async def figures(self) -> CacheFigures:
+    async def stats(self) -> CacheStats:
         if self.trouble == "has not answered":
             await trio.sleep_forever()
         if self.trouble == "does not run":
             raise ServiceFailed("conntrackd does not run")
         packets = 0 if self.trouble == "hears no other node" else int(trio.current_time())
-        return CacheFigures(0, conntrackd.MAX_FLOWS if self.trouble == "is full" else 0, packets)
+        return CacheStats(0, conntrackd.MAX_FLOWS if self.trouble == "is full" else 0, packets)
 
 
 async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
@@ -64,15 +64,15 @@ async def at_once(function: Callable[..., object], *arguments: object, **_: obje
 async def gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Gateway:
     made = Gateway(cluster)
     # Each second of a cluster takes its time, also on this clock.
-    for name in ("RESEND_SECONDS", "PATIENCE_SECONDS", "PURGE_SECONDS"):
-        monkeypatch.setattr(flows, name, 3 * LOOK_SECONDS)
-    for name in ("configure", "ask", "figures"):
+    for name in ("RESEND_SECONDS", "TIMEOUT_SECONDS", "PURGE_SECONDS"):
+        monkeypatch.setattr(flows, name, 3 * POLL_SECONDS)
+    for name in ("configure", "ask", "stats"):
         monkeypatch.setattr(conntrackd, name, getattr(made, name))
     monkeypatch.setattr(flows, "_links_here", made.links)
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     monkeypatch.setattr(flows, "HAS_SERVED", tmp_path / "has-served")
     cluster.nursery.start_soon(made.flows.run)
-    await trio.sleep(2 * LOOK_SECONDS)
+    await trio.sleep(2 * POLL_SECONDS)
     return made
 
 
@@ -98,10 +98,10 @@ async def test_trouble_holds_up_nothing_and_is_said_while_it_lasts(
     gateway: Gateway, trouble: str
 ) -> None:
     gateway.trouble = trouble
-    await serve(gateway, flows.PATIENCE_SECONDS + 3 * LOOK_SECONDS)
+    await serve(gateway, flows.TIMEOUT_SECONDS + 3 * POLL_SECONDS)
     assert f"may not survive a failover, since conntrackd {trouble}" in gateway.flows.warning
     gateway.trouble = ""
-    await trio.sleep(flows.PATIENCE_SECONDS + LOOK_SECONDS)
+    await trio.sleep(flows.TIMEOUT_SECONDS + POLL_SECONDS)
     assert not gateway.flows.warning
 
 
@@ -114,10 +114,10 @@ async def test_the_kernel_is_purged_only_of_a_tenure_that_has_a_successor(
         await serve(gateway, 1)
     if another_serves:
         await cluster.up["n1"].node.replica.change(AcquireTenure(cluster.up["n1"].raft.term))
-    await trio.sleep(flows.PURGE_SECONDS - 1.5 * LOOK_SECONDS)
+    await trio.sleep(flows.PURGE_SECONDS - 1.5 * POLL_SECONDS)
     assert Control.FLUSH_KERNEL not in gateway.asked
     assert (Control.FLUSH_INTERNAL in gateway.asked) == has_served * another_serves
-    await trio.sleep(4 * LOOK_SECONDS)
+    await trio.sleep(4 * POLL_SECONDS)
     assert gateway.asked.count(Control.FLUSH_KERNEL) == has_served * another_serves
 
 
@@ -126,19 +126,19 @@ async def test_own_and_floating_addresses_are_ignored_whoever_leads(gateway: Gat
     for line in ("4_interface 192.0.2.2", "6_address fd00::2", "4_address 192.0.2.10"):
         assert f"IPv{line}\n" in before
     gateway.addresses[:0] = [("eth0", ADDRESS.address), ("wg0", "10.77.0.1/24")]
-    await trio.sleep(2 * LOOK_SECONDS)
+    await trio.sleep(2 * POLL_SECONDS)
     assert gateway.text == before
     gateway.addresses.append(("eth1", "10.88.0.2/24"))
-    await trio.sleep(2 * LOOK_SECONDS)
+    await trio.sleep(2 * POLL_SECONDS)
     assert "IPv4_address 10.88.0.2\n" in gateway.text
 
 
 async def test_a_reload_is_heeded_within_a_tenure(gateway: Gateway, nursery: trio.Nursery) -> None:
     gateway.flows.take([evolve(ADDRESS, flows=False)])
     await nursery.start(gateway.flows.serve)
-    await trio.sleep(2 * LOOK_SECONDS)
+    await trio.sleep(2 * POLL_SECONDS)
     assert (gateway.asked, gateway.flows.status()) == ([], None)
     gateway.flows.take([evolve(ADDRESS, flows_interface="eth9")])
-    await trio.sleep(LOOK_SECONDS)
+    await trio.sleep(POLL_SECONDS)
     assert gateway.asked == RESEND
     assert "no address of its own on eth9" in gateway.flows.warning

@@ -78,10 +78,10 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
 
 def _hooks_of(tunnel: Path) -> tuple[str, ...]:
     """The lines of shell in a tunnel's file."""
-    from nefia.config.tunnel.wg_quick import read_hub
+    from nefia.config.tunnel.wg_quick import read_tunnel_file
 
     try:
-        return read_hub(tunnel).hooks
+        return read_tunnel_file(tunnel).hooks
     except (OSError, ValueError):
         return ()  # the check of the tunnel reports it
 

@@ -25,7 +25,7 @@ from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.schema.services import HookConfig, ProgramBase, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.config.tunnel.wg_quick import read_hub
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard.ipc import (
     Account,
     Ask,
@@ -58,7 +58,7 @@ from nefia.services import fencing_status, systemd_units
 from nefia.services.guard_client.connection import GuardConnection, connect_guard, start_guard
 from nefia.services.guard_client.fallback_fencing import fence_after
 from nefia.services.interface import Tenure
-from nefia.services.tunnel.script import facts_of
+from nefia.services.tunnel.hook_script import build_hook_script
 
 A = TypeVar("A")
 T = TypeVar("T")
@@ -448,7 +448,7 @@ class ExternalService:
             return None
         path = self.config.config
         try:
-            return facts_of(self.config, await self._read(read_hub, path))
+            return build_hook_script(self.config, await self._read(read_tunnel_file, path))
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(f"{path}: {error}") from None
 
