@@ -19,7 +19,7 @@ from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, Sentences, duplicates, services_of_kind
 
 if TYPE_CHECKING:
-    from nefia.config.tunnel.wg_quick import Hub, HubPeer, Interface
+    from nefia.config.tunnel.wg_quick import Interface, TunnelFile, WireguardPeer
 
 
 UNIT_LINKS = "/etc/systemd/system/*.wants/wg-quick@{}.service"
@@ -39,7 +39,7 @@ def check_tunnels(config: Config) -> Iterator[Finding]:
 
 
 def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
-    from nefia.config.tunnel.wg_quick import FILE_NAME, read_hub
+    from nefia.config.tunnel.wg_quick import FILE_NAME, read_tunnel_file
 
     for tool, package in (("wg", "wireguard-tools"), ("ip", "iproute2"), ("bash", "bash")):
         if shutil.which(tool) is None:
@@ -52,7 +52,7 @@ def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
         )
     try:
         mode = os.stat(path).st_mode
-        hub = read_hub(path)
+        hub = read_tunnel_file(path)
     except (OSError, ValueError) as error:
         yield f"{path} cannot be used: {getattr(error, 'strerror', None) or error}"
         return
@@ -69,7 +69,7 @@ def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
         yield from (f"{path} {sentence}" for sentence in _raft_inside(config, hub))
 
 
-def _hub_settings(hub: Hub) -> Sentences:
+def _hub_settings(hub: TunnelFile) -> Sentences:
     if hub.saves_config:
         yield (
             "has SaveConfig = true, with which a leader that stops would write over the file that "
@@ -87,7 +87,7 @@ def _hub_settings(hub: Hub) -> Sentences:
         )
 
 
-def _default_route(hub: Hub) -> Sentences:
+def _default_route(hub: TunnelFile) -> Sentences:
     if hub.table == "auto" and any(_is_everything(ip) for p in hub.peers for ip in p.allowed_ips):
         yield (
             "has a peer with AllowedIPs of prefix /0, by which wg-quick would send all traffic of "
@@ -96,22 +96,22 @@ def _default_route(hub: Hub) -> Sentences:
         )
 
 
-def _faulty_peers(hub: Hub) -> Sentences:
-    return hub.faulty_peers()
+def _faulty_peers(hub: TunnelFile) -> Sentences:
+    return hub.peer_errors()
 
 
 def _is_everything(network: Interface) -> bool:
     return network.network.prefixlen == 0
 
 
-HUB_RULES: tuple[Callable[[Hub], Sentences], ...] = (
+HUB_RULES: tuple[Callable[[TunnelFile], Sentences], ...] = (
     _hub_settings,
     _default_route,
     _faulty_peers,
 )
 
 
-def _raft_inside(config: Config, hub: Hub) -> Sentences:
+def _raft_inside(config: Config, hub: TunnelFile) -> Sentences:
     """Whether nodes would reach each other through the tunnel, which only the leader has.
 
     Host names are not looked up. Without routes of wg-quick's own, AllowedIPs lead nowhere.
@@ -134,7 +134,7 @@ def _raft_inside(config: Config, hub: Hub) -> Sentences:
             )
 
 
-def _routed(hub: Hub) -> tuple[HubPeer, ...]:
+def _routed(hub: TunnelFile) -> tuple[WireguardPeer, ...]:
     return hub.peers if hub.table in ("auto", "main") else ()
 
 
