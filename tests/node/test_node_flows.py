@@ -68,7 +68,7 @@ async def gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: P
         monkeypatch.setattr(flows, name, 3 * POLL_SECONDS)
     for name in ("configure", "ask", "stats"):
         monkeypatch.setattr(conntrackd, name, getattr(made, name))
-    monkeypatch.setattr(flows, "_links_here", made.links)
+    monkeypatch.setattr(flows, "_local_links", made.links)
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
     monkeypatch.setattr(flows, "HAS_SERVED", tmp_path / "has-served")
     cluster.nursery.start_soon(made.flows.run)
