@@ -183,3 +183,31 @@ def test_the_table_goes(host: Host) -> None:
     host.run("nft", "add table inet theirs")
     perform(host, "lease.renew(now() + 5)\nlease.remove()\nlease.remove()\nlease.silence()")
     assert tables(host) == "table inet theirs\n"
+
+
+@needs_hosts
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_new_table_has_its_lease_from_the_first_moment(host: Host, flushes: bool) -> None:
+    """A table without it drops packets, and a lost WireGuard handshake is retried only after 5 s.
+
+    The table of the virtual IPs is replaced whenever an address service starts or stops.
+    """
+    program = f"""
+import socket, subprocess
+subprocess.run("ip link set lo up".split(), check=True)
+lease.renew(now() + 1000)
+request = lease._netlink.request
+def request_and_send(content):
+    request(content)
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.bind(("127.0.0.1", {PORT}))
+        sender.sendto(b"", ("127.0.0.1", 9))  # It raises PermissionError if a rule drops it.
+lease._netlink.request = request_and_send
+if {flushes}:
+    subprocess.run("nft flush ruleset".split(), check=True)
+    lease.renew(now() + 1000)
+else:
+    lease.make()
+print(lease.is_held)
+"""
+    assert perform(host, program) == "True\n"
