@@ -1,4 +1,4 @@
-"""The tests mirror the package: a folder for each of its rooms."""
+"""The tests mirror the package: one folder for each of its layers."""
 
 from pathlib import Path
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import functools
+import graphlib
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -17,17 +19,17 @@ MODULES = {
     for path in sorted((ROOT / "nefia").rglob("*.py"))
 }
 
-FLOORS = {
+LAYERS = {
     "nefia": 0,  # the version
     "nefia.base": 1,
     "nefia.raft": 2,
     "nefia.state": 3,
     "nefia.config": 4,
     "nefia.tls": 4,
+    "nefia.guard": 5,
     "nefia.storage": 5,
     "nefia.net": 5,
     "nefia.node": 6,
-    "nefia.guard": 5,
     "nefia.services": 7,
     "nefia.admin": 8,
     "nefia.daemon": 9,
@@ -36,7 +38,7 @@ FLOORS = {
     "nefia.cli": 10,
     "nefia.__main__": 10,
 }
-"""A file imports its own floor or a lower one. Packages stand for all that is in them."""
+"""A module imports only from its own layer or a lower one."""
 
 PURE_IMPORTS = {
     "nefia.raft": frozenset(
@@ -107,15 +109,15 @@ PURE_IMPORTS = {
 """What the pure packages may import besides nefia: no clock, file, socket, logger or event loop,
 and of `random` only the class, since its functions share one hidden generator."""
 
-ON_INJECTED_TIME = ("nefia.net", "nefia.storage", "nefia.node")
+ON_INJECTED_TIME = ("nefia.net", "nefia.storage", "nefia.node", "nefia.services")
 WITHOUT_A_NODE = "nefia.storage.recovery"
-"""It runs while no daemon does, on the machine's own time."""
+"""Recovery runs while no daemon does, so it may use the machine's own clock."""
 TRIO_TIME = frozenset(
     {"current_time", "sleep", "sleep_until", "move_on_at", "move_on_after", "fail_at", "fail_after"}
 )
 
 LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.guard", "nefia.cli.mcp.models", "nefia.cli.mcp.tools")
-"""Commands that are no question to a daemon import these when they run."""
+"""Commands that do more than ask a daemon import these only when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
 SLOW_IMPORTS = frozenset(
     {
@@ -131,7 +133,7 @@ SLOW_IMPORTS = frozenset(
     }
 )
 OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
-OPENSSL_DOOR = "nefia.tls.openssl"
+OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 MAX_FUNCTION_LINES = 69
 
@@ -140,9 +142,9 @@ def within(module: str, package: str) -> bool:
     return module == package or (package != "nefia" and module.startswith(package + "."))
 
 
-def floor_of(module: str) -> int:
-    [floor] = [floor for package, floor in FLOORS.items() if within(module, package)]
-    return floor
+def layer_of(module: str) -> int:
+    [layer] = [layer for package, layer in LAYERS.items() if within(module, package)]
+    return layer
 
 
 def imported(tree: ast.AST) -> Iterator[str]:
@@ -154,7 +156,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
             case ast.ImportFrom(module=str(module), names=names, level=0):
                 yield from (f"{module}.{name.name}" for name in names)
             case ast.ImportFrom():
-                pytest.fail("relative imports hide which floor they reach")
+                pytest.fail("relative imports hide which layer they reach")
 
 
 def module_of(name: str) -> str | None:
@@ -165,9 +167,25 @@ def module_of(name: str) -> str | None:
     return parent if parent in MODULES else None
 
 
-def climbs(module: str, tree: ast.AST) -> list[str]:
+def upward_imports(module: str, tree: ast.AST) -> list[str]:
     reached = {other for name in imported(tree) if (other := module_of(name))}
-    return sorted(other for other in reached if floor_of(other) > floor_of(module))
+    return sorted(other for other in reached if layer_of(other) > layer_of(module))
+
+
+def import_cycle(graph: dict[str, set[str]]) -> list[str]:
+    try:
+        graphlib.TopologicalSorter({name: graph[name] - {name} for name in graph}).prepare()
+    except graphlib.CycleError as error:
+        return error.args[1]
+    return []
+
+
+def import_graph() -> dict[str, set[str]]:
+    """Imports inside functions and for type checking count too."""
+    return {
+        module: {other for name in imported(tree_of(path)) if (other := module_of(name))}
+        for module, path in MODULES.items()
+    }
 
 
 def impurities(tree: ast.AST, allowed: Iterable[str]) -> list[str]:
@@ -200,6 +218,7 @@ def long_functions(tree: ast.AST) -> list[str]:
     ]
 
 
+@functools.cache
 def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
@@ -210,7 +229,25 @@ def all_sources() -> list[Path]:
 
 @pytest.mark.parametrize("module", MODULES)
 def test_imports_go_down(module: str) -> None:
-    assert climbs(module, tree_of(MODULES[module])) == []
+    assert upward_imports(module, tree_of(MODULES[module])) == []
+
+
+def test_modules_have_no_import_cycle() -> None:
+    graph = import_graph()
+    for module in graph:
+        if within(module, "nefia.raft"):  # the roles name their owner in type annotations
+            graph[module].discard("nefia.raft.core")
+    assert import_cycle(graph) == []
+
+
+def test_packages_have_no_import_cycle() -> None:
+    def package(module: str) -> str:
+        return ".".join(module.split(".")[:2])
+
+    graph = {package(module): set() for module in MODULES}
+    for module, others in import_graph().items():
+        graph[package(module)] |= set(map(package, others))
+    assert import_cycle(graph) == []
 
 
 @pytest.mark.parametrize(
@@ -235,13 +272,13 @@ def test_time_is_injected(module: str) -> None:
 
 
 @pytest.mark.parametrize("module", MODULES)
-def test_there_is_one_door_to_openssl(module: str) -> None:
-    """Whoever came first would have OpenSSL configure itself without us."""
+def test_only_the_wrapper_imports_openssl(module: str) -> None:
+    """OpenSSL reads its configuration at the first import, which the wrapper prepares."""
     packages = {name.partition(".")[0] for name in imported(tree_of(MODULES[module]))}
-    assert bool(packages & OPENSSL_PACKAGES) == (module == OPENSSL_DOOR)
+    assert bool(packages & OPENSSL_PACKAGES) == (module == OPENSSL_WRAPPER)
 
 
-def test_what_the_command_line_imports_is_light() -> None:
+def test_the_command_line_imports_no_slow_package() -> None:
     late = {module for module in MODULES if any(within(module, each) for each in LATE_IMPORTS)}
     asking = (module for module in MODULES if within(module, "nefia.cli") and module not in late)
     modules = [*asking, *CLI_IMPORTS]
@@ -253,11 +290,11 @@ def test_what_the_command_line_imports_is_light() -> None:
     assert loaded & SLOW_IMPORTS == set()
 
 
-def test_the_package_has_its_rooms_and_no_loose_module() -> None:
+def test_every_top_level_package_has_a_layer() -> None:
     packages = {path.name for path in (ROOT / "nefia").iterdir() if (path / "__init__.py").exists()}
     modules = {path.name for path in (ROOT / "nefia").glob("*.py")}
-    rooms = {name.removeprefix("nefia.") for name in FLOORS if name.startswith("nefia.")}
-    assert packages == rooms - {"__main__", "errors", "logs"}
+    layers = {name.removeprefix("nefia.") for name in LAYERS if name.startswith("nefia.")}
+    assert packages == layers - {"__main__", "errors", "logs"}
     assert modules == {"__init__.py", "__main__.py", "errors.py", "logs.py"}
 
 
@@ -295,7 +332,7 @@ class TestTheseTestsNotice:
         ],
     )
     def test_an_import_from_above(self, source: str) -> None:
-        assert climbs("nefia.net.mesh", ast.parse(source)) != []
+        assert upward_imports("nefia.net.mesh", ast.parse(source)) != []
 
     @pytest.mark.parametrize(
         "source",
@@ -320,6 +357,9 @@ class TestTheseTestsNotice:
 
     def test_waiting_for_ever_is_no_use_of_time(self) -> None:
         assert uses_of_trio_time(ast.parse("trio.sleep_forever()")) == []
+
+    def test_an_import_cycle(self) -> None:
+        assert import_cycle({"a": {"b"}, "b": {"c"}, "c": {"a"}}) != []
 
     def test_a_long_function(self) -> None:
         body = "    1\n" * MAX_FUNCTION_LINES
