@@ -9,32 +9,24 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from functools import reduce
-from itertools import zip_longest
 from math import isfinite
-from operator import or_
-from typing import Annotated, Any, ClassVar, Literal, NoReturn, TypeAlias
+from typing import Any, Literal, NoReturn, TypeAlias
 
 import msgspec
 from attrs import frozen
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.actions.action import COMMON, Action
-from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import (
-    MAX_CONTAINERS,
     MAX_NESTING,
     MAX_SHOWN_CHARACTERS,
-    Decoding,
     append_json,
     brackets,
     json_bytes,
-    nearest,
     shown,
 )
-from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
-from nefia.base.text import containers, nesting
+from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
+from nefia.base.text import nesting
 
 MAX_SEQ_CHARACTERS = 256
 REQUEST_ID_BYTES = 16
@@ -44,10 +36,10 @@ Seq: TypeAlias = int | float | str | None
 """What the client chose to tell its answers apart; None if it chose nothing."""
 
 
-Shown: TypeAlias = dict[str, Any] | Struct
+JsonObject: TypeAlias = dict[str, Any] | Struct
 """An object ready for JSON."""
 
-Result: TypeAlias = Shown | NefiaError
+Result: TypeAlias = JsonObject | NefiaError
 """What an action comes to, or why there is nothing."""
 
 Reply: TypeAlias = Callable[[Result], None]
@@ -75,7 +67,7 @@ class AdminRequest(Struct, frozen=True, gc=False):
     @property
     def raw(self) -> dict[str, Any]:
         """The object as it came, for passing it on."""
-        return _object_of(self.line)
+        return decode_object(self.line)
 
 
 @frozen
@@ -143,75 +135,13 @@ def _whole(line: bytes) -> bytes | None:
     return line if len(line) <= MAX_LINE_BYTES else None
 
 
-def parse_request(line: bytes | None) -> AdminRequest | BadLine:
-    """`line` is without its newline, or None if it was longer than `MAX_LINE_BYTES`.
-
-    Errors in a refusal: InvalidArgument, UnknownAction, TooLarge.
-    """
-    if line is None or len(line) > MAX_LINE_BYTES:
-        error = TooLarge(f"the line is longer than {MAX_LINE_BYTES} bytes; it was dropped")
-        return BadLine(None, error)
-    if brackets(line) > MAX_CONTAINERS and containers(line) > MAX_CONTAINERS:
-        most = f"the line has more than {MAX_CONTAINERS} arrays and objects"
-        return BadLine(_seq_alone(line), TooLarge(most, hint="send such data as a string"))
-    for decode in _DECODERS:
-        try:
-            decoded = decode(line)
-            action, make = _MAKERS[type(decoded)]
-            params = make(decoded)
-        except _NOT_DECODED:
-            continue
-        return AdminRequest(
-            action,
-            decoded.seq,
-            params,
-            decoded.request_id,
-            decoded.forward,
-            decoded.consistency,
-            line,
-        )
-    return parse_carefully(line)
-
-
-def parse_carefully(line: bytes) -> AdminRequest | BadLine:
-    """The same in many steps, which take all that is right, and find out what is wrong."""
-    seq: Seq = None
-    try:
-        raw = _object_of(line)
-        seq = _seq_of(raw)
-        return _request_of(raw, seq, line)
-    except NefiaError as error:
-        return BadLine(_seq_in(line) if seq is None else seq, error)
-
-
-def _seq_in(line: bytes) -> Seq:
-    """That of a line that is refused, so that its client does not wait; None if it has none."""
-    try:
-        raw = json.loads(line)
-        return _seq_of(raw) if isinstance(raw, dict) else None
-    except (ValueError, RecursionError, InvalidArgument):
-        return None
-
-
-class _OnlySeq(Struct, gc=False):
-    seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
-
-
-def _seq_alone(line: bytes) -> Seq:
-    """The same for a line that is too costly to decode: all other values are skipped."""
-    try:
-        return msgspec.json.decode(line, type=_OnlySeq).seq
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return None
-
-
 class _Answer(Struct, gc=False):
     seq: Seq
     ok: bool
-    result: Shown
+    result: JsonObject
 
 
-def append_answer(lines: bytearray, seq: Seq, result: Shown) -> None:
+def append_answer(lines: bytearray, seq: Seq, result: JsonObject) -> None:
     """Put the line of an answer behind `lines`.
 
     One that would pass `MAX_LINE_BYTES` becomes a TooLarge error.
@@ -224,7 +154,7 @@ def append_answer(lines: bytearray, seq: Seq, result: Shown) -> None:
         lines[start:] = _too_long(seq, size_bytes)
 
 
-def encode_answer(seq: Seq, result: Shown) -> bytes:
+def encode_answer(seq: Seq, result: JsonObject) -> bytes:
     """The same, of one answer."""
     lines = bytearray()
     append_answer(lines, seq, result)
@@ -264,7 +194,7 @@ _decode = msgspec.json.Decoder().decode
 _careful_decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
 
 
-def _object_of(line: bytes) -> dict[str, Any]:
+def decode_object(line: bytes) -> dict[str, Any]:
     try:
         raw = _decode(line)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -297,72 +227,3 @@ def _decode_carefully(line: bytes) -> Any:
 
 def _too_deep() -> InvalidArgument:
     return InvalidArgument(f"the line has more than {MAX_NESTING} levels of arrays and objects")
-
-
-def _seq_of(raw: dict[str, Any]) -> Seq:
-    seq = raw.get("seq")
-    match seq:
-        case None:
-            return None
-        case str() if len(seq) <= MAX_SEQ_CHARACTERS:
-            return seq
-        case int() if not isinstance(seq, bool):
-            return seq
-        case float() if isfinite(seq):
-            return seq
-    raise InvalidArgument(
-        f'"seq" must be a number or a string of at most {MAX_SEQ_CHARACTERS} characters'
-    )
-
-
-def _request_of(raw: dict[str, Any], seq: Seq, line: bytes) -> AdminRequest:
-    name = raw.get("action")
-    if not isinstance(name, str):
-        raise InvalidArgument('a request needs an "action", a string')
-    action = ACTIONS.get(name)
-    if action is None:
-        raise UnknownAction(f"there is no action {shown(name)}", hint=nearest(name, ACTIONS))
-    checked = action.shape.check(raw, ignored=_NOT_PARAMETERS)
-    if action.rule is not None:
-        action.rule(raw)
-    form = next(form for form in action.forms if form.fits(raw))
-    return AdminRequest(
-        action=name,
-        seq=seq,
-        params=form.of(checked),
-        request_id=checked.get("request_id", ""),
-        forward=checked.get("forward", False),
-        consistency=checked.get("consistency", "linearizable"),
-        line=line,
-    )
-
-
-_NOT_PARAMETERS = frozenset({"action", "seq"})
-
-
-class _Asked(Struct, tag_field="action", kw_only=True, gc=False):
-    """What a decoded request has besides its parameters.
-
-    The class variables stand for common parameters that its action does not take.
-    """
-
-    seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
-    request_id: ClassVar[str] = ""
-    forward: ClassVar[bool] = False
-    consistency: ClassVar[str] = "linearizable"
-
-
-def _decodings(action: Action) -> list[Decoding]:
-    common = COMMON[action.access]
-    return [Decoding(form, common, _Asked, action.name) for form in action.forms]
-
-
-_DECODINGS_OF = {action.name: _decodings(action) for action in ACTIONS.values()}
-_MAKERS = {each.kind: (name, each.make) for name, some in _DECODINGS_OF.items() for each in some}
-_DECODERS = [
-    msgspec.json.Decoder(reduce(or_, [each.kind for each in some if each])).decode
-    for some in zip_longest(*_DECODINGS_OF.values())
-]
-"""One for the first forms of all actions, which takes nearly all lines; one for the second."""
-
-_NOT_DECODED = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, InvalidArgument)

@@ -1,27 +1,24 @@
-"""The daemon's end of the admin socket: many clients, many requests in flight in each (SPEC 4).
+"""The admin server: many clients on one Unix socket, each with many requests in flight.
 
-Answers come as they complete: the handler calls back when a change is committed, and gets a task
-for a request that takes more than one step. Completed answers are gathered, and one writer per
-connection sends all that are ready at once. What a client may cost is bounded: when too many of
-its requests are unanswered or their answers unread, no more of its lines are read; when it does
-not read at all, it is cut off.
+Answers are sent in the order in which they complete. The handler calls back when a change is
+committed, and gets a task only for a request that takes several steps. One writer for each
+connection sends all completed answers at once.
 
-A client's faults and a broken connection end here. Anything but a `NefiaError` out of the handler
-is a mistake of ours and ends the daemon.
+The cost of a client is bounded. While too many of its requests are unanswered or its answers
+unread, the server stops reading from it. A client that does not read at all is disconnected.
+
+A client's faults and broken connections are handled here. Any exception from the handler other than
+a `NefiaError` is a bug, and stops the daemon.
 """
 
 from __future__ import annotations
 
-import errno
-import grp
-import os
 import secrets
 import select
 import socket
-import stat
 import struct
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
@@ -32,6 +29,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import Access
 from nefia.admin.actions.table import ACTIONS
+from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     REQUEST_ID_BYTES,
     AdminRequest,
@@ -45,56 +43,58 @@ from nefia.admin.protocol import (
     append_answer,
     encode_error,
     encode_event,
-    parse_request,
 )
+from nefia.admin.socket_file import listening
 from nefia.base.caller import now_asks
-from nefia.base.errors import DataInUse, DiskFailed, InvalidConfiguration, NefiaError, Overloaded
-from nefia.base.errors import Permission as PermissionRefused
+from nefia.base.errors import NefiaError, Overloaded
 from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
 
 CLAIM = "queue_claim"
 MAX_CONNECTIONS = 512
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
-"""Requests read and not yet answered into the socket; beyond it no more are read."""
+"""The most requests that were read but whose answers are not yet in the socket. At this limit the
+server stops reading from the client."""
 MAX_ASKED_BYTES = 4 << 20
-"""The same in bytes, of requests that are not answered."""
+"""The most bytes of unanswered requests of one client."""
 MAX_ASKED_BYTES_OF_ALL = 32 << 20
-"""Beyond it no more is read of whoever has more than an equal share of that."""
+"""When all clients together have more unanswered bytes than this, the server stops reading from
+those that have more than an equal share."""
 TASK_BYTES = 8 << 10
-"""What a request counts there besides its line, if a task of the event loop performs it."""
-READS_AT_A_TIME = 64
-"""Of one client; others of its reads wait until these are answered, and nearly all is read."""
+"""The bytes that a request counts in addition to its line if a task performs it."""
+MAX_CONCURRENT_READS = 64
+"""The most concurrent reads of one client. Each keeps its slot until the client has taken nearly
+all of its answers."""
 MAX_WAITING_PER_CONNECTION = 128
-"""Claims that wait for a task. Each is a task of the event loop, and all end with the client."""
-WAITS_A_ROUND = 32
-"""So many begin in one round of the event loop, whosever they are."""
+"""The most claims of one client that wait for a task. Each is a Trio task, and all of them are
+cancelled when the client leaves."""
+WAITS_PER_ROUND = 32
+"""The most waiting claims that start in one round of the event loop, for all clients together."""
 MAX_UNREAD_BYTES = 1 << 20
-"""Answers waiting for a client beyond which none of its reads is begun."""
+"""While a client has more unread answers than this, none of its reads starts."""
 MAX_UNSENT_BYTES = 64 << 20
-"""Beyond it the client is cut off: it asks for changes, and does not read what became of them."""
+"""A client with more unsent answers than this is disconnected. It keeps sending changes without
+reading their results."""
 MAX_UNSENT_BYTES_OF_ALL = 256 << 20
-"""With the lines that have not been looked at. Beyond it whoever has most of it is cut off."""
+"""The limit on unsent answers and unparsed lines of all clients. Above it, the client that has the
+most is disconnected."""
 FULL_BUFFERS_LIMIT_BYTES, LEAST_BUFFERS_LIMIT_BYTES = 512 << 20, 64 << 20
-"""Between these state limits, the two bounds for all clients shrink with the limit."""
+"""Between these two state limits, the limits for all clients shrink with the state limit."""
 ROUND_BYTES = 128 << 10
-"""Of lines that are looked at in one round of the event loop, whoever they come from, so that
-heartbeats come between them."""
+"""The bytes of requests that are parsed in one round of the event loop, for all clients together,
+so that heartbeats get through in between."""
 LINE_COST_BYTES, BAD_LINE_COST_BYTES = 256, 8 << 10
-"""What a line counts there besides its bytes: to say what is wrong with one takes long."""
+"""What a line costs of `ROUND_BYTES` in addition to its length. Explaining a bad line is slow."""
 CHUNK_COST_BYTES, TASK_COST_BYTES = 16 << 10, 1 << 10
-"""The same of a full read, and of beginning or ending a task."""
+"""What a full read from the socket, and starting or ending a task, cost of `ROUND_BYTES`."""
 READ_CHUNK_BYTES = 64 << 10
 SEND_CHUNK_BYTES = 256 << 10
 SEND_TIMEOUT_SECONDS = 30.0
 """How long a client may take to read one chunk."""
 LAST_ANSWERS_SECONDS = 10.0
-"""How long requests may still run for a client that has stopped sending but may be reading."""
-LISTEN_BACKLOG = 128
+"""How long requests keep running for a client that has closed only its sending side."""
 _UCRED = struct.Struct("3i")
-"""pid, uid and gid: unix(7)."""
-MAX_PATH_BYTES = 107
-"""What the kernel takes as the path of a Unix socket."""
+"""The pid, uid and gid of SO_PEERCRED; see unix(7)."""
 
 Unread: TypeAlias = Callable[[str], None]
 
@@ -111,23 +111,22 @@ async def serve_admin(
     group: str | None = None,
     task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled. `path` is the socket's; members of `group` may use it too.
+    """Serve on the socket `path` until cancelled. Members of `group` may connect too.
 
-    `proceed` is called when `handler` has been given all requests that arrived together, and
-    `unread` with the request id of a claim whose client has gone without reading the answer.
-    `state_limit` tells the limit in force, in bytes.
+    `proceed` is called after `handler` has been given all requests that arrived together. `unread`
+    is called with the request id of a claim whose client left without reading the answer.
+    `state_limit` returns the current state limit in bytes.
 
-    Raises DataInUse if another daemon serves there, InvalidConfiguration if the path or the group
-    cannot be, Permission or DiskFailed if the socket cannot be made.
+    Raises the errors of `socket_file.listening`.
     """
-    async with _listening(Path(path), group) as listener:
+    async with listening(Path(path), group) as listener:
         clients = _Clients(unread, state_limit)
 
         async def serve(stream: trio.SocketStream) -> None:
             if len(clients.all) < MAX_CONNECTIONS:
                 await serve_connection(stream, handler, proceed, clients)
             else:
-                await _turn_away(stream)
+                await _reject(stream)
 
         await trio.serve_listeners(serve, [listener], task_status=task_status)
 
@@ -144,7 +143,7 @@ async def serve_connection(
 
 
 class _Clients:
-    """What the clients of one socket share: the event loop, and room for what they do not read."""
+    """The budgets that all clients of one socket share: time on the event loop, and buffers."""
 
     def __init__(
         self,
@@ -154,24 +153,24 @@ class _Clients:
         self._state_limit = state_limit
         self.all: set[_Connection] = set()
         self.unread = unread
-        self.asked_bytes = 0
-        self.most_asked_bytes = MAX_ASKED_BYTES_OF_ALL
+        self.request_bytes = 0
+        self.max_request_bytes = MAX_ASKED_BYTES_OF_ALL
         self.lines = YieldBudget(ROUND_BYTES)
-        self.waits = trio.Semaphore(WAITS_A_ROUND)
+        self.waits = trio.Semaphore(WAITS_PER_ROUND)
 
     def scaled(self, bound_bytes: int) -> int:
-        """A bound for all clients, as it is under the state limit: their buffers are memory too."""
+        """Scale a limit for all clients by the state limit, since their buffers take memory too."""
         limit_bytes = min(self._state_limit() or FULL_BUFFERS_LIMIT_BYTES, FULL_BUFFERS_LIMIT_BYTES)
         return bound_bytes * max(limit_bytes, LEAST_BUFFERS_LIMIT_BYTES) // FULL_BUFFERS_LIMIT_BYTES
 
-    def make_room(self) -> None:
-        """Cut off whoever leaves most unread or unfinished, if all together leave too much."""
+    def evict_largest(self) -> None:
+        """Disconnect the client with the largest buffers if all together exceed their limit."""
         if sum(each.buffered_bytes for each in self.all) > self.scaled(MAX_UNSENT_BYTES_OF_ALL):
-            max(self.all, key=lambda each: each.buffered_bytes).give_up()
+            max(self.all, key=lambda each: each.buffered_bytes).evict()
 
 
 class _Connection:
-    """One client. A request holds its place in flight until its answer is in the socket."""
+    """One client. A request counts as in flight until its answer is in the socket."""
 
     def __init__(
         self,
@@ -185,19 +184,19 @@ class _Connection:
         self._proceed = proceed
         self._clients = clients
         self._nursery: trio.Nursery
-        self._is_cut = False
-        self._reads = trio.Semaphore(READS_AT_A_TIME)
+        self._is_disconnected = False
+        self._reads = trio.Semaphore(MAX_CONCURRENT_READS)
         self._lines = LineBuffer()
         self._in_flight = 0
-        self._asked_bytes = 0
-        self._untaken_bytes = 0
-        """Of a line that has not ended, or has just and waits for its turn."""
+        self._request_bytes = 0
+        self._unparsed_bytes = 0
+        """The bytes of a line that is incomplete, or complete and waiting to be parsed."""
         self._waiting = 0
         self._newest_claim = ""
-        """The request id of the claim whose answer has gone out last, if nothing has since."""
+        """The request id of the last answer, if that answered a claim."""
         self._lines_out = bytearray()
         self._answered = 0
-        """How many lines have gone there, each of which holds a place in flight."""
+        """The number of lines in `_lines_out`. Each of them counts as in flight."""
         self._sending_bytes = 0
         self._read_all = False
         self._room = trio.Event()
@@ -212,9 +211,9 @@ class _Connection:
                 self._nursery.start_soon(self._write)
                 self._nursery.start_soon(self._read)
         finally:
-            self._cut()
+            self._disconnect()
             self._clients.all.remove(self)
-            self._clients.asked_bytes -= self._asked_bytes
+            self._clients.request_bytes -= self._request_bytes
 
     @property
     def unsent_bytes(self) -> int:
@@ -222,28 +221,29 @@ class _Connection:
 
     @property
     def buffered_bytes(self) -> int:
-        return 0 if self._is_cut else self.unsent_bytes + self._untaken_bytes
+        return 0 if self._is_disconnected else self.unsent_bytes + self._unparsed_bytes
 
     async def _read(self) -> None:
         try:
             while data := await receive(self._stream, READ_CHUNK_BYTES):
-                if len(data) == READ_CHUNK_BYTES:  # only to keep it takes a while
+                if len(data) == READ_CHUNK_BYTES:  # Even buffering this much takes time.
                     await self._clients.lines.spend(CHUNK_COST_BYTES)
-                await self._take_in_turns(self._lines.feed(data))
+                await self._dispatch_all(self._lines.feed(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            await self._cut_in_turn(unread=True)  # only what is unread makes an end break
+            # A Unix socket is reset only if the other end closed it with unread data.
+            await self._disconnect_fairly(unread=True)
             return
-        await self._take_in_turns(self._lines.finish())
+        await self._dispatch_all(self._lines.finish())
         self._read_all = True
         self._work.set()
         if _hung_up(self._stream):
-            # Nobody is left to answer, and a claim that waits must not lease a task to nobody.
-            await self._cut_in_turn()
+            # No client is left to answer, and a waiting claim must not lease a task for it.
+            await self._disconnect_fairly()
         else:
             self._nursery.cancel_scope.deadline = trio.current_time() + LAST_ANSWERS_SECONDS
 
     async def _write(self) -> None:
-        """Send answers until all that will ever come are sent."""
+        """Send answers until the client has stopped sending and all of them are out."""
         while self._in_flight or not self._read_all:
             await self._work.wait()
             self._work = trio.Event()
@@ -251,44 +251,48 @@ class _Connection:
             self._lines_out, self._answered = bytearray(), 0
             if not await self._send(lines):
                 return
-            self._have_sent(answered)
+            self._mark_sent(answered)
 
-    async def _cut_in_turn(self, *, unread: bool = False) -> None:
-        """Many may end at once, each with all that it has asked for."""
-        self._write_off(unread=unread)  # first: what its claims bring meanwhile is given back
+    async def _disconnect_fairly(self, *, unread: bool = False) -> None:
+        """Disconnect within the shared budget, since many clients with many tasks may leave at
+        once."""
+        self._discard(unread=unread)  # First, so that tasks claimed meanwhile are requeued.
         await self._clients.lines.spend(self._in_flight * TASK_COST_BYTES)
-        self._cut()
+        self._disconnect()
 
-    async def _take_in_turns(self, lines: list[bytes | None]) -> None:
-        allowance = self._clients.lines
-        self._clients.most_asked_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
+    async def _dispatch_all(self, lines: list[bytes | None]) -> None:
+        budget = self._clients.lines
+        self._clients.max_request_bytes = self._clients.scaled(MAX_ASKED_BYTES_OF_ALL)
         for line in lines:
             while self._is_full():
                 self._room = trio.Event()
                 self._proceed()
                 await self._room.wait()
-            if not allowance.covers(LINE_COST_BYTES + len(line or b"")):
+            if not budget.covers(LINE_COST_BYTES + len(line or b"")):
                 self._proceed()
-                await allowance.renewed()
-            self._take(line)
-        self._untaken_bytes = self._lines.begun_bytes
-        if self._untaken_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
-            self._clients.make_room()
+                await budget.renewed()
+            self._dispatch(line)
+        self._unparsed_bytes = self._lines.begun_bytes
+        if self._unparsed_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
+            self._clients.evict_largest()
         self._proceed()
 
     def _is_full(self) -> bool:
-        if self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION or self._asked_bytes >= MAX_ASKED_BYTES:
+        if (
+            self._in_flight >= MAX_IN_FLIGHT_PER_CONNECTION
+            or self._request_bytes >= MAX_ASKED_BYTES
+        ):
             return True
-        has_its_share = self._asked_bytes >= MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
-        return has_its_share and self._clients.asked_bytes > self._clients.most_asked_bytes
+        has_its_share = self._request_bytes >= MAX_ASKED_BYTES_OF_ALL // MAX_CONNECTIONS
+        return has_its_share and self._clients.request_bytes > self._clients.max_request_bytes
 
-    def _count(self, asked_bytes: int) -> None:
-        """More that is not answered, or less."""
-        if not self._is_cut:
-            self._asked_bytes += asked_bytes
-            self._clients.asked_bytes += asked_bytes
+    def _count(self, request_bytes: int) -> None:
+        """Adjust the count of unanswered bytes."""
+        if not self._is_disconnected:
+            self._request_bytes += request_bytes
+            self._clients.request_bytes += request_bytes
 
-    def _take(self, line: bytes | None) -> None:
+    def _dispatch(self, line: bytes | None) -> None:
         self._in_flight += 1
         request = parse_request(line)
         if isinstance(request, BadLine):
@@ -303,11 +307,11 @@ class _Connection:
             reply = partial(self._reply_to_claim, request)
         if rest := self._handler(request, reply):
             if isinstance(rest, AsyncGenerator):
-                self._nursery.start_soon(self._follow, request.seq, rest, reply)
+                self._nursery.start_soon(self._stream_events, request.seq, rest, reply)
             elif ACTIONS[request.action].access is Access.READ:
                 self._start(partial(self._answer_read, rest))
             elif request.wait_ms:
-                self._let_wait(reply, rest)
+                self._start_waiting(reply, rest)
             else:
                 self._start(rest)
 
@@ -322,15 +326,17 @@ class _Connection:
         self._nursery.start_soon(counted)
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:
-        """What is read can be large, so that it is made only for a client that takes it."""
+        """Perform a read. Its answer can be large, so the next waits until the client has taken
+        it.
+        """
         async with self._reads:
             await answer()
             while self.unsent_bytes > MAX_UNREAD_BYTES:
                 await self._sent.wait()
 
-    def _let_wait(self, reply: Reply, claim: Callable[[], Awaitable[None]]) -> None:
+    def _start_waiting(self, reply: Reply, claim: Callable[[], Awaitable[None]]) -> None:
         if self._waiting >= MAX_WAITING_PER_CONNECTION:
-            most = f"{MAX_WAITING_PER_CONNECTION} claims of this client wait already, its most"
+            most = f"a connection can have at most {MAX_WAITING_PER_CONNECTION} waiting claims"
             reply(Overloaded(most, hint="use more connections"))
             return
         self._waiting += 1
@@ -341,10 +347,10 @@ class _Connection:
         await claim()
         self._waiting -= 1
 
-    async def _follow(self, seq: Seq, stream: Stream, reply: Reply) -> None:
-        """Send what a stream brings; more is taken from it when that has been read.
+    async def _stream_events(self, seq: Seq, stream: Stream, reply: Reply) -> None:
+        """Send the events of a stream, and fetch more only when they have been sent.
 
-        Each line of it holds a place in flight until it is in the socket, as an answer does.
+        Each event counts as in flight until it is in the socket, as an answer does.
         """
         async with aclosing(stream):
             try:
@@ -352,53 +358,53 @@ class _Connection:
                     self._in_flight += len(events)
                     for event in events:
                         self._lines_out += encode_event(seq, event)
-                        self._line_goes_out()
+                        self._line_added()
                     while self._lines_out or self._sending_bytes:
                         await self._sent.wait()
             except NefiaError as error:
                 reply(error)
 
-    def _reply(self, seq: Seq, asked_bytes: int, result: Result) -> None:
-        if self._is_cut:
+    def _reply(self, seq: Seq, request_bytes: int, result: Result) -> None:
+        if self._is_disconnected:
             return
-        self._count(-asked_bytes)
+        self._count(-request_bytes)
         if isinstance(result, NefiaError):
             self._lines_out += encode_error(seq, result)
         else:
             append_answer(self._lines_out, seq, result)
-        self._line_goes_out()
+        self._line_added()
 
     def _reply_to_claim(self, claim: AdminRequest, result: Result) -> None:
         self._reply(claim.seq, len(claim.line), result)
         if isinstance(result, NefiaError) or not claim.request_id:
             return
-        if self._is_cut:
+        if self._is_disconnected:
             self._clients.unread(claim.request_id)
         else:
             self._newest_claim = claim.request_id
 
-    def _line_goes_out(self) -> None:
+    def _line_added(self) -> None:
         self._newest_claim = ""
         self._answered += 1
         if self._answered == self._in_flight:
-            self._send_now()  # all that this client has asked for: there is nothing to wait for
+            self._send_now()  # No other answer is pending, so there is nothing to batch with.
         else:
             self._work.set()
         if self.unsent_bytes > MAX_UNSENT_BYTES:
-            self.give_up()
+            self.evict()
         elif self.unsent_bytes > MAX_UNSENT_BYTES_OF_ALL // MAX_CONNECTIONS:
-            self._clients.make_room()
+            self._clients.evict_largest()
 
     def _send_now(self) -> None:
-        """What the kernel does not take at once is left to `write`."""
+        """Send without waiting, and leave to `_write` what the kernel does not take."""
         del self._lines_out[: send_now(self._stream, [self._lines_out])]
         if not self._lines_out:
             answered, self._answered = self._answered, 0
-            self._have_sent(answered)
+            self._mark_sent(answered)
         if self._lines_out or self._read_all:
             self._work.set()
 
-    def _have_sent(self, answers: int) -> None:
+    def _mark_sent(self, answers: int) -> None:
         self._in_flight -= answers
         self._room.set()
         self._sent.set()
@@ -408,37 +414,40 @@ class _Connection:
         self._sending_bytes = len(data)
         for start in range(0, len(data), SEND_CHUNK_BYTES):
             chunk = data[start : start + SEND_CHUNK_BYTES]
-            with trio.move_on_after(SEND_TIMEOUT_SECONDS) as patience:
+            with trio.move_on_after(SEND_TIMEOUT_SECONDS) as timeout:
                 try:
                     await self._stream.send_all(chunk)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
-                    await self._cut_in_turn()
+                    await self._disconnect_fairly()
                     return False
-            if patience.cancelled_caught:
-                self.give_up()
+            if timeout.cancelled_caught:
+                self.evict()
                 return False
             self._sending_bytes -= len(chunk)
         return True
 
-    def give_up(self) -> None:
+    def evict(self) -> None:
         _log.warning("admin_client_cut_off", buffered_bytes=self.buffered_bytes)
-        self._cut()
+        self._disconnect()
 
-    def _cut(self) -> None:
-        self._write_off()
+    def _disconnect(self) -> None:
+        self._discard()
         self._nursery.cancel_scope.cancel()
 
-    def _write_off(self, *, unread: bool = False) -> None:
-        """From now on nothing is kept for it. `unread`: nor has it read the last of its answers."""
+    def _discard(self, *, unread: bool = False) -> None:
+        """Drop this client's buffers, and keep no further answers for it.
+
+        `unread` says that the client has not read its last answer.
+        """
         if self._newest_claim and (unread or self.unsent_bytes):
             self._clients.unread(self._newest_claim)
             self._newest_claim = ""
-        self._is_cut = True
+        self._is_disconnected = True
         self._lines, self._lines_out = LineBuffer(), bytearray()
 
 
 def _user_of(stream: trio.abc.Stream) -> str:
-    """By number, since to look up its name may take as long as a directory of users hangs."""
+    """Return the client's uid as text. Looking up the name could hang on a directory service."""
     if not isinstance(stream, trio.SocketStream) or stream.socket.family != socket.AF_UNIX:
         return ""
     credentials = stream.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
@@ -447,7 +456,7 @@ def _user_of(stream: trio.abc.Stream) -> str:
 
 
 def _hung_up(stream: trio.abc.Stream) -> bool:
-    """Whether the other end is closed altogether, and not only for sending."""
+    """Return whether the client has closed its end completely, rather than only for sending."""
     if not isinstance(stream, trio.SocketStream):
         return False
     poll = select.poll()
@@ -455,101 +464,9 @@ def _hung_up(stream: trio.abc.Stream) -> bool:
     return any(events & select.POLLHUP for _, events in poll.poll(0))
 
 
-async def _turn_away(stream: trio.abc.Stream) -> None:
-    error = Overloaded(f"the daemon serves {MAX_CONNECTIONS} clients already, its most")
+async def _reject(stream: trio.abc.Stream) -> None:
+    error = Overloaded(f"the daemon has reached its limit of {MAX_CONNECTIONS} clients")
     async with stream:
         with trio.move_on_after(SEND_TIMEOUT_SECONDS):
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 await stream.send_all(encode_error(None, error))
-
-
-@asynccontextmanager
-async def _listening(path: Path, group: str | None) -> AsyncIterator[trio.SocketListener]:
-    """A listener at `path`, whose socket file goes with it unless somebody has replaced it."""
-    if len(os.fsencode(path)) > MAX_PATH_BYTES:
-        raise InvalidConfiguration(
-            f"the admin socket's path, {path}, is longer than the {MAX_PATH_BYTES} bytes that a "
-            "Unix socket's can have",
-            hint="choose a shorter state directory",
-        )
-    group_id = _group_id(group)
-    try:
-        _remove_stale(path)
-        listener, made = _listen(path, group_id)
-    except PermissionError as error:
-        raise PermissionRefused(f"cannot make the admin socket {path}: {error.strerror}") from None
-    except OSError as error:
-        raise DiskFailed(
-            f"cannot make the admin socket {path}: {error.strerror}",
-            full=error.errno in (errno.ENOSPC, errno.EDQUOT),
-        ) from None
-    async with listener:
-        try:
-            yield listener
-        finally:
-            _remove(path, made)
-
-
-def _group_id(group: str | None) -> int | None:
-    if group is None:
-        return None
-    try:
-        return grp.getgrnam(group).gr_gid
-    except KeyError:
-        raise InvalidConfiguration(f'admin_group: there is no group "{group}"') from None
-
-
-def _remove_stale(path: Path) -> None:
-    """Make way at `path`, unless somebody answers there or it is no socket at all."""
-    try:
-        found = path.lstat()
-    except FileNotFoundError:
-        return
-    if not stat.S_ISSOCK(found.st_mode):
-        raise DataInUse(f"{path} is where the admin socket belongs, but is no socket")
-    with socket.socket(socket.AF_UNIX) as probe:
-        probe.setblocking(False)
-        try:
-            probe.connect(os.fspath(path))
-        except (ConnectionRefusedError, FileNotFoundError):
-            _remove(path, found)
-            return
-        except BlockingIOError:
-            pass  # Its backlog is full: somebody is there, if only frozen.
-    raise DataInUse(f"another daemon serves {path}", socket=os.fspath(path))
-
-
-def _remove(path: Path, made: os.stat_result) -> None:
-    try:
-        found = path.lstat()
-        if (found.st_dev, found.st_ino) == (made.st_dev, made.st_ino):
-            path.unlink()
-    except FileNotFoundError:
-        pass
-
-
-def _listen(path: Path, group_id: int | None) -> tuple[trio.SocketListener, os.stat_result]:
-    server = socket.socket(socket.AF_UNIX)
-    try:
-        server.setblocking(False)
-        # Linux gives the file the mode of the unbound socket: there is no moment of wider rights.
-        os.fchmod(server.fileno(), 0o600)
-        server.bind(os.fspath(path))
-        if group_id is not None:
-            _open_to_group(path, group_id)
-        server.listen(LISTEN_BACKLOG)
-        return trio.SocketListener(trio.socket.from_stdlib_socket(server)), path.lstat()
-    except BaseException:
-        server.close()
-        raise
-
-
-def _open_to_group(path: Path, group_id: int) -> None:
-    os.chown(path, -1, group_id)
-    path.chmod(0o660)
-    directory = path.parent.stat()
-    reachable = directory.st_mode & (0o010 if directory.st_gid == group_id else 0o001)
-    if not reachable:
-        # The group may pass through the state directory, but neither list nor read it.
-        os.chown(path.parent, -1, group_id)
-        path.parent.chmod(stat.S_IMODE(directory.st_mode) & 0o700 | 0o010)

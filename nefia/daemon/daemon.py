@@ -23,18 +23,13 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
-from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
+from nefia.admin.actions.cluster import overrides_checks
+from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.requeue import ClaimRequeuer
-from nefia.admin.actions.table import ASKED_BY_MEMBERS, overrides_checks
-from nefia.admin.protocol import (
-    AdminRequest,
-    BadLine,
-    Reply,
-    Stream,
-    encode_answer,
-    encode_error,
-    parse_request,
-)
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.actions.table import PEER_ACTIONS
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, BadLine, Reply, Stream, encode_answer, encode_error
 from nefia.admin.server import serve_admin
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -184,7 +179,7 @@ class Daemon:
         self._rotation = self._secure(config.cluster)
         self._inviter = self._invites() if self._rotation and config.path else None
         self._http = self._listener(config.http.listen)
-        self._actions: Actions | None = None
+        self._actions: Dispatcher | None = None
         self._returns = ClaimRequeuer(self.answer)
         self._node: Node | None = None
         self._unavailable: NefiaError = NoLeader(
@@ -318,7 +313,7 @@ class Daemon:
         if self._node is not None:
             self._node.replica.proceed()
 
-    def _acting(self, request: AdminRequest) -> Actions:
+    def _acting(self, request: AdminRequest) -> Dispatcher:
         if not self._config.cluster.enabled and request.action in CLUSTER_ACTIONS:
             raise _not_clustered()
         if self._actions is None:
@@ -330,7 +325,7 @@ class Daemon:
         request = parse_request(line)
         if isinstance(request, AdminRequest) and not self._may_be_asked(request):
             why = f"no member can ask another for {request.action}"
-            if request.action in ASKED_BY_MEMBERS:
+            if request.action in PEER_ACTIONS:
                 why += " in a way that skips a check or locks out certificates"
             hint = f"run it on {self._config.node_id} itself"
             return encode_error(request.seq, PermissionRefused(why, hint=hint))
@@ -340,10 +335,10 @@ class Daemon:
         """By a member: what a client may forward, and the addition of who was invited."""
         params = request.params
         if self._rotation is None:
-            return request.action in ASKED_BY_MEMBERS
+            return request.action in PEER_ACTIONS
         if request.action != "add_peer" or not params.invitation:
             is_checked = not overrides_checks(request.action, params)
-            return request.action in ASKED_BY_MEMBERS and is_checked
+            return request.action in PEER_ACTIONS and is_checked
         return self._rotation.vouches(
             params.invitation,
             cluster_id=self.node.cluster_id,
@@ -411,7 +406,7 @@ class Daemon:
             settle_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
-            self._actions = Actions(
+            self._actions = Dispatcher(
                 node,
                 self._lifetimes,
                 self._inviter.invite if self._inviter else None,

@@ -11,8 +11,10 @@ from typing import Any, cast
 import msgspec
 import trio
 
-from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
-from nefia.admin.protocol import AdminRequest, Result, encode_answer, parse_request
+from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, Result, encode_answer
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
 from nefia.node.leader_tasks import LeaderServices
@@ -168,7 +170,7 @@ async def ask(node: Node, action: str, **params: Any) -> dict[str, Any]:
     """The result as a client gets it: through the protocol both ways."""
     request = parse_request(json.dumps({"action": action, **params}).encode())
     assert isinstance(request, AdminRequest), request
-    handler = Actions(
+    handler = Dispatcher(
         cast("node_module.Node", node), SessionLifetimes(ttl_ms=3_600_000, idle_timeout_ms=60_000)
     )
     ended: list[Result] = []

@@ -11,7 +11,8 @@ import trio.testing
 from msgspec.structs import replace
 
 from nefia.admin import views
-from nefia.admin.actions import dispatcher as actions
+from nefia.admin.actions.dispatcher import SLOW_ACTION_SECONDS
+from nefia.admin.actions.queue import CLAIM_SECONDS
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
@@ -34,8 +35,8 @@ from tests.admin.perfect_node import START_MS, WALL_MS, Node, ask
 
 
 def test_every_action_of_the_table_is_performed() -> None:
-    methods = {name for name in vars(actions.Actions) if not name.startswith("_")}
-    assert actions.CHANGES.keys() <= ACTIONS.keys() <= actions.CHANGES.keys() | methods
+    for action in ACTIONS.values():
+        assert (action.perform is None) != (action.view is None), action.name
 
 
 @pytest.mark.trio
@@ -316,8 +317,8 @@ class TestForwarding:
         await ask(node, "queue_claim", worker="w", wait="1m", forward=True)
         await ask(node, "transfer_leader", forward=True)
         assert [timeout for _, timeout in node.forwarded] == [
-            pytest.approx(60 + actions.CLAIM_SECONDS, abs=1),
-            actions.MEMBERSHIP_SECONDS,
+            pytest.approx(60 + CLAIM_SECONDS, abs=1),
+            SLOW_ACTION_SECONDS,
         ]
 
     @pytest.mark.parametrize("action", ["queue_stats", "session_list", "history", "service_list"])

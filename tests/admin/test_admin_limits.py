@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from nefia.admin.actions import queue_table
+from nefia.admin.actions import queue
 from nefia.admin.parameters import MAX_CONTAINERS
-from nefia.admin.protocol import BadLine, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import BadLine
 from nefia.base.errors import NefiaError
 from nefia.state import limits
 from tests.admin.perfect_node import Node, ask
@@ -64,7 +65,7 @@ BEYOND: dict[str, list[tuple[str, dict[str, Any]]]] = {
     "`limit` of the history": [
         ("history", {"limit": limit}) for limit in (0, limits.MAX_EVENTS + 1)
     ],
-    "`wait`": [("queue_claim", {"worker": "w", "wait": f"{queue_table.MAX_CLAIM_WAIT_MS + 1}ms"})],
+    "`wait`": [("queue_claim", {"worker": "w", "wait": f"{queue.MAX_CLAIM_WAIT_MS + 1}ms"})],
     "`lease`": [("queue_claim", {"worker": "w", "lease": lease}) for lease in ("999ms", "24h0m1s")],
     "`delay`, `retry_after`": [
         ("queue_push", {"payload": 1, "delay": "8760h1s"}),

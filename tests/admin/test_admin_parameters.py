@@ -10,12 +10,14 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nefia.admin import protocol
+from nefia.admin import parser
 from nefia.admin.actions.action import Action
-from nefia.admin.actions.queue_table import TASK
-from nefia.admin.actions.table import ACTIONS, TOPICS
+from nefia.admin.actions.cluster import TOPICS
+from nefia.admin.actions.queue import TASK
+from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import MAX_NESTING, Default, Parameter
-from nefia.admin.protocol import AdminRequest, BadLine, parse_carefully, parse_request
+from nefia.admin.parser import parse_carefully, parse_request
+from nefia.admin.protocol import AdminRequest, BadLine
 from nefia.state.records import TaskState
 
 VALUES = (
@@ -147,13 +149,13 @@ def test_what_is_usual_goes_the_short_way(
 ) -> None:
     line = json.dumps(raw).encode()
     careful = parse_carefully(line)
-    monkeypatch.setattr(protocol, "parse_carefully", refuse)
+    monkeypatch.setattr(parser, "parse_carefully", refuse)
     assert told(parse_request(line)) == told(careful)
 
 
 @pytest.mark.parametrize("name", ACTIONS)
 def test_every_action_can_go_the_short_way(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol, "parse_carefully", refuse)
+    monkeypatch.setattr(parser, "parse_carefully", refuse)
     for form in ACTIONS[name].forms:
         line = written({"action": json.dumps(name)} | least(form.parameters))
         assert isinstance(parse_request(line.encode()), AdminRequest)

@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from nefia.admin import MAX_LINE_BYTES, READING_ACTIONS
 from nefia.admin.actions.action import Access
-from nefia.admin.actions.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.actions.queue import MAX_CLAIM_WAIT_MS
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import MAX_NESTING, json_bytes
+from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     AdminRequest,
     BadLine,
@@ -22,7 +23,6 @@ from nefia.admin.protocol import (
     append_answer,
     encode_answer,
     encode_error,
-    parse_request,
 )
 from nefia.admin.views import PushedView, Views
 from nefia.base.errors import Internal, NotLeader

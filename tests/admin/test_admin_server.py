@@ -200,7 +200,7 @@ class TestConnection:
     async def test_makes_no_answers_for_who_does_not_read(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(server, "READS_AT_A_TIME", 3)
+        monkeypatch.setattr(server, "MAX_CONCURRENT_READS", 3)
         monkeypatch.setattr(server, "MAX_UNREAD_BYTES", 0)
         gate = Gate()
         mine, theirs = trio.testing.lockstep_stream_pair()
@@ -365,7 +365,7 @@ class TestSocket:
     async def test_leaves_another_kind_of_file_alone(self, tmp_path: Path) -> None:
         path = tmp_path / "admin.sock"
         path.write_text("precious")
-        with pytest.raises(DataInUse, match="no socket"):
+        with pytest.raises(DataInUse, match="not a socket"):
             await serve_admin(path, echo)
         assert path.read_text() == "precious"
 
@@ -379,11 +379,11 @@ class TestSocket:
         successor.close()
 
     async def test_says_that_a_path_is_too_long(self, tmp_path: Path) -> None:
-        with pytest.raises(InvalidConfiguration, match="longer than the 107 bytes"):
+        with pytest.raises(InvalidConfiguration, match="longer than the limit of 107 bytes"):
             await serve_admin(tmp_path / ("x" * 100) / "admin.sock", echo)
 
     async def test_says_that_it_cannot_be_made(self, tmp_path: Path) -> None:
-        with pytest.raises(NefiaError, match="cannot make the admin socket"):
+        with pytest.raises(NefiaError, match="cannot create the admin socket"):
             await serve_admin(tmp_path / "absent" / "admin.sock", echo)
 
     async def test_turns_away_more_than_the_most_clients(

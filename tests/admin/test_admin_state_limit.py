@@ -24,6 +24,6 @@ async def test_unanswered_requests_shrink_with_the_limit(
             await here.send_all(LINE * 30)
             nursery.start_soon(server.serve_connection, there, lambda *_: None, tuple, clients)
         await trio.testing.wait_all_tasks_blocked()
-        asked_bytes = clients.asked_bytes
+        asked_bytes = clients.request_bytes
         nursery.cancel_scope.cancel()
     assert asked_mib * MIB < asked_bytes <= asked_mib * MIB + 3 * len(LINE)

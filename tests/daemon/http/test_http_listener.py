@@ -13,13 +13,14 @@ import trio
 import trio.testing
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.protocol import AdminRequest, encode_answer, encode_error, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.base.errors import AddressUnavailable, NefiaError, NoLeader, ShuttingDown
 from nefia.daemon import ports
 from nefia.daemon.http import app, server
 from nefia.daemon.http.server import HttpListener
 from tests.admin.statuses import BOTH, NONE, status
-from tests.daemon.http.asking import get
+from tests.daemon.http.client import get
 from tests.daemon.http.test_http_pure import LEADER, MEMBERS, QUEUE, VPN
 from tests.processes import free_ports
 

@@ -12,9 +12,11 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
+from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.requeue import TRIES, ClaimRequeuer
-from nefia.admin.protocol import AdminRequest, Reply, parse_request
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, Reply
 from nefia.admin.server import serve_admin
 from nefia.base.fairness import YieldBudget
 from nefia.node import node as node_module
@@ -138,14 +140,14 @@ WAITS_IN = {"its change": "change", "the queue": "wait", "the leader": "forward"
 
 
 @pytest.mark.parametrize(
-    ("where", "unheard"), [("its change", ["r"]), ("the queue", []), ("the leader", ["r"])]
+    ("where", "requeued"), [("its change", ["r"]), ("the queue", []), ("the leader", ["r"])]
 )
 async def test_a_claim_that_is_ended_may_have_brought_a_task_unless_it_only_waits(
     autojump_clock: trio.testing.MockClock,
     node: Node,
     monkeypatch: pytest.MonkeyPatch,
     where: str,
-    unheard: list[str],
+    requeued: list[str],
 ) -> None:
     async def for_ever(*_: object, **__: object) -> None:
         await trio.sleep_forever()
@@ -157,10 +159,12 @@ async def test_a_claim_that_is_ended_may_have_brought_a_task_unless_it_only_wait
     )
     node.leads = where != "the leader"
     told: list[str] = []
-    actions = Actions(cast("node_module.Node", node), SessionLifetimes(1, 1), unheard=told.append)
+    actions = Dispatcher(
+        cast("node_module.Node", node), SessionLifetimes(1, 1), requeue=told.append
+    )
     line = b'{"action":"queue_claim","worker":"w","wait":"1h","request_id":"r","forward":true}'
     request = parse_request(line)
     assert isinstance(request, AdminRequest)
     with trio.move_on_after(1):
         await actions(request)
-    assert told == unheard
+    assert told == requeued

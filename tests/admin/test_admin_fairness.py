@@ -10,9 +10,13 @@ import trio
 import trio.testing
 
 from nefia.admin import server
-from nefia.admin.actions.dispatcher import LOOKS_A_ROUND, READS_A_ROUND, Actions, SessionLifetimes
-from nefia.admin.protocol import AdminRequest, Handler, Reply, parse_request
-from nefia.admin.server import MAX_WAITING_PER_CONNECTION, WAITS_A_ROUND, serve_connection
+from nefia.admin.actions.cluster import STATUSES_PER_ROUND
+from nefia.admin.actions.context import READS_PER_ROUND
+from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, Handler, Reply
+from nefia.admin.server import MAX_WAITING_PER_CONNECTION, WAITS_PER_ROUND, serve_connection
 from nefia.state.limits import MAX_PAGE_QUEUES
 from tests.admin.perfect_node import Node, ask
 from tests.rounds import Rounds, counted_rounds
@@ -27,7 +31,7 @@ def node() -> Node:
 
 
 async def all_at_once(node: Node, action: str, **params: Any) -> None:
-    actions = Actions(node, SessionLifetimes(1, 1))  # type: ignore[arg-type]
+    actions = Dispatcher(node, SessionLifetimes(1, 1))  # type: ignore[arg-type]
     request = parse_request(json.dumps({"action": action, **params}).encode())
     assert isinstance(request, AdminRequest)
     async with trio.open_nursery() as nursery:
@@ -52,7 +56,7 @@ async def test_answers_to_reads_are_made_in_turns(
         _note_calls(monkeypatch, node.state, made_by, rounds)
         await all_at_once(node, action, consistency=consistency)
     assert rounds.done.total() == MANY
-    assert rounds.most <= READS_A_ROUND
+    assert rounds.most <= READS_PER_ROUND
 
 
 async def test_looks_have_turns_of_their_own(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,7 +64,7 @@ async def test_looks_have_turns_of_their_own(node: Node, monkeypatch: pytest.Mon
         _note_calls(monkeypatch, node, "status", rounds)
         await all_at_once(node, "status")
     assert rounds.done.total() == MANY
-    assert rounds.most <= LOOKS_A_ROUND
+    assert rounds.most <= STATUSES_PER_ROUND
 
 
 def _note_calls(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, rounds: Rounds) -> None:
@@ -114,7 +118,7 @@ async def test_claims_that_wait_are_bounded_and_begin_in_turns(
             assert refused["error"]["code"] == "overloaded"
             await trio.testing.wait_all_tasks_blocked()
             assert rounds.done.total() == MAX_WAITING_PER_CONNECTION
-            assert rounds.most <= WAITS_A_ROUND
+            assert rounds.most <= WAITS_PER_ROUND
             nursery.cancel_scope.cancel()
     assert len(ended) == MAX_WAITING_PER_CONNECTION
 
@@ -131,7 +135,7 @@ async def flooded(handler: Handler, clients: int, data: bytes) -> int:
         await trio.testing.wait_all_tasks_blocked()
         served = len(shared.all)
         nursery.cancel_scope.cancel()
-    assert shared.asked_bytes == 0
+    assert shared.request_bytes == 0
     return served
 
 

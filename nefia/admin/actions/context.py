@@ -1,0 +1,86 @@
+"""What the handlers of all actions share: the node, and the ways to read and change its state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import structlog
+import trio
+from msgspec import Raw
+
+from nefia.admin.parameters import json_bytes
+from nefia.admin.protocol import AdminRequest
+from nefia.admin.views import Views
+from nefia.base.caller import client_who_asks, who_asks
+from nefia.base.errors import DataDamaged
+from nefia.base.fairness import turn
+from nefia.node.node import Node
+from nefia.state.commands import Command
+from nefia.state.machine import Machine
+from nefia.state.records import Outcome, Refusal
+
+READS_PER_ROUND = 4
+"""The most reads that are answered in one round of the event loop, for all clients together. A page
+of a list takes some milliseconds, and heartbeats must get through in between."""
+
+_log = structlog.get_logger()
+
+
+class Context:
+    """Gives the handlers access to one node."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.reads = trio.Semaphore(READS_PER_ROUND)
+        self._views = Views(0)
+
+    async def commit(self, command: Command, request_id: str) -> Outcome:
+        """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
+        outcome = await self.node.replica.change(command, request_id, client_who_asks())
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
+        return outcome
+
+    async def machine(self, request: AdminRequest) -> Machine:
+        """Wait for this read's turn, and return the state machine.
+
+        For a linearizable read, the state is at least as new as `Replica.read` has confirmed.
+        """
+        replica = self.node.replica
+        if request.consistency == "linearizable":
+            await replica.read()
+        if replica.raft.healing.lacks_snapshot:
+            raise DataDamaged(
+                "this node has no state to read until its snapshot is repaired",
+                hint="ask the leader, or see nefia cluster why",
+            )
+        await turn(self.reads)
+        return await replica.applier.whole()
+
+    def views(self) -> Views:
+        """Return the views for the current offset between cluster time and the wall clock."""
+        offset_ms = self.node.wall_offset_ms()
+        if offset_ms != self._views.offset_ms:
+            self._views = Views(offset_ms)
+        return self._views
+
+
+def read_result(request: AdminRequest, result: dict[str, Any]) -> dict[str, Any]:
+    """Mark the result of a local read, which may be stale."""
+    return result | {"consistency": "local"} if request.consistency == "local" else result
+
+
+def to_forward(request: AdminRequest, **changed: str) -> dict[str, Any]:
+    """Return `request` as it is sent to the leader.
+
+    The values stay encoded while they wait, since decoded JSON can take twenty times the memory.
+    """
+    given = request.raw.items()
+    passed = {name: Raw(json_bytes(v)) for name, v in given if name not in ("seq", "forward")}
+    return passed | changed
+
+
+def log_request(request: AdminRequest) -> None:
+    """Log an operator's change with its parameters and its caller."""
+    given = {name: value for name, value in vars(request.params).items() if value not in ("", None)}
+    _log.info("change_asked", action=request.action, by=who_asks("this node"), **given)

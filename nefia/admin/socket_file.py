@@ -1,0 +1,123 @@
+"""The file of the admin socket: creating it with the right permissions, and removing it."""
+
+from __future__ import annotations
+
+import errno
+import grp
+import os
+import socket
+import stat
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+
+from nefia.base.errors import (
+    DataInUse,
+    DiskFailed,
+    InvalidConfiguration,
+    Permission,
+)
+
+LISTEN_BACKLOG = 128
+MAX_PATH_BYTES = 107
+"""The longest path that the kernel accepts for a Unix socket."""
+
+
+@asynccontextmanager
+async def listening(path: Path, group: str | None) -> AsyncIterator[trio.SocketListener]:
+    """Listen at `path`, and remove the socket file afterwards unless it has been replaced.
+
+    Raises DataInUse if another daemon listens there, InvalidConfiguration if the path is too long
+    or the group unknown, and Permission or DiskFailed if the socket cannot be created.
+    """
+    if len(os.fsencode(path)) > MAX_PATH_BYTES:
+        raise InvalidConfiguration(
+            f"the path of the admin socket, {path}, is longer than the limit of "
+            f"{MAX_PATH_BYTES} bytes",
+            hint="choose a shorter state directory",
+        )
+    group_id = _group_id(group)
+    try:
+        _remove_stale(path)
+        listener, made = _listen(path, group_id)
+    except PermissionError as error:
+        raise Permission(f"cannot create the admin socket {path}: {error.strerror}") from None
+    except OSError as error:
+        raise DiskFailed(
+            f"cannot create the admin socket {path}: {error.strerror}",
+            full=error.errno in (errno.ENOSPC, errno.EDQUOT),
+        ) from None
+    async with listener:
+        try:
+            yield listener
+        finally:
+            _remove(path, made)
+
+
+def _group_id(group: str | None) -> int | None:
+    if group is None:
+        return None
+    try:
+        return grp.getgrnam(group).gr_gid
+    except KeyError:
+        raise InvalidConfiguration(f'admin_group: there is no group "{group}"') from None
+
+
+def _remove_stale(path: Path) -> None:
+    """Remove a socket file that nothing listens on. Raises DataInUse for anything else at
+    `path`.
+    """
+    try:
+        found = path.lstat()
+    except FileNotFoundError:
+        return
+    if not stat.S_ISSOCK(found.st_mode):
+        raise DataInUse(f"{path} exists and is not a socket", hint="move it out of the way")
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(os.fspath(path))
+        except (ConnectionRefusedError, FileNotFoundError):
+            _remove(path, found)
+            return
+        except BlockingIOError:
+            pass  # The backlog is full, so a daemon listens there, though it may be frozen.
+    raise DataInUse(f"another daemon serves {path}", socket=os.fspath(path))
+
+
+def _remove(path: Path, made: os.stat_result) -> None:
+    try:
+        found = path.lstat()
+        if (found.st_dev, found.st_ino) == (made.st_dev, made.st_ino):
+            path.unlink()
+    except FileNotFoundError:
+        pass
+
+
+def _listen(path: Path, group_id: int | None) -> tuple[trio.SocketListener, os.stat_result]:
+    server = socket.socket(socket.AF_UNIX)
+    try:
+        server.setblocking(False)
+        # Linux gives the file the mode of the unbound socket, so it is never open to others.
+        os.fchmod(server.fileno(), 0o600)
+        server.bind(os.fspath(path))
+        if group_id is not None:
+            _open_to_group(path, group_id)
+        server.listen(LISTEN_BACKLOG)
+        return trio.SocketListener(trio.socket.from_stdlib_socket(server)), path.lstat()
+    except BaseException:
+        server.close()
+        raise
+
+
+def _open_to_group(path: Path, group_id: int) -> None:
+    os.chown(path, -1, group_id)
+    path.chmod(0o660)
+    directory = path.parent.stat()
+    reachable = directory.st_mode & (0o010 if directory.st_gid == group_id else 0o001)
+    if not reachable:
+        # The group may traverse the state directory, but not list it.
+        os.chown(path.parent, -1, group_id)
+        path.parent.chmod(stat.S_IMODE(directory.st_mode) & 0o700 | 0o010)
