@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from nefia.admin import MAX_LINE_BYTES, SOCKET_NAME
 from nefia.admin.actions.action import COMMON, Access, Action
-from nefia.admin.actions.queue_table import MAX_CLAIM_WAIT_MS
+from nefia.admin.actions.queue import MAX_CLAIM_WAIT_MS
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.parameters import (
     DURATION_LABEL,
@@ -21,13 +21,13 @@ from nefia.admin.protocol import MAX_SEQ_CHARACTERS
 from nefia.admin.server import (
     MAX_ASKED_BYTES,
     MAX_ASKED_BYTES_OF_ALL,
+    MAX_CONCURRENT_READS,
     MAX_CONNECTIONS,
     MAX_IN_FLIGHT_PER_CONNECTION,
     MAX_UNREAD_BYTES,
     MAX_UNSENT_BYTES,
     MAX_UNSENT_BYTES_OF_ALL,
     MAX_WAITING_PER_CONNECTION,
-    READS_AT_A_TIME,
     SEND_TIMEOUT_SECONDS,
 )
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED
@@ -112,7 +112,7 @@ LIMITS: tuple[tuple[str, str, str], ...] = (
     ),
     ("arrays and objects in a request", f"{MAX_CONTAINERS}", "too_large"),
     ("claims that wait on a connection", f"{MAX_WAITING_PER_CONNECTION}", "overloaded"),
-    ("reads under way on a connection", f"{READS_AT_A_TIME}; more wait", ""),
+    ("reads under way on a connection", f"{MAX_CONCURRENT_READS}; more wait", ""),
     (
         "answers that a client does not read",
         f"{MAX_UNREAD_BYTES >> 20} MiB, then its reads wait; {MAX_UNSENT_BYTES >> 20} MiB, or "

@@ -14,7 +14,8 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from nefia.admin.protocol import AdminRequest, encode_answer, encode_error, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.base.errors import NefiaError
 from nefia.cli.root import root
 from tests.opened import Opened

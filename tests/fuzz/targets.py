@@ -15,7 +15,8 @@ from random import Random
 from attrs import evolve, frozen
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.daemon.invitations import Question
 from nefia.net import handshake

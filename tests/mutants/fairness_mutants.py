@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-TURNS = ("tests/admin/test_admin_turns.py",)
+TURNS = ("tests/admin/test_admin_fairness.py",)
 WAITERS = ("tests/node/test_node_waiters.py",)
 QUEUE = ("tests/node/test_node_queue.py",)
-RETURNING = ("tests/admin/test_admin_returning.py",)
+RETURNING = ("tests/admin/test_admin_requeue.py",)
 REQUESTS = ("tests/state/test_state_requests.py",)
-ACTIONS = "nefia/admin/actions/dispatcher.py"
+CONTEXT = "nefia/admin/actions/context.py"
+ACTIONS = "nefia/admin/actions/cluster.py"
 SERVER = "nefia/admin/server.py"
 WAITING = "nefia/node/claim_waiters.py"
 DIALLING = "nefia/net/dialer.py"
@@ -23,22 +24,22 @@ def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) ->
 FAIRNESS_MUTANTS = (
     _mutant(
         "answers to reads are all made at once",
-        ACTIONS,
-        "        await turn(self._reads)\n        return await replica",
+        CONTEXT,
+        "        await turn(self.reads)\n        return await replica",
         "        return await replica",
         TURNS,
     ),
     _mutant(
         "looks at a status are all taken at once",
         ACTIONS,
-        "        await turn(self._looks)\n        return self._node.status()",
+        "        await turn(self._statuses)\n        return self._node.status()",
         "        return self._node.status()",
         TURNS,
     ),
     _mutant(
         "a watcher's events leave no room for others",
         ACTIONS,
-        "                await turn(self._reads)\n                yield",
+        "                await turn(self._context.reads)\n                yield",
         "                yield",
         WAITERS,
     ),
@@ -101,8 +102,8 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "an answer that lies unread counts as read",
         SERVER,
-        "self._cut_in_turn(unread=True)",
-        "self._cut_in_turn()",
+        "self._disconnect_fairly(unread=True)",
+        "self._disconnect_fairly()",
         RETURNING,
     ),
     _mutant(

@@ -15,8 +15,10 @@ from weakref import WeakKeyDictionary
 import trio
 from attrs import define, evolve, field
 
-from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
-from nefia.admin.protocol import BadLine, encode_answer, encode_error, parse_request
+from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import BadLine, encode_answer, encode_error
 from nefia.base.errors import (
     DataDamaged,
     DiskFailed,
@@ -101,7 +103,7 @@ class Process:
 
     name: str
     node: Node
-    actions: Actions
+    actions: Dispatcher
     clock: PausableClock
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     calls: set[trio.CancelScope] = field(factory=set)
@@ -189,7 +191,7 @@ class Cluster:
             await store.close()
             raise
         lifetimes = SessionLifetimes(ttl_ms=3_600_000, idle_timeout_ms=60_000)
-        process = Process(name, node, Actions(node, lifetimes), clock)
+        process = Process(name, node, Dispatcher(node, lifetimes), clock)
         self.up[name] = process
         self._watch_leaderships(process)
         self.started(process)

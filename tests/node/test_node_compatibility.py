@@ -6,7 +6,7 @@ import pytest
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parameters import MAX_CONTAINERS
-from nefia.admin.protocol import parse_request
+from nefia.admin.parser import parse_request
 from nefia.base.errors import NotLeader
 
 

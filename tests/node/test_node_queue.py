@@ -11,7 +11,8 @@ import trio
 from attrs import evolve
 
 from nefia.admin.parameters import json_bytes
-from nefia.admin.protocol import AdminRequest, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import NefiaError, ShuttingDown
 from nefia.node import watchers
 from nefia.node.claim_waiters import NEXT_CLAIM_SECONDS

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 import trio
 
-from nefia.admin.protocol import AdminRequest, parse_request
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest
 from nefia.node import watchers
 from nefia.node.claim_waiters import WOKEN_A_ROUND
 from nefia.state.records import RECORD_OVERHEAD_BYTES
@@ -132,7 +133,7 @@ async def test_a_watcher_lets_others_come_between(
 
         async def follow() -> None:
             assert isinstance(WATCH, AdminRequest)
-            async for events in process.actions._watch(WATCH):
+            async for events in process.actions.handle(WATCH, None):
                 rounds.note()
                 seen.extend(events)
 

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import trio
 from attrs import evolve
 
-from nefia.admin.actions.dispatcher import SessionLifetimes
+from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.protocol import encode_error
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, OutcomeUnknown
 from nefia.node.cluster.membership import Membership
@@ -190,7 +190,7 @@ class World(Cluster):
             with scope:
                 peers = [peer for peer in self.names if peer != name]
                 process = await self.start(name, peers=peers, address=self.addresses[name])
-                process.actions.lifetimes = SessionLifetimes(DAY_MS, DAY_MS)
+                process.actions.sessions.lifetimes = SessionLifetimes(DAY_MS, DAY_MS)
                 self.journal.count("process starts")
                 self.journal.record(name, "started")
         except (DiskFailed, MemoryError) as error:

@@ -18,8 +18,10 @@ from attrs import define, evolve, field
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from nefia.admin.actions.dispatcher import Actions, SessionLifetimes
-from nefia.admin.protocol import AdminRequest, encode_answer, encode_error, parse_request
+from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.admin.parser import parse_request
+from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.base.errors import NefiaError
 from nefia.node.node import Node
 from nefia.state.commands import Change, Command
@@ -66,7 +68,7 @@ class Truth:
     async def perform(self, op: str, args: Mapping[str, Json]) -> dict[str, Json]:
         request = parse_request(json.dumps({"action": op} | dict(args)).encode())
         assert isinstance(request, AdminRequest), request
-        actions = Actions(cast("Node", self), SessionLifetimes(DAY_MS, DAY_MS))
+        actions = Dispatcher(cast("Node", self), SessionLifetimes(DAY_MS, DAY_MS))
         try:
             line = encode_answer(None, await actions(request))
         except NefiaError as error:

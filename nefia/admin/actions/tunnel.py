@@ -4,19 +4,35 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
+from ipaddress import ip_network
 from itertools import islice
 from operator import attrgetter
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import structlog
 import trio
 from attrs import evolve
 
+from nefia.admin import MAX_IMPORTED_PEERS
+from nefia.admin.actions.action import Access, action, actions_of, paging
+from nefia.admin.actions.context import Context, read_result
+from nefia.admin.parameters import (
+    BOOLEAN,
+    NAME,
+    TEXT,
+    Parameter,
+    ParameterKind,
+    Shape,
+    duration,
+    shown,
+    whole_number,
+)
+from nefia.admin.protocol import AdminRequest
 from nefia.base.caller import client_who_asks, who_asks
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
-from nefia.node.node import Node
 from nefia.node.replication.proposals import Promise
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
@@ -29,12 +45,13 @@ from nefia.services.tunnel.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
     AddTunnelPeerV3,
-    Command,
     RemoveTunnelPeer,
     SetKeyDisabled,
 )
+from nefia.state.limits import MAX_LIFETIME_MS
 from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome
 from nefia.state.tables import page_of
+from nefia.state.tunnels.validation import MAX_16_BITS, MAX_ALLOWED_IPS
 
 TUNNEL = "tunnel"
 """The kind of the events in the history."""
@@ -53,21 +70,90 @@ T = TypeVar("T")
 _log = structlog.get_logger()
 
 
+def _networks(name: str, value: Any) -> tuple[str, ...]:
+    if not isinstance(value, list | tuple) or len(value) > MAX_ALLOWED_IPS:
+        raise InvalidArgument(f'"{name}" must be a list of at most {MAX_ALLOWED_IPS} networks')
+    try:
+        return tuple([str(ip_network(TEXT.check(name, each))) for each in value])
+    except ValueError:
+        raise InvalidArgument(
+            f'"{name}" must be addresses or networks without host bits, not {shown(value)}',
+            hint='write "10.77.0.7" for one address, "192.168.7.0/24" for a network',
+        ) from None
+
+
+_PEER = (
+    Parameter("name", NAME, "1 to 40 letters, digits and `._@-`."),
+    Parameter("public_key", NAME, "The peer's public key, in base64. Never send a private key."),
+    Parameter(
+        "allowed_ips",
+        ParameterKind("list of strings", _networks, list[str]),
+        "Its addresses and the networks behind it. By default it gets the next free addresses.",
+        default=(),
+    ),
+    Parameter(
+        "preshared_key", TEXT, "In base64. It is stored encrypted and never shown.", default=""
+    ),
+    Parameter("endpoint", TEXT, "The IP address and port at which the hub reaches it.", default=""),
+    Parameter(
+        "keepalive",
+        whole_number(0, MAX_16_BITS),
+        "The keepalive interval in seconds. It applies once an endpoint is known.",
+        default=0,
+    ),
+)
+_PEER_SHAPE = Shape(_PEER)
+
+
+def _peers(name: str, value: Any) -> tuple[SimpleNamespace, ...]:
+    is_list = isinstance(value, list | tuple) and all(isinstance(each, dict) for each in value)
+    if not is_list or len(value) > MAX_IMPORTED_PEERS:
+        raise InvalidArgument(f'"{name}" must be a list of at most {MAX_IMPORTED_PEERS} objects')
+    return tuple([SimpleNamespace(**_PEER_SHAPE.check(each)) for each in value])
+
+
+_NAME_OR_KEY = Parameter("name", NAME, "The name or the public key of the peer.")
+_SERVICE = Parameter(
+    "service", TEXT, "The name of the tunnel. Optional if there is only one.", default=""
+)
+_CHANGED = (
+    '`{"peer": {...}, "changed": bool, "in_effect": bool}`; if `in_effect` is false, the change '
+    "is committed, but the hub is down, has not applied it yet, or has the peer `left_out`"
+)
+
+
 class TunnelActions:
-    """`params` are those of `tunnel_table`. All raise NefiaError.
+    """The handlers.
 
     Each may look at all peers: hundreds at once would hold up heartbeats. So there is one of each
     kind at a time, and no removal waits for additions.
     """
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._node = context.node
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
         self._directory: PeerDirectory | None = None
         """The last one. The pages of a list and the parts of an import share its indexes."""
 
-    async def add(self, params: Any, request_id: str) -> dict[str, Any]:
+    @action(
+        Access.CHANGE,
+        *_PEER,
+        _SERVICE,
+        Parameter(
+            "expires",
+            duration(MAX_LIFETIME_MS),
+            "How long until the peer is no longer admitted.",
+            default=None,
+            key="expires_ms",
+        ),
+        result=_CHANGED,
+    )
+    async def tunnel_add(self, request: AdminRequest) -> dict[str, Any]:
+        """Add a peer to a tunnel. Given the name and key of an existing peer, change that peer:
+        parameters that are left out keep their values, except for `expires`."""
+        params, request_id = request.params, request.request_id
         if params.expires_ms == 0:
             raise InvalidArgument('"expires" must be more than 0', hint="leave it out for no end")
         async with self._adding:
@@ -100,8 +186,22 @@ class TunnelActions:
             lifetime_ms=lifetime_ms,
         )
 
-    async def import_peers(self, params: Any) -> dict[str, Any]:
-        """Keys that the cluster has are passed over, so a repetition is safe."""
+    @action(
+        Access.CHANGE,
+        Parameter(
+            "peers",
+            ParameterKind("list of objects", _peers, list[dict[str, Any]]),
+            f"At most {MAX_IMPORTED_PEERS}, each with the `name`, `public_key`, `allowed_ips`, "
+            "`preshared_key`, `endpoint` and `keepalive` of `tunnel_add`.",
+        ),
+        _SERVICE,
+        Parameter("wait", BOOLEAN, "Wait until the running hub has the peers.", default=True),
+        result='`{"imported": count, "refused": {public key: reason}, "in_effect": bool}`',
+    )
+    async def tunnel_import(self, request: AdminRequest) -> dict[str, Any]:
+        """Add many peers, with one event in the history. Keys that the cluster already has are
+        skipped, so a retry is safe."""
+        params = request.params
         async with self._adding:
             tunnel, directory = await self._find_as_leader(params.service)
             members = self._node.replica.raft.log.configuration.members
@@ -160,7 +260,18 @@ class TunnelActions:
                 names.append(command.name)
         return names
 
-    async def remove(self, params: Any, request_id: str) -> dict[str, Any]:
+    @action(
+        Access.CHANGE,
+        _NAME_OR_KEY,
+        _SERVICE,
+        Parameter(
+            "force", BOOLEAN, "Revoke even a key that the leader does not know.", default=False
+        ),
+        result=_CHANGED,
+    )
+    async def tunnel_remove(self, request: AdminRequest) -> dict[str, Any]:
+        """Remove a peer and revoke its key permanently, even if the tunnel's file lists it."""
+        params, request_id = request.params, request.request_id
         async with self._removing:
             tunnel, directory = await self._find_as_leader(params.service)
             level = self._node.replica.feature_level
@@ -172,9 +283,18 @@ class TunnelActions:
                 request_id = ""  # it changes nothing, and may be of another that had this name
             return await self._change(tunnel, directory, command, request_id, "removed")
 
-    async def set_disabled(
-        self, params: Any, request_id: str, *, is_disabled: bool
-    ) -> dict[str, Any]:
+    @action(Access.CHANGE, _NAME_OR_KEY, _SERVICE, result=_CHANGED)
+    async def tunnel_disable(self, request: AdminRequest) -> dict[str, Any]:
+        """Keep a peer out of all tunnels until `tunnel_enable`. It keeps its key and addresses."""
+        return await self._set_disabled(request, is_disabled=True)
+
+    @action(Access.CHANGE, _NAME_OR_KEY, _SERVICE, result=_CHANGED)
+    async def tunnel_enable(self, request: AdminRequest) -> dict[str, Any]:
+        """Admit a disabled peer again."""
+        return await self._set_disabled(request, is_disabled=False)
+
+    async def _set_disabled(self, request: AdminRequest, *, is_disabled: bool) -> dict[str, Any]:
+        params, request_id = request.params, request.request_id
         async with self._removing:
             tunnel, directory = await self._find_as_leader(params.service)
             peer = await self._in_thread(lambda: directory.find(params.name))
@@ -186,7 +306,7 @@ class TunnelActions:
                 hint = "add it again, with a new key"
                 raise Conflict(f"{peer.name} was removed for good", hint=hint)
             key = peer.public_key
-            await self._commit(SetKeyDisabled(key, is_disabled), request_id)
+            await self._context.commit(SetKeyDisabled(key, is_disabled), request_id)
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())
             changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
@@ -196,7 +316,22 @@ class TunnelActions:
             peer = await self._in_thread(lambda: after.find(key)) or peer
             return {"peer": self._view(tunnel, peer), "changed": changed, "in_effect": in_effect}
 
-    async def page(self, params: Any) -> dict[str, Any]:
+    @action(
+        Access.READ,
+        _SERVICE,
+        Parameter("removed", BOOLEAN, "Also list removed peers.", default=False),
+        *paging("peers"),
+        result='`{"peers": [{"name", "public_key", "allowed_ips", "state", "source", '
+        '"has_preshared_key", "expires_at", "endpoint", "latest_handshake", "received_bytes", '
+        '"sent_bytes"}], "cursor", "hub": {"service", "public_key", "endpoint", "networks", "mtu", '
+        '"up"}}`',
+    )
+    async def tunnel_list(self, request: AdminRequest) -> dict[str, Any]:
+        """List a tunnel's peers by name, with their last handshake and their traffic."""
+        await self._context.machine(request)
+        return read_result(request, await self._page(request.params))
+
+    async def _page(self, params: Any) -> dict[str, Any]:
         async with self._listing:
             tunnel, directory = await self._find(params.service)
             peers, hub = await self._in_thread(lambda: (directory.peers, _hub(tunnel, directory)))
@@ -221,7 +356,7 @@ class TunnelActions:
     ) -> dict[str, Any]:
         """`what` the history says that the peer is; "" for nothing."""
         before = tunnel.store.registry().peers
-        outcome = await self._commit(command, request_id)
+        outcome = await self._context.commit(command, request_id)
         assert isinstance(outcome, TunnelOutcome)
         peer, after = outcome.peer, tunnel.store.registry()
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
@@ -231,12 +366,6 @@ class TunnelActions:
             await self._record(f"{peer.name} of {peer.service} is {what}: {networks}")
         view = self._view(tunnel, evolve(directory, registry=after).of_record(peer))
         return {"peer": view, "changed": outcome.changed, "in_effect": in_effect}
-
-    async def _commit(self, command: Command, request_id: str) -> Outcome:
-        outcome = await self._node.replica.change(command, request_id, client_who_asks())
-        if isinstance(outcome, Refusal):
-            raise outcome.to_error()
-        return outcome
 
     async def _record(self, detail: str) -> None:
         _log.info("tunnel_changed", what=detail, by=who_asks("this node"))
@@ -303,6 +432,9 @@ class TunnelActions:
             "endpoint": last.endpoint,
             "latest_handshake": format_second(last.handshake),
         }
+
+
+ACTIONS = actions_of(TunnelActions)
 
 
 def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:
