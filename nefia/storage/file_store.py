@@ -194,6 +194,10 @@ class FileStore:
     async def salvageable(self) -> Sequence[Entry]:
         return await self._do(self._reader, self._files.salvageable)
 
+    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+        read = partial(self._files.set_aside_after, place, limit_bytes)
+        return await self._do(self._reader, read)
+
     async def term_before(self, place: tuple[int, int]) -> int | None:
         return await self._do(self._reader, partial(self._files.term_before, place))
 

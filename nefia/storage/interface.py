@@ -141,6 +141,11 @@ class LogStore(Protocol):
         """Missing entries that a log which was set aside still has, for `fill`; else nothing."""
         ...
 
+    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+        """Return the entries that follow `place`, an index and its term, in the corrupt log that
+        was set aside last. They are limited as in `read`, and there may be none."""
+        ...
+
     async def term_before(self, place: tuple[int, int]) -> int | None:
         """The term of the lost entry before `place`, which is `Gap.behind`; None if unknown."""
         ...

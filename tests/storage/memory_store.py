@@ -331,6 +331,14 @@ class MemoryStore:
         await self._read_disk()
         return ()
 
+    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+        behind = (await self._read_disk()).behind
+        index, term = place
+        nearest = next((each for each in behind if each.index >= index), None)
+        if nearest is None or nearest.index > index + 1 or nearest.term != term:
+            return ()
+        return tuple(each for each in behind if each.index > index)
+
     async def join(self, cluster_id: str, lineage: str = "") -> None:
         if self._identity.cluster_id == cluster_id:
             return

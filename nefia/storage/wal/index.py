@@ -74,6 +74,18 @@ class Runs:
             return []
         return [span for run in later for span in run.spans(max(place.index + 1, run.first_index))]
 
+    def spans_following(self, index: int, term: int) -> list[Span]:
+        """Return the entries that follow the entry with this index and term, up to the next gap.
+
+        If that entry is itself missing, the same term in the next one is proof enough: entries of
+        one term come from one leader.
+        """
+        for run in (self.log, *self.behind):
+            if run.first_index <= index + 1 <= run.last_index:
+                matches = run.term_at(max(index, run.first_index)) == term
+                return run.spans(index + 1) if matches else []
+        return []
+
     def continuation(self, log: LogIndex, through: tuple[int, int] | None) -> list[Span]:
         """The entries here that continue `log`, which is another copy of the same log.
 

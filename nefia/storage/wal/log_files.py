@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import os
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -271,14 +271,10 @@ class LogFiles:
 
     def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
         """See `LogStore.read`."""
-        found: list[Entry] = []
+        found: tuple[Entry, ...] = ()
         index = self._runs.log
         try:
-            for entry in self._reader.entries(index.spans(first, last)):
-                limit_bytes -= entry.size_bytes
-                if found and limit_bytes < 0:
-                    break
-                found.append(entry)
+            found = _limited(self._reader.entries(index.spans(first, last)), limit_bytes)
         except errors.DataDamaged:
             if index is self._runs.log and first >= index.first_index:
                 raise
@@ -286,7 +282,7 @@ class LogFiles:
         self._reader.forget(1)
         if not found:
             raise KeyError(first)
-        return tuple(found)
+        return found
 
     # Writing.
 
@@ -430,6 +426,12 @@ class LogFiles:
                 return tuple(reader.entries(spans))
         return ()
 
+    def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+        """See `LogStore.set_aside_after`."""
+        for reader, runs in self._set_aside_logs(1):
+            return _limited(reader.entries(runs.spans_following(*place)), limit_bytes)
+        return ()
+
     def term_before(self, place: tuple[int, int]) -> int | None:
         """See `LogStore.term_before`."""
         if self._terms_before is None:
@@ -511,6 +513,17 @@ class LogFiles:
             raise
         self._spare = spare  # only now: what is in a segment that does not count yet is lost
         self._spare_refused = False
+
+
+def _limited(entries: Iterable[Entry], limit_bytes: int) -> tuple[Entry, ...]:
+    """Return the first entry, and those after it that fit into `limit_bytes` with it."""
+    found: list[Entry] = []
+    for entry in entries:
+        limit_bytes -= entry.size_bytes
+        if found and limit_bytes < 0:
+            break
+        found.append(entry)
+    return tuple(found)
 
 
 def _batches(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
