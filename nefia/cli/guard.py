@@ -65,7 +65,7 @@ def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
             settings = msgspec.json.decode(kept.read_bytes(), type=GuardSettings)
         except (OSError, msgspec.DecodeError):
             raise mistake from None
-        note(f"The guard starts with its earlier settings. Mend this: {mistake.message}")
+        note(f"The guard starts with its earlier settings. Fix this: {mistake.message}")
     else:
         with suppress(OSError):  # nor is a full /run a reason to stay down
             kept.write_bytes(msgspec.json.encode(settings))

@@ -12,21 +12,11 @@ processes. What a service of nefia.yaml asks of them is a plan that `kinds` make
 
 from __future__ import annotations
 
-from pathlib import Path
-
 # What every command of a service finds in its environment.
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
 FOLLOWER = "follower"
-INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID)
-"""What a program of the operator's gets of nefia's own environment."""
 
-OF_LEFTOVERS = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}
+LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}
 """Nobody knows in which term they were begun, and a guard that starts knows no cluster yet. The
 node is in the guard's own environment, from whoever starts it."""
-
-GATES = Path("/run/nefia-units")
-"""The start gates of systemd's units (`systemd`). Only root may enter it: anybody who could lock a
-file there could start the unit."""
-SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
-"""For the commands that nefia has systemd run."""

@@ -26,22 +26,22 @@ import msgspec
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
-from nefia.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, Means, Section
+from nefia.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, FencingSupport, Section
 from nefia.guard.kinds import systemd
 from nefia.guard.kinds.factory import from_section
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import (
     Children,
-    exiting,
     guard_mark,
     kill_leftovers,
     recorded_cgroup,
 )
-from nefia.guard.linux.syscalls import become_subreaper, become_urgent, lock_memory, try_timers
+from nefia.guard.linux.procfs import exiting
+from nefia.guard.linux.syscalls import become_subreaper, lock_memory, raise_priority, verify_timers
 from nefia.guard.logger import GuardLog
 from nefia.guard.loop import GuardLoop
 
-LOOK_SECONDS = 0.01
+POLL_SECONDS = 0.01
 EXIT_SECONDS = 2.0
 """How long processes are awaited that exit, since they may be what an earlier guard has left."""
 MAX_DAEMONS_WAITING = 8
@@ -50,7 +50,7 @@ MAX_SERVICES_BYTES = 1024 * 1024
 _NOT_FOR_CHILDREN = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
 
 
-class NotAlone(Exception):
+class PredecessorRemains(Exception):
     """What an earlier guard has left does not go."""
 
 
@@ -72,15 +72,15 @@ def main(arguments: Sequence[str]) -> int:
     log = GuardLog(os.environ)
     try:
         lock = _prepare(state_dir, log, connection)
-        try_timers()
+        verify_timers()
         children, no_cgroup = _children(guard_mark(state_dir), lock, log)
-    except (NotAlone, OSError) as error:
+    except (PredecessorRemains, OSError) as error:
         log.warning("guard_ends", reason=str(error))
         return EXIT_FAILED
-    _settle_in(log)
+    _make_responsive(log)
     listener = None if connection else _listen(state_dir / SOCKET_NAME)
-    means = Means(no_cgroup, systemd.own_unit())
-    guard = GuardLoop(children, means, log, listener=listener, connection=connection)
+    support = FencingSupport(no_cgroup, systemd.own_unit())
+    guard = GuardLoop(children, support, log, listener=listener, connection=connection)
     guard.clean(services)
     log.info("guard_ready", pid=os.getpid())
     if listener is not None:
@@ -114,24 +114,24 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
         signal.signal(number, signal.SIG_IGN)
     lock = os.open(state_dir / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
-    def is_alone() -> bool:
+    def has_lock() -> bool:
         with suppress(BlockingIOError):
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return True
         return False
 
-    _wait_until(is_alone, "another guard of this directory still runs", log, connection)
+    _wait_until(has_lock, "another guard of this directory still runs", log, connection)
     mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
     # A cgroup counts the processes that exit too.
     awaits_exits_until = time.monotonic() + (0 if group else EXIT_SECONDS)
 
-    def is_swept() -> bool:
+    def leftovers_are_gone() -> bool:
         left = kill_leftovers(mark, group)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
     # On a busy machine some process or other exits all the time: that is worth no warning.
-    trouble = "processes that an earlier guard left do not end"
-    _wait_until(is_swept, trouble, log, connection, quiet_seconds=EXIT_SECONDS)
+    problem = "processes that an earlier guard left do not end"
+    _wait_until(leftovers_are_gone, problem, log, connection, quiet_seconds=EXIT_SECONDS)
     if group is not None:
         cgroups.remove(group)
     become_subreaper()
@@ -153,7 +153,7 @@ def _children(mark: str, lock: int, log: GuardLog) -> tuple[Children, str]:
 
 def _wait_until(
     condition: Callable[[], bool],
-    trouble: str,
+    problem: str,
     log: GuardLog,
     connection: socket.socket | None,
     *,
@@ -164,13 +164,13 @@ def _wait_until(
     while not condition():
         waited = time.monotonic() - began
         if waited >= quiet_seconds and not has_warned:
-            log.warning("guard_waits", reason=trouble)
+            log.warning("guard_waits", reason=problem)
             has_warned = True
         if waited >= PATIENCE_SECONDS:
-            raise NotAlone(trouble)
+            raise PredecessorRemains(problem)
         if has_warned and connection and _has_ended(connection):
-            raise NotAlone(f"{trouble}, and the daemon has gone meanwhile")
-        time.sleep(LOOK_SECONDS)
+            raise PredecessorRemains(f"{problem}, and the daemon has gone meanwhile")
+        time.sleep(POLL_SECONDS)
 
 
 def _has_ended(connection: socket.socket) -> bool:
@@ -193,11 +193,11 @@ def _listen(path: Path) -> socket.socket:
     return listener
 
 
-def _settle_in(log: GuardLog) -> None:
+def _make_responsive(log: GuardLog) -> None:
     """What needs privileges: without them the guard works too, but not as surely."""
     gc.collect()
     gc.freeze()
-    for what, act in (("memory_not_locked", lock_memory), ("not_urgent", become_urgent)):
+    for what, act in (("memory_not_locked", lock_memory), ("not_urgent", raise_priority)):
         try:
             act()
         except OSError as error:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import select
-import socket
 from collections.abc import Sequence
 
-from nefia.base.linux import pidfd_open
-from nefia.base.system import pid_behind, send_datagrams
+from nefia.base.system import send_datagrams
 from nefia.guard.logger import GuardLog
 
-MAX_RECIPIENTS = 64
+MAX_PEERS = 64
 
 
 class FenceNotifier:
@@ -18,27 +15,12 @@ class FenceNotifier:
 
     def __init__(self, log: GuardLog) -> None:
         self._log = log
-        self._recipients: list[tuple[str, int]] = []
+        self._peers: list[tuple[str, int]] = []
 
-    def know(self, recipients: Sequence[tuple[str, int]]) -> None:
+    def set_peers(self, peers: Sequence[tuple[str, int]]) -> None:
         """IP addresses and ports; those that are told from now on."""
-        self._recipients = list(recipients[:MAX_RECIPIENTS])
+        self._peers = list(peers[:MAX_PEERS])
 
-    def tell(self, secret: bytes) -> None:
-        if trouble := send_datagrams(secret, self._recipients):
-            self._log.warning("proof_not_sent", reason=trouble)
-
-
-def process_behind(connection: socket.socket) -> int | None:
-    """A pidfd of the process that has made the other end: readable once it has ended, with all its
-    threads. None if there is no telling; a number that is another's by now only ends later."""
-    try:
-        return pidfd_open(pid_behind(connection))
-    except OSError:
-        return None
-
-
-def has_ended(pidfd: int) -> bool:
-    poll = select.poll()
-    poll.register(pidfd, select.POLLIN)
-    return bool(poll.poll(0))
+    def send(self, secret: bytes) -> None:
+        if error := send_datagrams(secret, self._peers):
+            self._log.warning("proof_not_sent", reason=error)

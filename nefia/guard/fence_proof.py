@@ -14,7 +14,7 @@ from collections.abc import Callable
 from attrs import define
 
 from nefia.base.commitment import pledge_of
-from nefia.guard.plan import Prove
+from nefia.guard.effects import SendProof
 
 PROOF_SECONDS = 0.5
 """Counted from the end of the tenure: how long the daemon's end is awaited, and the secret sent."""
@@ -39,12 +39,12 @@ class TenureProof:
 
     def daemon_comes(self) -> None:
         """Whatever the one before it had: of its end nothing will be heard any more."""
-        self.forgo()
+        self.discard()
         self._has_daemon = True
 
     def tenure_begins(self) -> str:
         """Returns the pledge for it. Each has its own, also one that follows in the same term."""
-        self.forgo()
+        self.discard()
         self._secret = self.new_secret()
         self._pause = FIRST_PAUSE_SECONDS
         return pledge_of(self._secret)
@@ -60,15 +60,15 @@ class TenureProof:
         if self._is_over:
             self.due = now
 
-    def forgo(self) -> None:
+    def discard(self) -> None:
         """Prove nothing of this tenure."""
         self._secret, self._is_over, self.due = b"", False, math.inf
 
-    def tick(self, now: float) -> list[Prove]:
+    def tick(self, now: float) -> list[SendProof]:
         """What is to be sent now."""
         if self._has_daemon or now >= self._until:
-            self.forgo()
+            self.discard()
             return []
         self.due = now + self._pause
         self._pause *= 2
-        return [Prove(self._secret)]
+        return [SendProof(self._secret)]

@@ -205,7 +205,7 @@ class Over(_Message, frozen=True, tag="over"):
     seq: int
 
 
-class Means(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """What a guard has on this machine to end processes with."""
 
     no_cgroup: str = ""
@@ -218,7 +218,7 @@ class Statuses(_Message, frozen=True, tag="statuses"):
     """By service, what its kind has to show."""
 
     services: dict[str, Section]
-    means: Means = Means()
+    means: FencingSupport = FencingSupport()
 
 
 FromGuard: TypeAlias = (

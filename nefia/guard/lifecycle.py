@@ -20,21 +20,19 @@ from itertools import count
 from attrs import define, field, frozen
 
 from nefia.config.schema.top_level import MAX_SERVICES
-from nefia.guard import FOLLOWER, OF_LEFTOVERS, REASON, ROLE
-from nefia.guard.ipc import Failed
-from nefia.guard.plan import (
-    Act,
+from nefia.guard import FOLLOWER, LEFTOVERS_ENVIRONMENT, REASON, ROLE
+from nefia.guard.effects import (
+    CallAction,
     Census,
-    FenceOff,
+    EffectQueue,
+    FenceResources,
     Kill,
-    Output,
-    Plan,
-    RenewPlan,
-    Run,
+    RenewLease,
     Spawn,
-    Step,
     Terminate,
 )
+from nefia.guard.ipc import Failed
+from nefia.guard.plan import Plan, Run, Step
 
 MAX_STOPS_WAITING = 4
 """Requests that may wait for the end of one service."""
@@ -52,7 +50,7 @@ class Phase(Enum):
 
 
 @frozen
-class StartOrder:
+class ServiceSpec:
     """To start a service. `environment` is what its commands get besides `Children.begin`'s.
 
     Timeouts in seconds.
@@ -74,11 +72,11 @@ class Lifecycle:
     """
 
     run: int
-    order: StartOrder
+    spec: ServiceSpec
     phase: Phase
     environment: dict[str, str]
     steps: deque[Step] = field(factory=deque)
-    present_step: Step | None = None
+    current_step: Step | None = None
     step: int | None = None
     main: int | None = None
     deadline: float = math.inf
@@ -88,19 +86,19 @@ class Lifecycle:
 
     @property
     def name(self) -> str:
-        return self.order.name
+        return self.spec.name
 
     @property
     def plan(self) -> Plan:
-        return self.order.plan
+        return self.spec.plan
 
     @property
-    def wants_lease(self) -> bool:
+    def needs_lease(self) -> bool:
         """Whether it may still do what only a lease allows."""
         return self.phase in (Phase.STARTING, Phase.RUNNING, Phase.STOPPING)
 
     @property
-    def waits_for_its_end(self) -> bool:
+    def awaits_census(self) -> bool:
         """Whether it goes on once processes have ended, which only a census shows."""
         match self.phase:
             case Phase.FENCED:
@@ -126,325 +124,329 @@ class Lifecycles:
     `cleaning_waits`: no clean-up begins, since services are being ended all together.
     """
 
-    def __init__(self, out: Output) -> None:
+    def __init__(self, out: EffectQueue) -> None:
         self.lease_end = -math.inf
         self.cleaning_waits = False
-        self._lives: dict[str, Lifecycle] = {}
+        self._services: dict[str, Lifecycle] = {}
         self._out = out
         self._numbers = count(1)
 
     def __bool__(self) -> bool:
-        return bool(self._lives)
+        return bool(self._services)
 
     @property
     def names(self) -> list[str]:
-        return list(self._lives)
+        return list(self._services)
 
     @property
     def plans(self) -> list[Plan]:
-        return [life.plan for life in self._lives.values()]
+        return [service.plan for service in self._services.values()]
 
     @property
     def running(self) -> dict[str, Plan]:
-        lives = self._lives.values()
-        return {life.name: life.plan for life in lives if life.phase is Phase.RUNNING}
+        services = self._services.values()
+        return {
+            service.name: service.plan for service in services if service.phase is Phase.RUNNING
+        }
 
     @property
     def due(self) -> float:
-        return min((life.deadline for life in self._lives.values()), default=math.inf)
+        return min((service.deadline for service in self._services.values()), default=math.inf)
 
     @property
     def all_fenced(self) -> bool:
-        return all(life.phase is Phase.FENCED for life in self._lives.values())
+        return all(service.phase is Phase.FENCED for service in self._services.values())
 
     def waiting(self) -> dict[int, Plan]:
         """By run, those that go on once a census has shown that nothing is left of them."""
-        lives = self._lives.values()
-        return {life.run: life.plan for life in lives if life.waits_for_its_end}
+        services = self._services.values()
+        return {service.run: service.plan for service in services if service.awaits_census}
 
     def forget_requests(self) -> None:
-        for life in self._lives.values():
-            life.forget_requests()
+        for service in self._services.values():
+            service.forget_requests()
 
     # Inputs for one service.
 
-    def start(self, seq: int, order: StartOrder) -> None:
-        if refusal := self._why_not_start(order.name):
+    def start(self, seq: int, spec: ServiceSpec) -> None:
+        if refusal := self._why_not_start(spec.name):
             self._out.answer(seq, refusal)
             return
-        life = self._add(order, Phase.STARTING)
-        self._begin(life, seq, (*order.plan.leftovers, *order.plan.start))
+        service = self._add(spec, Phase.STARTING)
+        self._begin(service, seq, (*spec.plan.leftovers, *spec.plan.start))
 
     def finish(self, seq: int, name: str) -> None:
         """The rest of a start. Until that is done, the service is starting again."""
-        life = self._lives.get(name)
-        if life is None or life.phase is not Phase.RUNNING:
+        service = self._services.get(name)
+        if service is None or service.phase is not Phase.RUNNING:
             self._out.answer(seq, f"{name} does not run")
         else:
-            self._begin(life, seq, life.plan.finish)
+            self._begin(service, seq, service.plan.finish)
 
-    def _begin(self, life: Lifecycle, seq: int, steps: Iterable[Step]) -> None:
-        life.phase = Phase.STARTING
-        life.steps = deque(steps)
-        life.start_seq = seq
-        life.deadline = self._out.now + life.order.start_timeout
-        self._advance(life)
+    def _begin(self, service: Lifecycle, seq: int, steps: Iterable[Step]) -> None:
+        service.phase = Phase.STARTING
+        service.steps = deque(steps)
+        service.start_seq = seq
+        service.deadline = self._out.now + service.spec.start_timeout
+        self._advance(service)
 
     def stop(self, seq: int, name: str, reason: str) -> None:
-        life = self._lives.get(name)
-        if life is None:
+        service = self._services.get(name)
+        if service is None:
             self._out.answer(seq)
-        elif len(life.stop_seqs) >= MAX_STOPS_WAITING:
+        elif len(service.stop_seqs) >= MAX_STOPS_WAITING:
             self._out.answer(seq, f"the end of {name} is awaited too often")
         else:
-            life.stop_seqs.append(seq)
-            self._stop(life, self._out.now + life.order.stop_timeout, reason)
+            service.stop_seqs.append(seq)
+            self._stop(service, self._out.now + service.spec.stop_timeout, reason)
 
     def fence(self, name: str) -> None:
-        life = self._lives.get(name)
-        if life and life.wants_lease:
-            self._give_up(life, "it was ended by force")
+        service = self._services.get(name)
+        if service and service.needs_lease:
+            self._fail(service, "it was ended by force")
 
     def executed(self, number: int) -> None:
-        life = self._life_of(number)
-        if life and life.main == number and life.phase is Phase.STARTING:
-            self._ready(life)
+        service = self._owner_of(number)
+        if service and service.main == number and service.phase is Phase.STARTING:
+            self._ready(service)
 
     def done(self, number: int, *, failed: bool, detail: str) -> None:
-        life = self._life_of(number)
-        if life is None:
+        service = self._owner_of(number)
+        if service is None:
             return
-        if number == life.main:
-            life.main = None
-            if life.phase in (Phase.STARTING, Phase.RUNNING):
-                self._give_up(life, detail)
+        if number == service.main:
+            service.main = None
+            if service.phase in (Phase.STARTING, Phase.RUNNING):
+                self._fail(service, detail)
         else:
-            self._stepped(life, failed, detail)
+            self._step_done(service, failed, detail)
 
     # Inputs for all of them.
 
     def renew(self) -> None:
-        for life in self._lives.values():
-            self._renew(life)
+        for service in self._services.values():
+            self._renew(service)
 
     def clean(self, plans: Mapping[str, Plan], seconds: float) -> None:
         """Remove what an earlier guard left of these."""
-        assert not self._lives
+        assert not self._services
         for name, plan in plans.items():
-            order = StartOrder(name, plan, OF_LEFTOVERS, seconds, seconds)
-            life = self._add(order, Phase.CLEANING)
-            self._clean_up(life, plan.leftovers)
+            spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, seconds, seconds)
+            service = self._add(spec, Phase.CLEANING)
+            self._clean_up(service, plan.leftovers)
 
     def stop_all(self, deadline: float, reason: str) -> None:
         """All at once. Clean-up then waits for `clean_up_all`."""
         self.cleaning_waits = True
-        for life in list(self._lives.values()):
-            self._stop(life, deadline, reason)
+        for service in list(self._services.values()):
+            self._stop(service, deadline, reason)
 
     def fence_all(self) -> list[str]:
         """Those that had to be ended by force. A clean-up that is cut so begins again."""
-        lives = list(self._lives.values())
-        left = [life.name for life in lives if life.phase is not Phase.FENCED]
-        for life in lives:
-            self._fence(life)
+        services = list(self._services.values())
+        left = [service.name for service in services if service.phase is not Phase.FENCED]
+        for service in services:
+            self._fence(service)
         return left
 
     def clean_up_all(self) -> None:
         assert self.all_fenced
         self.cleaning_waits = False
-        for life in list(self._lives.values()):
-            self._clean_up(life, life.plan.after)
+        for service in list(self._services.values()):
+            self._clean_up(service, service.plan.after)
 
     def seen(self, census: Census) -> None:
-        for life in list(self._lives.values()):
-            if life.waits_for_its_end:
-                self._go_on(life, census)
+        for service in list(self._services.values()):
+            if service.awaits_census:
+                self._after_census(service, census)
 
     def tick(self) -> None:
-        for life in list(self._lives.values()):
-            if self._out.now >= life.deadline:
-                self._too_late(life)
+        for service in list(self._services.values()):
+            if self._out.now >= service.deadline:
+                self._time_out(service)
 
     # The phases.
 
     def _why_not_start(self, name: str) -> str:
         if self._out.now >= self.lease_end:
             return "there is no lease"
-        if name in self._lives:
-            return f"{name} is {self._lives[name].phase.value}"
-        if len(self._lives) >= MAX_SERVICES:
+        if name in self._services:
+            return f"{name} is {self._services[name].phase.value}"
+        if len(self._services) >= MAX_SERVICES:
             return f"more than {MAX_SERVICES} services"
         return ""
 
-    def _life_of(self, number: int) -> Lifecycle | None:
-        return next((life for life in self._lives.values() if life.owns(number)), None)
+    def _owner_of(self, number: int) -> Lifecycle | None:
+        return next((service for service in self._services.values() if service.owns(number)), None)
 
-    def _add(self, order: StartOrder, phase: Phase) -> Lifecycle:
-        life = Lifecycle(
-            next(self._numbers), order, phase, {**order.environment, **order.plan.environment}
+    def _add(self, spec: ServiceSpec, phase: Phase) -> Lifecycle:
+        service = Lifecycle(
+            next(self._numbers), spec, phase, {**spec.environment, **spec.plan.environment}
         )
-        self._lives[order.name] = life
-        return life
+        self._services[spec.name] = service
+        return service
 
-    def _advance(self, life: Lifecycle) -> None:
+    def _advance(self, service: Lifecycle) -> None:
         """To the next step of the phase, or to what follows the last."""
-        if life.steps:
-            self._perform(life, life.steps.popleft())
+        if service.steps:
+            self._perform(service, service.steps.popleft())
             return
-        match life.phase:
-            case Phase.STARTING if life.plan.main and life.main is None:
-                life.main = self._spawn(life, life.plan.main, is_main=True)
+        match service.phase:
+            case Phase.STARTING if service.plan.main and service.main is None:
+                service.main = self._spawn(service, service.plan.main, is_main=True)
             case Phase.STARTING:
-                self._ready(life)
+                self._ready(service)
             case Phase.RUNNING:
                 raise AssertionError("one that runs has no steps")
             case Phase.STOPPING:
-                life.is_terminated = True
-                self._out.add(Terminate(life.run))
-                self._out.look_soon()
+                service.is_terminated = True
+                self._out.add(Terminate(service.run))
+                self._out.census_soon()
             case Phase.FENCED | Phase.CLEANING:
-                self._out.look_soon()
+                self._out.census_soon()
 
-    def _perform(self, life: Lifecycle, step: Step) -> None:
-        life.present_step = step
+    def _perform(self, service: Lifecycle, step: Step) -> None:
+        service.current_step = step
         if isinstance(step, Run):
-            life.step = self._spawn(life, step.argv)
+            service.step = self._spawn(service, step.argv)
         else:
-            life.step = next(self._numbers)
-            self._out.add(Act(life.run, life.step, step, self._not_after(life)))
+            service.step = next(self._numbers)
+            self._out.add(CallAction(service.run, service.step, step, self._not_after(service)))
 
-    def _spawn(self, life: Lifecycle, argv: tuple[str, ...], *, is_main: bool = False) -> int:
+    def _spawn(self, service: Lifecycle, argv: tuple[str, ...], *, is_main: bool = False) -> int:
         number = next(self._numbers)
         self._out.add(
             Spawn(
-                run=life.run,
+                run=service.run,
                 number=number,
-                service=life.name,
+                service=service.name,
                 argv=argv,
-                environment=dict(life.environment),
-                not_after=self._not_after(life),
+                environment=dict(service.environment),
+                not_after=self._not_after(service),
                 is_main=is_main,
-                account=life.plan.account,
+                account=service.plan.account,
             )
         )
         return number
 
-    def _not_after(self, life: Lifecycle) -> float:
-        is_ending = life.phase in (Phase.STOPPING, Phase.CLEANING)
+    def _not_after(self, service: Lifecycle) -> float:
+        is_ending = service.phase in (Phase.STOPPING, Phase.CLEANING)
         return math.inf if is_ending else self.lease_end
 
-    def _stepped(self, life: Lifecycle, failed: bool, detail: str) -> None:
-        step, life.step, life.present_step = life.present_step, None, None
+    def _step_done(self, service: Lifecycle, failed: bool, detail: str) -> None:
+        step, service.step, service.current_step = service.current_step, None, None
         assert step is not None
         if failed and not step.may_fail:
-            sentence = f"{_shown(step)}: {detail}"
-            if life.phase is Phase.STARTING:
-                self._give_up(life, sentence)
+            sentence = f"{_describe(step)}: {detail}"
+            if service.phase is Phase.STARTING:
+                self._fail(service, sentence)
                 return
-            self._out.note(
-                "step_failed", service=life.name, phase=life.phase.value, detail=sentence
+            self._out.log(
+                "step_failed", service=service.name, phase=service.phase.value, detail=sentence
             )
-        if life.phase is Phase.STARTING:
-            self._renew(life)
-        self._advance(life)
+        if service.phase is Phase.STARTING:
+            self._renew(service)
+        self._advance(service)
 
-    def _ready(self, life: Lifecycle) -> None:
-        life.phase = Phase.RUNNING
-        life.deadline = math.inf
-        self._out.note("service_ready", service=life.name)
-        self._out.answer(life.start_seq)
-        life.start_seq = None
+    def _ready(self, service: Lifecycle) -> None:
+        service.phase = Phase.RUNNING
+        service.deadline = math.inf
+        self._out.log("service_ready", service=service.name)
+        self._out.answer(service.start_seq)
+        service.start_seq = None
 
-    def _renew(self, life: Lifecycle) -> None:
-        if life.wants_lease and self.lease_end > self._out.now:
-            self._out.add(RenewPlan(life.run, life.plan, self.lease_end))
+    def _renew(self, service: Lifecycle) -> None:
+        if service.needs_lease and self.lease_end > self._out.now:
+            self._out.add(RenewLease(service.run, service.plan, self.lease_end))
 
-    def _stop(self, life: Lifecycle, deadline: float, reason: str) -> None:
+    def _stop(self, service: Lifecycle, deadline: float, reason: str) -> None:
         """In good order until `deadline`. A start that is broken off has nothing to be orderly."""
-        match life.phase:
+        match service.phase:
             case Phase.STARTING:
-                self._out.answer(life.start_seq, f"its start was broken off: {reason}")
-                life.start_seq = None
-                life.steps.clear()
+                self._out.answer(service.start_seq, f"its start was broken off: {reason}")
+                service.start_seq = None
+                service.steps.clear()
             case Phase.RUNNING:
-                life.steps = deque(life.plan.stop)
+                service.steps = deque(service.plan.stop)
             case Phase.STOPPING:
-                life.deadline = min(life.deadline, deadline)
+                service.deadline = min(service.deadline, deadline)
                 return
             case Phase.FENCED | Phase.CLEANING:
                 return
-        life.environment[REASON] = reason
-        life.phase = Phase.STOPPING
-        life.deadline = deadline
-        life.step = None
-        self._advance(life)
+        service.environment[REASON] = reason
+        service.phase = Phase.STOPPING
+        service.deadline = deadline
+        service.step = None
+        self._advance(service)
 
-    def _give_up(self, life: Lifecycle, detail: str) -> None:
+    def _fail(self, service: Lifecycle, detail: str) -> None:
         """It has failed, or takes too long: what is left of it has no time any more."""
-        self._out.note("service_failed", service=life.name, phase=life.phase.value, detail=detail)
-        life.environment[REASON] = detail.replace("\0", "")  # which no variable can hold
-        if life.phase is Phase.RUNNING:
-            self._out.tell(Failed(life.name, detail))
-        self._out.answer(life.start_seq, detail)
-        life.start_seq = None
-        self._fence(life)
+        self._out.log(
+            "service_failed", service=service.name, phase=service.phase.value, detail=detail
+        )
+        service.environment[REASON] = detail.replace("\0", "")  # which no variable can hold
+        if service.phase is Phase.RUNNING:
+            self._out.send(Failed(service.name, detail))
+        self._out.answer(service.start_seq, detail)
+        service.start_seq = None
+        self._fence(service)
 
-    def _too_late(self, life: Lifecycle) -> None:
+    def _time_out(self, service: Lifecycle) -> None:
         """The phase has lasted too long."""
-        life.deadline = math.inf
-        match life.phase:
+        service.deadline = math.inf
+        match service.phase:
             case Phase.STARTING:
-                seconds = life.order.start_timeout
-                self._give_up(life, f"it was not ready within {seconds:g} s")
+                seconds = service.spec.start_timeout
+                self._fail(service, f"it was not ready within {seconds:g} s")
             case Phase.STOPPING:
-                self._out.note("stop_took_too_long", service=life.name)
-                self._fence(life)
+                self._out.log("stop_took_too_long", service=service.name)
+                self._fence(service)
             case Phase.CLEANING:
-                self._out.note("clean_up_took_too_long", service=life.name)
-                life.steps.clear()
-                life.step = None
-                self._force(life)
+                self._out.log("clean_up_took_too_long", service=service.name)
+                service.steps.clear()
+                service.step = None
+                self._kill(service)
             case Phase.RUNNING | Phase.FENCED:
                 pass
 
-    def _fence(self, life: Lifecycle) -> None:
-        life.phase = Phase.FENCED
-        life.steps.clear()
-        life.step = None
-        life.deadline = math.inf
-        self._force(life)
+    def _fence(self, service: Lifecycle) -> None:
+        service.phase = Phase.FENCED
+        service.steps.clear()
+        service.step = None
+        service.deadline = math.inf
+        self._kill(service)
 
-    def _force(self, life: Lifecycle) -> None:
-        self._out.add(Kill(life.run), FenceOff(life.run, life.plan))
-        self._out.look_soon()
+    def _kill(self, service: Lifecycle) -> None:
+        self._out.add(Kill(service.run), FenceResources(service.run, service.plan))
+        self._out.census_soon()
 
-    def _clean_up(self, life: Lifecycle, steps: Iterable[Step]) -> None:
-        life.phase = Phase.CLEANING
-        life.steps = deque(steps)
-        life.environment[ROLE] = FOLLOWER
-        life.deadline = self._out.now + life.order.stop_timeout
-        self._advance(life)
+    def _clean_up(self, service: Lifecycle, steps: Iterable[Step]) -> None:
+        service.phase = Phase.CLEANING
+        service.steps = deque(steps)
+        service.environment[ROLE] = FOLLOWER
+        service.deadline = self._out.now + service.spec.stop_timeout
+        self._advance(service)
 
-    def _go_on(self, life: Lifecycle, census: Census) -> None:
+    def _after_census(self, service: Lifecycle, census: Census) -> None:
         """Now that it has been looked whether anything is left of it."""
-        match life.phase:
-            case Phase.STOPPING if life.run not in census.running:
-                self._fence(life)  # the orderly stop may have left what is no process
-            case Phase.FENCED | Phase.CLEANING if census.has(life.run):
-                self._out.add(Kill(life.run), FenceOff(life.run, life.plan))
+        match service.phase:
+            case Phase.STOPPING if service.run not in census.running:
+                self._fence(service)  # the orderly stop may have left what is no process
+            case Phase.FENCED | Phase.CLEANING if census.has(service.run):
+                self._out.add(Kill(service.run), FenceResources(service.run, service.plan))
             case Phase.FENCED if not self.cleaning_waits:
-                self._clean_up(life, life.plan.after)
+                self._clean_up(service, service.plan.after)
             case Phase.CLEANING:
-                self._forget(life)
+                self._forget(service)
             case _:
                 pass
 
-    def _forget(self, life: Lifecycle) -> None:
-        del self._lives[life.name]
-        self._out.look_soon()
-        for seq in life.stop_seqs:
+    def _forget(self, service: Lifecycle) -> None:
+        del self._services[service.name]
+        self._out.census_soon()
+        for seq in service.stop_seqs:
             self._out.answer(seq)
 
 
-def _shown(step: Step) -> str:
+def _describe(step: Step) -> str:
     return " ".join(step.argv) if isinstance(step, Run) and not step.what else step.what

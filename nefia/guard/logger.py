@@ -92,7 +92,7 @@ def _start_writer() -> int:
         os.closerange(read_end + 1, os.sysconf("SC_OPEN_MAX"))
         # Forked twice: it is nobody's child, so that the guard's children are all its services'.
         if os.fork() == 0:
-            _write_for_ever(read_end)
+            _copy_to_stderr(read_end)
         os._exit(0)
     os.waitpid(child, 0)
     os.close(read_end)
@@ -100,7 +100,7 @@ def _start_writer() -> int:
     return write_end
 
 
-def _write_for_ever(read_end: int) -> None:
+def _copy_to_stderr(read_end: int) -> None:
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     try:

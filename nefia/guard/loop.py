@@ -10,7 +10,6 @@ import os
 import select
 import signal
 import socket
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, assert_never
@@ -19,9 +18,26 @@ from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
 from nefia.guard import sandbox
-from nefia.guard.fence_notifier import FenceNotifier, has_ended, process_behind
+from nefia.guard.commands import describe_exit
+from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
+from nefia.guard.effects import (
+    CallAction,
+    Census,
+    Effect,
+    FenceResources,
+    Kill,
+    KillAll,
+    LogEvent,
+    RenewLease,
+    SendProof,
+    SendToDaemon,
+    SetKillTimer,
+    Spawn,
+    TakeCensus,
+    Terminate,
+)
+from nefia.guard.fence_notifier import FenceNotifier
 from nefia.guard.ipc import (
-    MAX_MESSAGE_BYTES,
     VERSION,
     Answered,
     Ask,
@@ -29,57 +45,35 @@ from nefia.guard.ipc import (
     Configure,
     End,
     Fence,
+    FencingSupport,
     Finish,
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
-    Means,
     Recipients,
     Renew,
     Start,
     Statuses,
     Stop,
     ToGuard,
-    decode_to_guard,
-    encode,
 )
 from nefia.guard.kinds import wireguard
-from nefia.guard.kinds.factory import cleaning_of, demotion_of, from_section, plan_of, with_env
-from nefia.guard.lifecycle import StartOrder
+from nefia.guard.kinds.factory import demotion_of, from_section, plan_of, removal_of, with_env
+from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.linux.processes import CLOSED, Child, Children
 from nefia.guard.linux.syscalls import BootTimer, KillTimer, boottime
 from nefia.guard.logger import GuardLog
-from nefia.guard.plan import (
-    Act,
-    Census,
-    Effect,
-    FenceOff,
-    Kill,
-    KillAll,
-    LogEvent,
-    Look,
-    Plan,
-    Prove,
-    RenewPlan,
-    SetKillTimer,
-    Spawn,
-    Tell,
-    Terminate,
-)
+from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
 
 MAX_ROUNDS = 64
 """Inputs that may follow from effects before other events have their turn."""
-MAX_SETTLE_SECONDS = 0.02
+MAX_EFFECTS_SECONDS = 0.02
 """The same limit in time: adding a thousand addresses must not keep a renewal waiting."""
 MAX_SIGNALS_AT_ONCE = 4096
 MAX_LINES_AT_ONCE = 50
 """Of a command's output that are logged, the last of what has come; to log takes time."""
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
-MAX_RECEIVED_AT_ONCE = 32
-"""Messages taken before timers and processes have their turn."""
-MAX_WAITING = 1024
-"""Messages for a daemon that does not read them; it is cut off then."""
 
 
 class GuardLoop:
@@ -89,7 +83,7 @@ class GuardLoop:
     def __init__(
         self,
         children: Children,
-        means: Means,
+        support: FencingSupport,
         log: GuardLog,
         *,
         listener: socket.socket | None,
@@ -97,12 +91,12 @@ class GuardLoop:
     ) -> None:
         self._log = log
         self._children = children
-        self._means = means
+        self._support = support
         self._kill_timer = KillTimer()
         self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
-        self._herald = FenceNotifier(log)
-        self._peer: Peer | None = None
-        self._process: int | None = None
+        self._notifier = FenceNotifier(log)
+        self._daemon: DaemonConnection | None = None
+        self._daemon_pidfd: int | None = None
         """A pidfd of the daemon that came last, until it has ended."""
         self._listener = listener
         self._epoll = select.epoll()
@@ -110,7 +104,7 @@ class GuardLoop:
         self._timer = BootTimer()
         self._watch(self._timer.fd, self._timer.clear)
         self._signals = _signal_pipe()
-        self._watch(self._signals, self._heed_signals)
+        self._watch(self._signals, self._handle_signals)
         if listener is not None:
             self._watch(listener.fileno(), self._accept)
         self._first_connection = connection
@@ -123,24 +117,24 @@ class GuardLoop:
         """Until it is told to end, or its only daemon has gone, and nothing is left."""
         try:
             if self._first_connection is not None:
-                self._welcome(self._first_connection)
+                self._attach(self._first_connection)
             while True:
                 # Once a turn: a slow census is due again when it is done, and would starve events.
                 if (now := boottime()) >= self._machine.deadline:
                     self._machine.tick(now)
-                is_settled = self._settle()
-                if self._machine.may_go:
+                is_done = self._perform_effects()
+                if self._machine.may_exit:
                     return
                 self._timer.set(self._machine.deadline)
-                for fd, _ in self._epoll.poll(None if is_settled else 0):
+                for fd, _ in self._epoll.poll(None if is_done else 0):
                     # A handler may have closed what another event is about.
                     if handler := self._handlers.get(fd):
                         handler()
         except BaseException:
-            self._end_by_force()
+            self._fence_all()
             raise
 
-    def _end_by_force(self) -> None:
+    def _fence_all(self) -> None:
         self._children.kill_all()
         for plan in self._machine.plans:
             self._fence(plan)
@@ -151,7 +145,7 @@ class GuardLoop:
         self._handlers[fd] = handler
         self._epoll.register(fd, events)
 
-    def _heed_signals(self) -> None:
+    def _handle_signals(self) -> None:
         with suppress(BlockingIOError):
             if signal.SIGTERM in os.read(self._signals, MAX_SIGNALS_AT_ONCE):
                 self._machine.shut_down(boottime(), "the guard was told to end")
@@ -166,77 +160,77 @@ class GuardLoop:
 
     def _accept(self) -> None:
         assert self._listener is not None
-        if self._peer is not None:
-            self._hear()  # the end of the one before, if it has come
+        if self._daemon is not None:
+            self._receive()  # the end of the one before, if it has come
         try:
             connection, _ = self._listener.accept()
         except OSError as error:
             self._log.warning("no_connection", reason=str(error))
             return
-        self._welcome(connection)
+        self._attach(connection)
 
-    def _welcome(self, connection: socket.socket) -> None:
+    def _attach(self, connection: socket.socket) -> None:
         refused = self._machine.connect(boottime())
-        peer, hello = Peer(connection), GuardHello(VERSION, os.getpid(), refused)
+        daemon, hello = DaemonConnection(connection), GuardHello(VERSION, os.getpid(), refused)
         if refused:
             self._log.warning("daemon_refused", reason=refused)
-            with suppress(PeerGone):
-                peer.send(hello)
-            peer.close()
+            with suppress(DaemonGone):
+                daemon.send(hello)
+            daemon.close()
         else:
-            self._peer = peer
-            self._watch(peer.fd, self._hear)
-            self._forget_process()
-            self._process = process_behind(connection)
-            if self._process is not None:
-                self._watch(self._process, self._daemon_ended)
-            self._say(hello)
+            self._daemon = daemon
+            self._watch(daemon.fd, self._receive)
+            self._close_daemon_pidfd()
+            self._daemon_pidfd = pidfd_of_peer(connection)
+            if self._daemon_pidfd is not None:
+                self._watch(self._daemon_pidfd, self._daemon_ended)
+            self._send(hello)
 
     def _daemon_ended(self) -> None:
-        assert self._process is not None
-        if not has_ended(self._process):
+        assert self._daemon_pidfd is not None
+        if not has_ended(self._daemon_pidfd):
             return  # the event was of the daemon before, whose pidfd had this number
-        self._forget_process()
-        if self._peer is not None:
-            self._hear()  # what it has said last, and the end of its connection
+        self._close_daemon_pidfd()
+        if self._daemon is not None:
+            self._receive()  # what it has said last, and the end of its connection
         self._machine.daemon_ended(boottime())
 
-    def _forget_process(self) -> None:
-        if self._process is not None:
-            self._close(self._process)
-            self._process = None
+    def _close_daemon_pidfd(self) -> None:
+        if self._daemon_pidfd is not None:
+            self._close(self._daemon_pidfd)
+            self._daemon_pidfd = None
 
-    def _hear(self) -> None:
-        assert self._peer is not None
+    def _receive(self) -> None:
+        assert self._daemon is not None
         try:
-            self._peer.send_waiting()
-            for message in self._peer.receive():
-                if self._peer is not None:  # cut off by an answer that did not go
-                    self._heed(message)
-        except (PeerGone, GuardMessageMalformed) as error:
-            self._cut_off(str(error))
+            self._daemon.send_waiting()
+            for message in self._daemon.receive():
+                if self._daemon is not None:  # cut off by an answer that did not go
+                    self._handle(message)
+        except (DaemonGone, GuardMessageMalformed) as error:
+            self._disconnect(str(error))
         else:
-            self._watch_peer()
+            self._update_daemon_events()
 
-    def _watch_peer(self) -> None:
-        if self._peer is not None:
-            wants = select.EPOLLOUT if self._peer.wants_to_send else 0
-            self._epoll.modify(self._peer.fd, select.EPOLLIN | wants)
+    def _update_daemon_events(self) -> None:
+        if self._daemon is not None:
+            wants = select.EPOLLOUT if self._daemon.wants_to_send else 0
+            self._epoll.modify(self._daemon.fd, select.EPOLLIN | wants)
 
-    def _cut_off(self, reason: str) -> None:
-        if self._peer is None:
+    def _disconnect(self, reason: str) -> None:
+        if self._daemon is None:
             return
         self._log.warning("daemon_gone", reason=reason)
-        del self._handlers[self._peer.fd]
-        self._epoll.unregister(self._peer.fd)
-        self._peer.close()
-        self._peer = None
+        del self._handlers[self._daemon.fd]
+        self._epoll.unregister(self._daemon.fd)
+        self._daemon.close()
+        self._daemon = None
         now = boottime()
         self._machine.disconnect(now)
         if self._listener is None:
             self._machine.shut_down(now, "the daemon has gone")
 
-    def _heed(self, message: ToGuard) -> None:
+    def _handle(self, message: ToGuard) -> None:
         """Raises GuardMessageMalformed."""
         machine, now = self._machine, boottime()
         match message:
@@ -245,7 +239,7 @@ class GuardLoop:
             case Configure(seq, services, unfinished):
                 self._clean(seq, [from_section(section) for section in services], unfinished)
             case Recipients(addresses):
-                self._herald.know(addresses)
+                self._notifier.set_peers(addresses)
             case Begin(seq, term, lease_end, stop_budget):
                 machine.begin(now, seq, term=term, lease_end=lease_end, stop_budget=stop_budget)
             case End(seq, reason):
@@ -261,10 +255,10 @@ class GuardLoop:
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
-                self._say(Statuses(shown, self._means))
+                self._send(Statuses(shown, self._support))
             case _:
                 assert_never(message)
-        self._settle()
+        self._perform_effects()
 
     def _start(self, message: Start) -> None:
         config = from_section(message.service)
@@ -277,16 +271,16 @@ class GuardLoop:
                 triggers=message.triggers,
             )
         except OSError as error:
-            self._say(Answered(message.seq, str(error)))
+            self._send(Answered(message.seq, str(error)))
             return
-        order = StartOrder(
+        spec = ServiceSpec(
             config.name,
             with_env(plan, config),
             message.environment,
             config.start_timeout,
             config.stop_timeout,
         )
-        self._machine.start(boottime(), message.seq, order)
+        self._machine.start(boottime(), message.seq, spec)
 
     def _clean(
         self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start] = ()
@@ -294,7 +288,7 @@ class GuardLoop:
         plans: dict[str, Plan] = {}
         for config in (*services, *wireguard.abandoned(services)):
             try:
-                plans[config.name] = with_env(cleaning_of(config), config)
+                plans[config.name] = with_env(removal_of(config), config)
             except OSError as error:
                 # It cannot be started either, and says why when it is to be.
                 self._log.warning("no_plan", service=config.name, reason=str(error))
@@ -305,16 +299,16 @@ class GuardLoop:
 
     # Effects.
 
-    def _settle(self) -> bool:
+    def _perform_effects(self) -> bool:
         """Whether nothing is left to be done."""
-        until = boottime() + MAX_SETTLE_SECONDS
+        until = boottime() + MAX_EFFECTS_SECONDS
         for _ in range(MAX_ROUNDS):
             if boottime() >= self._machine.lease_end:
                 self._reap()  # else force spends its time on those who died while it stood still
             effects = self._machine.take()
             if not effects:
                 return True
-            self._children.look_anew()
+            self._children.invalidate_scan()
             for effect in effects:
                 self._perform(effect)
             if boottime() >= until:
@@ -325,8 +319,8 @@ class GuardLoop:
         match effect:
             case Spawn():
                 self._spawn(effect)
-            case Act():
-                self._act(effect)
+            case CallAction():
+                self._call_action(effect)
             case Terminate(run):
                 self._children.send(signal.SIGTERM, run)
             case Kill(run):
@@ -335,18 +329,18 @@ class GuardLoop:
                 self._children.kill_all()
             case SetKillTimer(when):
                 self._kill_timer.set(when)
-            case FenceOff(_, plan):
+            case FenceResources(_, plan):
                 self._fence(plan)
-            case RenewPlan(_, plan, lease_end):
+            case RenewLease(_, plan, lease_end):
                 self._renew(plan, lease_end)
-            case Look(plans):
-                running, strangers = self._children.census()
+            case TakeCensus(plans):
+                running, has_unattributed = self._children.census()
                 present = frozenset(run for run, plan in plans.items() if self._is_present(plan))
-                self._machine.seen(boottime(), Census(running, present, strangers))
-            case Prove(secret):
-                self._herald.tell(secret)
-            case Tell(message):
-                self._say(message)
+                self._machine.seen(boottime(), Census(running, present, has_unattributed))
+            case SendProof(secret):
+                self._notifier.send(secret)
+            case SendToDaemon(message):
+                self._send(message)
             case LogEvent(event, details):
                 self._log.info(event, **details)
             case _:
@@ -385,9 +379,9 @@ class GuardLoop:
             self._read(child)  # of what holds the pipe open beyond its end, nothing is heard
             self._close(child.output)
         self._close(child.execed)
-        detail = child.account(code)
+        detail = describe_exit(code, child.tail)
         if code != 0:
-            detail += sandbox.hint(detail, self._means.unit)
+            detail += sandbox.hint(child.tail.decode(errors="replace"), self._support.unit)
         self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
 
     def _close(self, fd: int) -> None:
@@ -395,16 +389,16 @@ class GuardLoop:
             self._epoll.unregister(fd)
             os.close(fd)
 
-    def _act(self, act: Act) -> None:
+    def _call_action(self, call: CallAction) -> None:
         failure = ""
-        if boottime() >= act.not_after:
+        if boottime() >= call.not_after:
             failure = "the lease has ended"
         else:
             try:
-                act.step.action()
+                call.step.action()
             except (NefiaError, OSError) as error:
                 failure = str(error)
-        self._machine.done(boottime(), act.number, failed=bool(failure), detail=failure)
+        self._machine.done(boottime(), call.number, failed=bool(failure), detail=failure)
 
     def _fence(self, plan: Plan) -> None:
         try:
@@ -431,16 +425,16 @@ class GuardLoop:
         except OSError as error:
             self._log.warning("renewal_failed", reason=str(error))
 
-    def _say(self, message: FromGuard) -> None:
-        if self._peer is not None:
+    def _send(self, message: FromGuard) -> None:
+        if self._daemon is not None:
             try:
-                self._peer.send(message)
-            except PeerGone as error:
-                self._cut_off(str(error))
+                self._daemon.send(message)
+            except DaemonGone as error:
+                self._disconnect(str(error))
             except GuardMessageMalformed as error:
                 self._log.warning("not_said", reason=error.message)
             else:
-                self._watch_peer()
+                self._update_daemon_events()
 
 
 def _signal_pipe() -> int:
@@ -452,64 +446,3 @@ def _signal_pipe() -> int:
         signal.signal(number, lambda *_: None)
     signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
     return read_end
-
-
-class PeerGone(Exception):
-    """The daemon's end is closed, or does not read."""
-
-
-class Peer:
-    """The guard's end of its connection to the daemon. Never waits."""
-
-    def __init__(self, connection: socket.socket) -> None:
-        connection.setblocking(False)
-        self._socket = connection
-        self._waiting: deque[bytes] = deque()
-
-    @property
-    def fd(self) -> int:
-        return self._socket.fileno()
-
-    @property
-    def wants_to_send(self) -> bool:
-        return bool(self._waiting)
-
-    def send(self, message: FromGuard) -> None:
-        """Raises PeerGone."""
-        if len(self._waiting) >= MAX_WAITING:
-            raise PeerGone("it does not read")
-        self._waiting.append(encode(message))
-        self.send_waiting()
-
-    def send_waiting(self) -> None:
-        """As much as goes. Raises PeerGone."""
-        try:
-            while self._waiting:
-                self._socket.send(self._waiting[0], socket.MSG_NOSIGNAL)
-                self._waiting.popleft()
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            raise PeerGone(str(error)) from error
-
-    def receive(self) -> list[ToGuard]:
-        """What has come, in order. Raises PeerGone and GuardMessageMalformed.
-
-        What came before the end of the connection comes before PeerGone.
-        """
-        messages: list[ToGuard] = []
-        try:
-            for _ in range(MAX_RECEIVED_AT_ONCE):
-                data = self._socket.recv(MAX_MESSAGE_BYTES)
-                if not data:
-                    raise ConnectionResetError("its end is closed")
-                messages.append(decode_to_guard(data))
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            if not messages:
-                raise PeerGone(str(error)) from error
-        return messages
-
-    def close(self) -> None:
-        self._socket.close()

@@ -73,7 +73,7 @@ class EmbeddedService:
         self._gone_by = math.inf
 
     def must_be_gone_by(self, when: float) -> None:
-        """The process ends then if it still runs, unless the time is moved before; see `Bound`."""
+        """The process ends then if it still runs, unless the time is moved before."""
         self._gone_by = when
         if self._running is not None and not self._running.ended.is_set():
             self._running.timer.set(when)

@@ -18,7 +18,7 @@ from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.embedded import EmbeddedService
-from nefia.services.guard_client.fence_peers import keep_recipients
+from nefia.services.guard_client.fence_peers import update_fence_peers
 from nefia.services.interface import Guard, Service
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
@@ -58,31 +58,31 @@ class ServiceFactory:
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
-        self._leadership = node.services = TenureManager(
+        self._tenures = node.services = TenureManager(
             node,
             clock,
             [*map(self._make, self._configs), *self._own],
             guard=guard,
-            bound=self._bound,
+            set_deadline=self._set_deadline,
             health=self._health,
-            prelude=self.flows.serve,
+            before_services=self.flows.serve,
         )
-        self._examination = EligibilityCheck(node.roster, clock, self._configs, guard, self._health)
+        self._eligibility = EligibilityCheck(node.roster, clock, self._configs, guard, self._health)
         nursery.start_soon(self._health.run)
         if node.may_lead:
-            self._introduce()
-            nursery.start_soon(self._examination.run)
+            self._publish_service_names()
+            nursery.start_soon(self._eligibility.run)
             nursery.start_soon(self.flows.run)
         nursery.start_soon(self._watch_for_strays)
-        nursery.start_soon(self.addresses.run, lambda: self._leadership.is_serving)
+        nursery.start_soon(self.addresses.run, lambda: self._tenures.is_serving)
         if guard is not None:
-            nursery.start_soon(keep_recipients, node, guard, clock)
+            nursery.start_soon(update_fence_peers, node, guard, clock)
 
-    def _introduce(self) -> None:
+    def _publish_service_names(self) -> None:
         names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))
         self._node.roster.say(services=names)
 
-    def _bound(self, gone_by: float) -> None:
+    def _set_deadline(self, gone_by: float) -> None:
         for each in self._own:
             each.must_be_gone_by(gone_by)
 
@@ -95,9 +95,9 @@ class ServiceFactory:
         self._configs = services
         if self._guard is not None:
             self._guard.configure(services)
-        await self._leadership.reconfigure(services, self._make)
+        await self._tenures.reconfigure(services, self._make)
         self._node.roster.say(services=tuple(each.name for each in services))
-        self._examination.configure(services)
+        self._eligibility.configure(services)
         self.flows.take(services)
 
     def _make(self, config: ServiceConfig) -> Service:
@@ -119,7 +119,7 @@ class ServiceFactory:
 
     async def _watch_for_strays(self) -> None:
         """Say once what is up on a standby that only a leader may have."""
-        told: set[str] = set()
+        logged: set[str] = set()
         while True:
             await sleep(self._clock, STRAYS_SECONDS)
             status = self._node.services.status()
@@ -129,9 +129,9 @@ class ServiceFactory:
                 found = set(strays(self._configs))
             except OSError:
                 continue
-            for sentence in sorted(found - told):
+            for sentence in sorted(found - logged):
                 _log.error("stray_service", what=sentence)
-            told = found
+            logged = found
 
 
 def strays(services: Iterable[ServiceConfig]) -> list[str]:
@@ -142,11 +142,11 @@ def strays(services: Iterable[ServiceConfig]) -> list[str]:
     tunnels = [each for each in services if isinstance(each, WireguardConfig)]
     if not tunnels:
         return []
-    from nefia.guard.kinds.factory import cleaning_of  # there already, with the guard's client
+    from nefia.guard.kinds.factory import removal_of  # there already, with the guard's client
 
     return [
         f"{each.interface} is up on this node, which does not lead; find out who brings it "
         f"up, and run ip link delete {each.interface}"
         for each in tunnels
-        if cleaning_of(each).is_present()
+        if removal_of(each).is_present()
     ]

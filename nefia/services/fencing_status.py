@@ -8,8 +8,8 @@ from typing import Any
 from attrs import frozen
 
 from nefia.config import EXTERNAL_KINDS
-from nefia.guard.ipc import Means
-from nefia.guard.state_machine import FENCE_AT, FORCE_TAKES
+from nefia.guard.ipc import FencingSupport
+from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
@@ -29,7 +29,9 @@ class Mechanism:
     """It does nothing while the guard is frozen or dead."""
 
 
-def describe(kind: str, detail: Mapping[str, Any], means: Means, budget: float) -> dict[str, Any]:
+def describe(
+    kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
+) -> dict[str, Any]:
     """The keys to add to the `detail` of a service. `budget` is the stop budget, in seconds."""
     mechanisms = list(_mechanisms(kind, detail, means, budget))
     shown: dict[str, Any] = {"fencing": [_shown(each, budget) for each in mechanisms]}
@@ -43,11 +45,11 @@ def describe(kind: str, detail: Mapping[str, Any], means: Means, budget: float) 
 
 
 def _mechanisms(
-    kind: str, detail: Mapping[str, Any], means: Means, budget: float
+    kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
 ) -> Iterator[Mechanism]:
     force = FENCE_AT * budget
     # A guard that freezes just after it has noticed the lease's end is killed the latest.
-    killed = force + FORCE_TAKES * budget
+    killed = force + FENCE_TAKES * budget
     if kind not in EXTERNAL_KINDS:
         yield Mechanism("daemon", force)  # It runs in the daemon, and freezes or dies with that.
         return

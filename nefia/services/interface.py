@@ -125,13 +125,13 @@ class HealthSource:
         return ""
 
 
-class Prelude(Protocol):
+class TenureTask(Protocol):
     """A task of each tenure, and cancelled with it. No service starts before it has started."""
 
     async def __call__(self, task_status: trio.TaskStatus[None]) -> None: ...
 
 
-Bound: TypeAlias = Callable[[float], None]
+SetDeadline: TypeAlias = Callable[[float], None]
 """Told by when the services of this process have to be gone, whenever that moves: on
 CLOCK_BOOTTIME, and infinity where nobody can succeed this node."""
 

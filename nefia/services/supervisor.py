@@ -35,7 +35,7 @@ _log = structlog.get_logger("nefia.services")
 class Supervised:
     """One service on this node. `since`: of its state, on the node's clock. `error`: the last.
 
-    `check_said` is why its check failed last while it started.
+    `check_error` is why its check failed last while it started.
     """
 
     service: Service
@@ -44,12 +44,12 @@ class Supervised:
     term: int = 0
     error: str = ""
     failures: int = 0
-    check_said: str = ""
+    check_error: str = ""
     is_wanted: bool = True
     """Whether no operator has stopped it (`state.cluster.placement`)."""
     restart: trio.Event = field(factory=trio.Event)
     """Set by an operator who wants it restarted, stopped, or started without further waiting."""
-    lets_pass: trio.Event = field(factory=trio.Event)
+    unblocks_next: trio.Event = field(factory=trio.Event)
     """Set once those behind it need not wait for it any more in this tenure."""
 
     @property
@@ -68,8 +68,9 @@ class Supervised:
 class Supervisor:
     """The services of this node, in order.
 
-    `memories(name)`: what a service has learned in earlier tenures. `tell` is called with each
-    change of a state, `tell_failure` with each failure, before the state changes for it.
+    `memories(name)`: what a service has learned in earlier tenures. `on_state_change` is called
+    with each
+    change of a state, `on_failure` with each failure, before the state changes for it.
     """
 
     def __init__(
@@ -77,16 +78,16 @@ class Supervisor:
         services: Sequence[Service],
         clock: NodeClock,
         memories: Callable[[str], dict[str, str]],
-        tell: Callable[[Supervised], None],
-        tell_failure: Callable[[Supervised], None],
+        on_state_change: Callable[[Supervised], None],
+        on_failure: Callable[[Supervised], None],
         health: HealthSource,
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
-        self._tell_failure = tell_failure
+        self._on_failure = on_failure
         self._health = health
         self._clock = clock
         self._memories = memories
-        self._tell = tell
+        self._on_state_change = on_state_change
 
     def status(self) -> list[dict[str, Any]]:
         now = self._clock.now()
@@ -154,14 +155,14 @@ class Supervisor:
                 self._enter(each, ServiceState.WAITING, tenure.term)
         async with trio.open_nursery() as nursery:
             for each in self.all:
-                each.lets_pass = trio.Event()
+                each.unblocks_next = trio.Event()
                 nursery.start_soon(self._keep_running, each, tenure)
-                await each.lets_pass.wait()
+                await each.unblocks_next.wait()
 
     async def _start(self, each: Supervised, tenure: Tenure) -> None:
         """Until it runs, if it is to."""
         while True:
-            await self._until_possible(each, tenure)
+            await self._await_startable(each, tenure)
             self._enter(each, ServiceState.STARTING, tenure.term)
             error = await self._attempt(each, evolve(tenure, memory=self._memories(each.name)))
             if error is None:
@@ -170,14 +171,14 @@ class Supervisor:
                 self._failed(each, error)
                 await self._back_off(each, tenure)
 
-    async def _until_possible(self, each: Supervised, tenure: Tenure) -> None:
+    async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
         """Until it is to run, and nothing is in the way."""
         while True:
             each.restart = trio.Event()
             obstacle = self._health.obstacle(each.service.config)
             if each.is_wanted and not obstacle:
                 return
-            each.lets_pass.set()
+            each.unblocks_next.set()
             each.error = obstacle if each.is_wanted else ""
             state = ServiceState.WAITING if each.is_wanted else ServiceState.STOPPED
             self._enter(each, state, tenure.term)
@@ -194,7 +195,7 @@ class Supervisor:
     async def _attempt(self, each: Supervised, tenure: Tenure) -> str | None:
         """Why it did not start, None if it did."""
         seconds = each.service.config.start_timeout
-        error, each.check_said = f"not ready within its start_timeout of {seconds:g} s", ""
+        error, each.check_error = f"not ready within its start_timeout of {seconds:g} s", ""
         if each.is_external:
             seconds += GUARD_SECONDS
         with self._clock.deadline_scope(self._clock.now() + seconds):
@@ -204,8 +205,8 @@ class Supervisor:
                 return None
             except ServiceFailed as failure:
                 error = failure.message
-        if each.check_said:
-            error += f"; its check says: {each.check_said}"
+        if each.check_error:
+            error += f"; its check says: {each.check_error}"
         each.service.fence()
         await self._stop(each, "it did not start")
         return error
@@ -219,21 +220,21 @@ class Supervisor:
                 failures.append(await each.service.failed())
                 nursery.cancel_scope.cancel()
 
-            each.check_said = await self._health.check(each.service.config, tenure)
-            if each.check_said:
+            each.check_error = await self._health.check(each.service.config, tenure)
+            if each.check_error:
                 nursery.start_soon(await_failure)
-            while each.check_said and each.is_wanted:
+            while each.check_error and each.is_wanted:
                 await sleep(self._clock, CHECK_AGAIN_SECONDS)
-                each.check_said = await self._health.check(each.service.config, tenure)
+                each.check_error = await self._health.check(each.service.config, tenure)
             nursery.cancel_scope.cancel()
         if failures:
             raise failures[0]
-        if each.check_said:
+        if each.check_error:
             raise ServiceFailed("an operator has stopped it")
 
     async def _keep_running(self, each: Supervised, tenure: Tenure) -> None:
         await self._start(each, tenure)
-        each.lets_pass.set()
+        each.unblocks_next.set()
         while True:
             failure = await self._failure_or_restart(each, tenure)
             if failure is None:
@@ -255,14 +256,14 @@ class Supervisor:
                 failures.append(await each.service.failed())
                 nursery.cancel_scope.cancel()
 
-            async def await_illness() -> None:
+            async def await_check_failure() -> None:
                 reason = await self._health.failure(each.service.config, tenure)
                 failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
                 each.service.fence()  # who does not work has no manners to wait for
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(await_failure)
-            nursery.start_soon(await_illness)
+            nursery.start_soon(await_check_failure)
             await each.restart.wait()
             nursery.cancel_scope.cancel()
         return failures[0] if failures else None
@@ -271,7 +272,7 @@ class Supervisor:
         each.error = error
         each.failures += 1
         _log.warning("service_failed", service=each.name, error=error, failures=each.failures)
-        self._tell_failure(each)
+        self._on_failure(each)
 
     # Stopping.
 
@@ -313,4 +314,4 @@ class Supervisor:
         if (each.state, each.term) != (state, term):
             each.state, each.term, each.since = state, term, self._clock.now()
             _log.info("service_" + state.value, service=each.name, term=term)
-            self._tell(each)
+            self._on_state_change(each)

@@ -20,7 +20,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
-from nefia.guard import GATES, SYSTEM_PATH
+from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
 DROP_IN_NAME = "zz-nefia.conf"
@@ -132,21 +132,23 @@ class Units:
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
-        told = ""
+        logged = ""
         while True:
             self._reconfigured = trio.Event()
             wanted = self._wanted()
             try:
                 await self.update()
-                told = ""
+                logged = ""
             except ServiceFailed as error:
-                if error.message != told:
+                if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
-                told = error.message
+                logged = error.message
             # That systemd does not answer, as during its upgrade, says nothing about the units.
             with suppress(ServiceFailed):
                 await self._poll()
-            with clock.deadline_scope(clock.now() + (POLL_SECONDS if wanted or told else math.inf)):
+            with clock.deadline_scope(
+                clock.now() + (POLL_SECONDS if wanted or logged else math.inf)
+            ):
                 await self._reconfigured.wait()
 
     async def end_of(self, unit: str) -> str:

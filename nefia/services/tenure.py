@@ -30,35 +30,35 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.schema.services import YIELD
-from nefia.guard.ipc import Means
+from nefia.guard.ipc import FencingSupport
 from nefia.node.leader_tasks import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
 from nefia.node.node import Node
 from nefia.services import fencing_status
 from nefia.services.interface import (
-    Bound,
     Guard,
     HealthSource,
-    Prelude,
     Service,
     ServiceState,
+    SetDeadline,
     Tenure,
+    TenureTask,
 )
 from nefia.services.supervisor import Supervised, Supervisor
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
 
-SETTLE_SECONDS = 0.02
+POLL_SECONDS = 0.02
 """Between looks at a service that an operator has just started or stopped."""
-AGAIN_SECONDS = 0.2
+RETRY_SECONDS = 0.2
 """Between attempts at what has to succeed before a tenure can begin or end."""
 NO_GUARD = "there is no guard yet, or it still cleans up; the log says more"
-RELIEF_SECONDS = 1.0
+BETTER_LEADER_SECONDS = 1.0
 """A leader that an abler voter is about to relieve starts nothing for so long."""
 DRAINED = "this node is drained: nefia cluster resume ends that"
 GONE_AT = 0.75
 """Which part of the stop budget services of this process have: they are fenced at half of it, which
 can say why, and what is left is for the kernel to end the process."""
-MAX_UNTOLD_EVENTS = 64
+MAX_PENDING_EVENTS = 64
 """Of services, that wait to be written into the history; more, and the oldest are left out."""
 
 _log = structlog.get_logger("nefia.services")
@@ -67,10 +67,10 @@ _log = structlog.get_logger("nefia.services")
 class _End(Enum):
     """Why a tenure is over."""
 
-    STOOD_DOWN = "services have stopped as planned"
+    RELEASED = "services have stopped as planned"
     NO_GUARD = "there is no guard"
     REFUSED = "the guard does not agree to it"
-    LAPSED = "the lease is over, as far as the guard knows"
+    EXPIRED = "the lease is over, as far as the guard knows"
 
 
 class TenureManager(LeaderServices):
@@ -83,11 +83,11 @@ class TenureManager(LeaderServices):
         services: Sequence[Service],
         *,
         guard: Guard | None,
-        bound: Bound = lambda gone_by: None,
+        set_deadline: SetDeadline = lambda gone_by: None,
         health: HealthSource | None = None,
-        prelude: Prelude | None = None,
+        before_services: TenureTask | None = None,
     ) -> None:
-        self._prelude = prelude
+        self._before_services = before_services
         self._guard = guard
         self._health = health or HealthSource()
         self._node = node
@@ -99,26 +99,26 @@ class TenureManager(LeaderServices):
         service of a name, which is the one that runs."""
         self._adopted = trio.Event()
         """Set, and replaced, when others have been made."""
-        self._bound = bound
+        self._set_deadline = set_deadline
         self._lease_end = -math.inf
         self._gone_by = math.inf
-        """When the services of this process have to be gone; see `Bound`."""
+        """When the services of this process have to be gone; see `SetDeadline`."""
         self._scope: trio.CancelScope | None = None
         """Of the present tenure; its deadline is the end of the lease as the guard knows it."""
         self._begun = False
         """Whether the guard has agreed to the present tenure, so that it has to be told more."""
-        self._planned: str | None = None
+        self._stop_reason: str | None = None
         """Why nothing is started any more in this term."""
         self._waits_for = ""
         """What keeps a leader's services from beginning."""
         self._stop_wanted = trio.Event()
-        self._gave_up = trio.Event()
+        self._yield_wanted = trio.Event()
         """Set when a service has failed that another node should run."""
         self._stopped = trio.Event()
         self._stopped.set()
-        self._untold: deque[tuple[str, str]] = deque(maxlen=MAX_UNTOLD_EVENTS)
+        self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
         """Kind and detail."""
-        self._something_to_tell = trio.Event()
+        self._has_pending_events = trio.Event()
         if guard is not None:
             guard.on_lease = self._acknowledged
 
@@ -134,17 +134,17 @@ class TenureManager(LeaderServices):
     def _acknowledged(self, lease_end: float) -> None:
         if self._scope is not None:
             self._clock.move_deadline(self._scope, lease_end)
-            self._bound_by(lease_end)
+            self._move_deadline(lease_end)
 
-    def _bound_by(self, lease_end: float) -> None:
+    def _move_deadline(self, lease_end: float) -> None:
         raft = self._replica.raft
         is_alone = len(raft.log.configuration.voters) == 1
         gone_by = lease_end + GONE_AT * raft.options.stop_budget
         self._gone_by = math.inf if is_alone else gone_by
-        self._bound(self._gone_by)
+        self._set_deadline(self._gone_by)
 
     async def stand_down(self, reason: str) -> bool:
-        self._planned = reason
+        self._stop_reason = reason
         self._stop_wanted.set()
         await self._stopped.wait()
         return bool(self.supervisor.all)
@@ -156,7 +156,7 @@ class TenureManager(LeaderServices):
             # The guard's client does this for the other kinds.
             if "detail" in each and each["kind"] not in EXTERNAL_KINDS:
                 each["detail"] = each["detail"] | fencing_status.describe(
-                    each["kind"], {}, Means(), budget
+                    each["kind"], {}, FencingSupport(), budget
                 )
         if self._waits_for:
             shown = [each | {"error": self._waits_for} for each in shown]
@@ -176,10 +176,10 @@ class TenureManager(LeaderServices):
 
     async def settle(self, name: str) -> None:
         each = self.supervisor.find(name)
-        patience = each.service.config.start_timeout + each.service.config.stop_timeout
-        with self._clock.deadline_scope(self._clock.now() + patience):
+        timeout = each.service.config.start_timeout + each.service.config.stop_timeout
+        with self._clock.deadline_scope(self._clock.now() + timeout):
             while self.is_serving and not each.is_as_wanted:
-                await sleep(self._clock, SETTLE_SECONDS)
+                await sleep(self._clock, POLL_SECONDS)
 
     def restart(self, name: str) -> None:
         self.supervisor.restart(name)
@@ -226,8 +226,8 @@ class TenureManager(LeaderServices):
             services,
             self._clock,
             self._memory,
-            self._tell,
-            self._tell_failure,
+            self._on_state_change,
+            self._on_failure,
             self._health,
         )
         supervisor.want(self._node.roster.duty.stopped)
@@ -235,17 +235,17 @@ class TenureManager(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._adopt()
-        self._untold.clear()  # it would be written down with this term and the present time
-        self._planned = None
+        self._pending_events.clear()  # it would be written down with this term and the present time
+        self._stop_reason = None
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:
             await self._adopted.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_history)
-            nursery.start_soon(self._heed_operators)
-            nursery.start_soon(self._yield)
-            await self._predecessors_are_over()
-            await self._await_relief()
+            nursery.start_soon(self._follow_stopped_services)
+            nursery.start_soon(self._yield_on_failure)
+            await self._await_previous_tenures()
+            await self._await_better_leader()
             await self._tenures(term)
             nursery.cancel_scope.cancel()
 
@@ -257,24 +257,24 @@ class TenureManager(LeaderServices):
             while self._is_drained:  # asked last: a guard may take any time to come
                 await self._await_resume()
                 await self._await_guard()
-            if self._planned is not None:
+            if self._stop_reason is not None:
                 return
             self._adopt()
             end = await self._tenure(term)
             _log.info("tenure_ended", term=term, reason=end.value)
-        if self._planned is None:
+        if self._stop_reason is None:
             self._replica.resign(end.value)
 
     # The beginning.
 
-    async def _predecessors_are_over(self) -> None:
+    async def _await_previous_tenures(self) -> None:
         raft = self._replica.raft
         machine = None
         while machine is None:
             try:
                 machine = await self._replica.read()
             except NefiaError:
-                await sleep(self._clock, AGAIN_SECONDS)
+                await sleep(self._clock, RETRY_SECONDS)
         if not machine.succession.is_released_for(raft.term) and raft.leader is not None:
             before = machine.succession.term
             wait_seconds = max(0.0, raft.leader.clear_at - self._clock.now())
@@ -296,17 +296,17 @@ class TenureManager(LeaderServices):
         finally:
             self._waits_for = ""
 
-    async def _await_relief(self) -> None:
+    async def _await_better_leader(self) -> None:
         """A leader that an abler voter can relieve starts nothing at once."""
         try:
-            with self._clock.deadline_scope(self._clock.now() + RELIEF_SECONDS):
+            with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
                 while self._node.steward.may_be_relieved:
                     self._waits_for = "a node that can serve is about to lead"
                     await self._node.roster.changed.wait()
         finally:
             self._waits_for = ""
 
-    async def _heed_operators(self) -> None:
+    async def _follow_stopped_services(self) -> None:
         """Which services they have stopped."""
         roster = self._node.roster
         while True:
@@ -314,13 +314,13 @@ class TenureManager(LeaderServices):
             self.supervisor.want(roster.duty.stopped)
             await changed.wait()
 
-    async def _yield(self) -> None:
+    async def _yield_on_failure(self) -> None:
         while True:
-            self._gave_up = trio.Event()
-            await self._gave_up.wait()
+            self._yield_wanted = trio.Event()
+            await self._yield_wanted.wait()
             await self._node.steward.service_failed()
 
-    async def _insist(self, command: Command) -> None:
+    async def _commit(self, command: Command) -> None:
         """Have it committed. For ever, if it cannot be: then leadership ends, and this with it."""
         while True:
             try:
@@ -330,7 +330,7 @@ class TenureManager(LeaderServices):
                 _log.info("services_wait", reason=outcome.message)
             except NefiaError as error:
                 _log.info("services_wait", reason=error.message)
-            await sleep(self._clock, AGAIN_SECONDS)
+            await sleep(self._clock, RETRY_SECONDS)
 
     # One tenure.
 
@@ -340,14 +340,14 @@ class TenureManager(LeaderServices):
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
         self._node.roster.stir()  # so that it is written down who serves
-        end = _End.LAPSED
+        end = _End.EXPIRED
         try:
             if not await self._begin(tenure):
                 end = _End.REFUSED
                 return end
             lease_end = self._lease_end if self._guard is None else self._guard.lease_end
             self._scope = self._clock.deadline_scope(lease_end)
-            self._bound_by(lease_end)
+            self._move_deadline(lease_end)
             with self._scope:
                 end = await self._run(tenure)
         except GuardLost as error:
@@ -355,7 +355,7 @@ class TenureManager(LeaderServices):
             end = _End.NO_GUARD
         finally:
             self._scope, self._begun = None, False
-            if end is not _End.STOOD_DOWN:
+            if end is not _End.RELEASED:
                 await self._stop_at_once(end.value)
             self._stopped.set()
         return end
@@ -374,7 +374,7 @@ class TenureManager(LeaderServices):
             self._guard.renew(self._lease_end)  # it may have moved meanwhile
             if self._node.replica.feature_level >= PledgeTenure.level:
                 acquired = PledgeTenure(tenure.term, pledge)
-        await self._insist(acquired)
+        await self._commit(acquired)
         return True
 
     async def _run(self, tenure: Tenure) -> _End:
@@ -382,26 +382,26 @@ class TenureManager(LeaderServices):
         lost: list[GuardLost] = []
         async with trio.open_nursery() as nursery:
 
-            async def heed(guard: Guard) -> None:
+            async def watch_guard(guard: Guard) -> None:
                 lost.append(await guard.lost())
                 nursery.cancel_scope.cancel()
 
             if self._guard is not None:
-                nursery.start_soon(heed, self._guard)
-            if self._prelude is not None:
-                await nursery.start(self._prelude)
+                nursery.start_soon(watch_guard, self._guard)
+            if self._before_services is not None:
+                await nursery.start(self._before_services)
             nursery.start_soon(self.supervisor.run, tenure)
             await self._stop_wanted.wait()
             nursery.cancel_scope.cancel()
         if lost:
             raise lost[0]
-        reason = self._planned or "planned"
+        reason = self._stop_reason or "planned"
         await self.supervisor.stop(reason)
         if self._guard is not None:
             self._guard.end(reason)
             await self._guard.over()
-        await self._insist(ReleaseTenure(tenure.term))
-        return _End.STOOD_DOWN
+        await self._commit(ReleaseTenure(tenure.term))
+        return _End.RELEASED
 
     async def _stop_at_once(self, reason: str) -> None:
         """Within the stop budget. The guard, which goes by the lease's end, may be ahead of it.
@@ -414,14 +414,14 @@ class TenureManager(LeaderServices):
         if self._guard is not None:
             self._guard.end(reason)
         try:
-            with self._clock.deadline_scope(min(now + budget / 2, self._gone_by)) as manners:
-                manners.shield = True
+            with self._clock.deadline_scope(min(now + budget / 2, self._gone_by)) as graceful:
+                graceful.shield = True
                 await self.supervisor.stop_at_once(reason)
         finally:
             self.supervisor.fence()
         if self._guard is not None:
-            with self._clock.deadline_scope(now + budget) as patience:
-                patience.shield = True
+            with self._clock.deadline_scope(now + budget) as timeout:
+                timeout.shield = True
                 await self._guard.over()
 
     async def _await_guard(self) -> None:
@@ -438,7 +438,7 @@ class TenureManager(LeaderServices):
 
     # History.
 
-    def _tell(self, each: Supervised) -> None:
+    def _on_state_change(self, each: Supervised) -> None:
         event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
         event |= {"term": each.term, "error": each.error or None}
         self._node.watching.tell("service", event)
@@ -450,31 +450,31 @@ class TenureManager(LeaderServices):
         elif each.state is ServiceState.STOPPED:
             self._record(SERVICE, f"{each.name} has stopped")
 
-    def _tell_failure(self, each: Supervised) -> None:
+    def _on_failure(self, each: Supervised) -> None:
         """Further starts that fail are the same failure."""
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
         if each.service.config.on_failure == YIELD:
-            self._gave_up.set()
+            self._yield_wanted.set()
 
     def _record(self, kind: str, detail: str) -> None:
-        self._untold.append((kind, detail))
-        self._something_to_tell.set()
+        self._pending_events.append((kind, detail))
+        self._has_pending_events.set()
 
     async def _write_history(self) -> None:
         """In order, but none waits for the commit of another: a failure has to be in the log before
         the hand-over that it causes."""
-        room = trio.Semaphore(MAX_UNTOLD_EVENTS)
+        slots = trio.Semaphore(MAX_PENDING_EVENTS)
 
         async def write(task_status: trio.TaskStatus[None]) -> None:
-            async with room:
-                kind, detail = self._untold.popleft()
+            async with slots:
+                kind, detail = self._pending_events.popleft()
                 task_status.started()
                 await self._node.chronicle.insist(kind, self._replica.raft.node_id, detail)
 
         async with trio.open_nursery() as nursery:
             while True:
-                while self._untold:
+                while self._pending_events:
                     await nursery.start(write)
-                self._something_to_tell = trio.Event()
-                await self._something_to_tell.wait()
+                self._has_pending_events = trio.Event()
+                await self._has_pending_events.wait()

@@ -12,7 +12,7 @@ from attrs import frozen
 from nefia.guard import lifecycle, state_machine
 from nefia.guard.state_machine import TenureMachine
 
-_MODULES = {"tenure": state_machine, "lives": lifecycle}
+_MODULES = {"state_machine": state_machine, "lifecycle": lifecycle}
 
 
 @frozen
@@ -28,84 +28,88 @@ class Mutant:
 MUTANTS = (
     Mutant(
         "the end of the lease ends the tenure",
-        "tenure",
+        "state_machine",
         "if tenure and not tenure.has_ended and now >= tenure.lease_end:",
         "if False:",
     ),
     Mutant(
         "the end of the connection ends the tenure",
-        "tenure",
+        "state_machine",
         'self._end("the daemon has gone")',
         "pass",
     ),
     Mutant(
         "the daemon's word ends the tenure",
-        "tenure",
+        "state_machine",
         "        self._end(reason)\n        if self.is_idle:",
         "        if self.is_idle:",
     ),
     Mutant(
         "what is left at half of the budget is ended by force",
-        "tenure",
+        "state_machine",
         "if tenure and not tenure.is_fenced and now >= tenure.fence_at:",
         "if False:",
     ),
     Mutant(
         "the time for manners counts from the lease's end, not from when it is noticed",
-        "tenure",
+        "state_machine",
         "ended_at = min(self._out.now, tenure.lease_end)",
         "ended_at = self._out.now + 0.1",
     ),
     Mutant(
         "at the end by force, strangers die too",
-        "tenure",
+        "state_machine",
         "self._out.add(KillAll())",
         "pass",
     ),
-    Mutant("a term never begins again", "tenure", "if term <= self.newest_term:", "if False:"),
+    Mutant(
+        "a term never begins again", "state_machine", "if term <= self.newest_term:", "if False:"
+    ),
     Mutant(
         "a term begins only when the one before is over",
-        "tenure",
+        "state_machine",
         "if self._tenure is not None:\n            return f",
         "if False:\n            return f",
     ),
     Mutant(
         "a term begins only with a lease",
-        "tenure",
+        "state_machine",
         "if not 0.0 < ahead <= MAX_LEASE_SECONDS:",
         "if False:",
     ),
     Mutant(
         "only a census ends a tenure",
-        "tenure",
-        "elif not self._lives and census.is_empty:",
-        "elif not self._lives:",
+        "state_machine",
+        "elif not self._services and census.is_empty:",
+        "elif not self._services:",
     ),
-    Mutant("one daemon at a time", "tenure", "if self._out.connected:", "if False:"),
-    Mutant("nothing starts without a lease", "lives", "self._out.now >= self.lease_end", "False"),
+    Mutant("one daemon at a time", "state_machine", "if self._out.connected:", "if False:"),
+    Mutant(
+        "nothing starts without a lease", "lifecycle", "self._out.now >= self.lease_end", "False"
+    ),
     Mutant(
         "the last look before a step is at the clock",
-        "lives",
+        "lifecycle",
         "return math.inf if is_ending else self.lease_end",
         "return math.inf",
     ),
     Mutant(
         "a start that the tenure's end breaks off goes no further",
-        "lives",
-        "                life.steps.clear()\n            case Phase.RUNNING:\n",
+        "lifecycle",
+        "                service.steps.clear()\n            case Phase.RUNNING:\n",
         "                pass\n            case Phase.RUNNING:\n",
     ),
     Mutant(
         "a service is gone only when nothing is left of it",
-        "lives",
-        "case Phase.FENCED | Phase.CLEANING if census.has(life.run):",
+        "lifecycle",
+        "case Phase.FENCED | Phase.CLEANING if census.has(service.run):",
         "case Phase.FENCED | Phase.CLEANING if False:",
     ),
     Mutant(
         "what is no process is ended by force too",
-        "lives",
-        "Kill(life.run), FenceOff(life.run, life.plan)",
-        "Kill(life.run)",
+        "lifecycle",
+        "Kill(service.run), FenceResources(service.run, service.plan)",
+        "Kill(service.run)",
     ),
 )
 
@@ -113,10 +117,10 @@ MUTANTS = (
 def mutated(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> type[TenureMachine]:
     """The machine without that rule."""
     broken = _compiled(mutant.module, (mutant.old, mutant.new))
-    if mutant.module == "tenure":
+    if mutant.module == "state_machine":
         return _machine(broken)
     monkeypatch.setitem(sys.modules, "nefia.guard.lifecycle", broken)
-    return _machine(_compiled("tenure", ("", "")))
+    return _machine(_compiled("state_machine", ("", "")))
 
 
 def _machine(module: ModuleType) -> type[TenureMachine]:

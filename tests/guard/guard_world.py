@@ -13,26 +13,24 @@ from typing import Any
 from attrs import define, evolve, field
 
 from nefia.base.commitment import SECRET_BYTES, pledge_of
-from nefia.guard.ipc import Answered, Ending, FromGuard, LeaseHeld, Over, Pledged
-from nefia.guard.lifecycle import StartOrder
-from nefia.guard.plan import (
-    Act,
+from nefia.guard.effects import (
+    CallAction,
     Census,
-    Do,
     Effect,
-    FenceOff,
+    FenceResources,
     Kill,
     KillAll,
     LogEvent,
-    Look,
-    Plan,
-    Prove,
-    RenewPlan,
-    Run,
+    RenewLease,
+    SendProof,
+    SendToDaemon,
     Spawn,
-    Tell,
+    TakeCensus,
     Terminate,
 )
+from nefia.guard.ipc import Answered, Ending, FromGuard, LeaseHeld, Over, Pledged
+from nefia.guard.lifecycle import ServiceSpec
+from nefia.guard.plan import Do, Plan, Run
 from nefia.guard.state_machine import TenureMachine
 
 NAMES = ("app", "link", "hook")
@@ -149,7 +147,7 @@ class World:
             case Spawn():
                 self.work()
                 self.spawn(effect)
-            case Act():
+            case CallAction():
                 self.work()
                 self.do(effect)
             case Terminate(run):
@@ -158,20 +156,20 @@ class World:
                 self.end(lambda p: p.run == run and self.now >= p.unkillable_until)
             case KillAll():
                 self.end(lambda p: self.now >= p.unkillable_until)
-            case FenceOff(_, plan):
+            case FenceResources(_, plan):
                 plan.fence()
-            case RenewPlan(_, plan, lease_end):
+            case RenewLease(_, plan, lease_end):
                 plan.renew(lease_end)
-            case Look(plans):
+            case TakeCensus(plans):
                 self.machine.seen(self.now, self.census(plans))
-            case Prove(secret):
+            case SendProof(secret):
                 self.prove(secret)
-            case Tell(message):
+            case SendToDaemon(message):
                 self.hear(message)
             case LogEvent(event, details):
                 self.say(f"{event} {dict(details)}")
 
-    def do(self, act: Act) -> None:
+    def do(self, act: CallAction) -> None:
         is_late = self.now >= act.not_after
         if not is_late:
             act.step.action()
@@ -348,7 +346,7 @@ class World:
 
     def start(self) -> None:
         name = self.random.choice(NAMES)
-        order = StartOrder(name, self.plan(name), {}, self.random.choice([0.1, 1.0]), STOP_TIMEOUT)
+        order = ServiceSpec(name, self.plan(name), {}, self.random.choice([0.1, 1.0]), STOP_TIMEOUT)
         self.machine.start(self.now, self.ask(lambda error: None), order)
 
     def stop(self) -> None:

@@ -123,10 +123,11 @@ def test_a_flushed_ruleset_is_made_again_and_can_be_saved_and_loaded(lan) -> Non
 TWO_SERVICES = """
 import subprocess
 from nefia.config.schema.services import AddressConfig
-from nefia.guard import address, kernel
+from nefia.guard.kinds.virtual_ip import service as address
+from nefia.guard.linux import syscalls
 plans = [address.plan_of(AddressConfig(name="ip", address=f"192.0.2.{n}/24")) for n in (10, 20)]
 def perform(plan, *phases):
-    plan.renew(kernel.boottime() + 60)
+    plan.renew(syscalls.boottime() + 60)
     for phase in phases:
         for step in getattr(plan, phase):
             step.action()
@@ -151,7 +152,7 @@ import sys, trio
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import AddressConfig
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
-from nefia.guard import address
+from nefia.guard.kinds.virtual_ip import service as address
 from nefia.services.checks.links import Links
 config = AddressConfig(name="ip", addresses=tuple(sys.argv[1:]))
 plan = address.removal_of(config)
@@ -292,6 +293,25 @@ def test_a_link_local_address_of_another_interface_stays(lan) -> None:
         False,
         True,
     ]
+
+
+def test_a_link_local_address_is_silenced_only_on_its_own_interface(lan) -> None:
+    with Switch() as other_network:
+        for host, address in ((lan.node, "fe80::1/64"), (lan.neighbour, "fe80::2/64")):
+            other_network.plug_in(host, address, "eth1")
+
+        def answers(interface):
+            ping = ("ping", "-c1", "-W0.1", f"fe80::1%{interface}")
+            return " 0% packet" in lan.neighbour.run(*ping, check=False)
+
+        run = lan.start(lease="30", addresses=["fe80::1/64"])
+        until(lambda: answers("eth0") and answers("eth1"), "both answer")
+        run("lease", "0")
+        run("renew", "0")
+        assert not answers("eth0")
+        until(lambda: answers("eth1"), "the node's own address answers")
+        rules = lan.node.run("nft", "--stateless", "list", "ruleset")
+        lan.node.run("nft", "--check", f"flush ruleset\n{rules}")
 
 
 def test_a_thousand_addresses_come_and_go(lan) -> None:

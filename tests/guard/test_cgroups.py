@@ -13,9 +13,9 @@ from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard.ipc import Ask, Statuses
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
-from nefia.services.guard_client.fallback_fencing import fence_after
+from nefia.services.guard_client.fallback_fencing import fence_without_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_guard_loop import NO_CGROUPS, detaching, without
+from tests.guard.test_loop import NO_CGROUPS, detaching, without
 from tests.processes import lives, pid_in
 from tests.waiting import until
 
@@ -97,7 +97,7 @@ def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         pid = start_hidden(process)
         process.kill()
-    fence_after(tmp_path, [])
+    fence_without_guard(tmp_path, [])
     until(lambda: not lives(pid), "its end")
 
 

@@ -13,14 +13,15 @@ import trio
 
 from nefia.base.errors import EXIT_FAILED
 from nefia.config.schema.services import HookConfig
+from nefia.guard.effects import FenceResources, SetKillTimer
 from nefia.guard.ipc import Fenced, Over
-from nefia.guard.lifecycle import StartOrder
+from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.linux.syscalls import boottime
-from nefia.guard.plan import FenceOff, Plan, SetKillTimer
+from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
 from nefia.services.guard_client.client import open_guard
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
-from tests.guard.test_guard_loop import without
+from tests.guard.test_loop import without
 from tests.processes import lives, pid_in
 from tests.services.test_guard_client import CLOCK, TENURE, begin, guard_of, lost, over
 from tests.waiting import until
@@ -36,15 +37,15 @@ def test_when_the_timer_is_set() -> None:
 
     machine.connect(0.0)
     machine.begin(0.0, 1, term=1, lease_end=10.0, stop_budget=4.0)
-    machine.start(0.0, 2, StartOrder("app", Plan(), {}, 60, 60))
+    machine.start(0.0, 2, ServiceSpec("app", Plan(), {}, 60, 60))
     assert timers() == [12.0]
     machine.renew(1.0, 11.0)
     assert timers() == [13.0]
     machine.tick(11.0)
     assert timers() == [14.0], "a guard that has noticed the end gets the time to use force"
     machine.tick(13.0)
-    effects = [each for each in machine.take() if isinstance(each, FenceOff | SetKillTimer)]
-    assert isinstance(effects[0], FenceOff)
+    effects = [each for each in machine.take() if isinstance(each, FenceResources | SetKillTimer)]
+    assert isinstance(effects[0], FenceResources)
     assert effects[1:] == [SetKillTimer(math.inf)]
 
 
@@ -53,7 +54,7 @@ def test_a_frozen_guard_dies_and_its_services_with_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_timer: bool
 ) -> None:
     if not has_timer:
-        without(monkeypatch, "launch.try_timers = int; loop.KillTimer.set = lambda *_: None")
+        without(monkeypatch, "launch.verify_timers = int; loop.KillTimer.set = lambda *_: None")
     with guard(tmp_path) as process:
         lease_end = boottime() + 1.0
         assert process.begin(lease=1.0, budget=0.2) == ""
@@ -104,14 +105,14 @@ async def test_the_next_guard_runs_the_on_demote_of_a_killed_one(tmp_path: Path)
 @pytest.mark.parametrize(
     ("broken", "said"),
     [
-        ("kernel._once_at = lambda when: bytes(32)", "the timer for the end of the lease"),
-        ("kernel.KillTimer.set = lambda *_: None", "the timer that kills a frozen guard"),
+        ("syscalls._once_at = lambda when: bytes(32)", "the timer for the end of the lease"),
+        ("syscalls.KillTimer.set = lambda *_: None", "the timer that kills a frozen guard"),
     ],
 )
 def test_a_guard_whose_timers_do_not_fire_does_not_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: str, said: str
 ) -> None:
-    without(monkeypatch, f"kernel.TRIAL_PATIENCE_SECONDS = 0.2; {broken}")
+    without(monkeypatch, f"syscalls.TEST_TIMEOUT_SECONDS = 0.2; {broken}")
     process = GuardProcess(tmp_path)
     with process.connection:
         assert process.wait() == EXIT_FAILED

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.guard.guard_driver import guard, hook
-from tests.guard.test_guard_loop import without
+from tests.guard.test_loop import without
 
 
 def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when a stop follows its start at once. It still has the guard's handlers then."""
-    without(monkeypatch, "children.die_with = lambda _: children.signal.raise_signal(15)")
+    without(monkeypatch, "processes.die_with = lambda _: processes.signal.raise_signal(15)")
     with guard(tmp_path) as process:
         assert process.begin() == ""
         assert "killed by SIGTERM" in process.start(hook("true"))

@@ -96,13 +96,13 @@ async def test_ready_counts_only_at_the_start_and_has_its_time(health, tmp_path)
     config = CommandConfig(
         name="app", run=("true",), ready=ready, check_timeout=0.01, check_interval=0.01
     )
-    assert await health.check(config, TENURE) == "sh exits with 1"
+    assert await health.check(config, TENURE) == "sh: exit code 1"
     with trio.move_on_after(0.3):
         pytest.fail(await health.failure(config, TENURE))
     (tmp_path / str(TENURE.term)).touch()
     assert await health.check(config, TENURE) == ""
     both = CommandConfig(name="app", run=("true",), ready=ready, check=("false",), check_timeout=30)
-    assert await health.check(both, TENURE) == "false exits with 1"
+    assert await health.check(both, TENURE) == "false: exit code 1"
 
 
 @pytest.mark.parametrize(

@@ -24,17 +24,18 @@ from nefia.config.schema.services import CommandConfig, HookConfig, WireguardCon
 from nefia.guard.ipc import SOCKET_NAME, VERSION, GuardHello, encode
 from nefia.guard.linux.syscalls import boottime
 from nefia.services.guard_client import client as guard_client
+from nefia.services.guard_client import external_service
 from nefia.services.guard_client.client import (
-    MAX_READS,
     RETRY_SECONDS,
     UNIT_ONLY,
     GuardClient,
     open_guard,
 )
+from nefia.services.guard_client.external_service import MAX_READS
 from nefia.services.interface import Guard, Service, Tenure
 from tests import ROOT
+from tests.guard.guard_driver import GuardProcess, hook, shell
 from tests.guard.guard_driver import guard as guard_process
-from tests.guard.guard_driver import hook, shell
 from tests.processes import lives, pid_in
 from tests.waiting import LIMIT_SECONDS, eventually, until
 
@@ -197,8 +198,8 @@ async def test_what_somebody_else_removes_has_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gone: list[str] = []
-    monkeypatch.setattr(guard_client, "LOOK_SECONDS", 0.01)
-    monkeypatch.setattr(guard_client, "is_gone", lambda config: config.name in gone)
+    monkeypatch.setattr(external_service, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(external_service, "is_gone", lambda config: config.name in gone)
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard)
@@ -260,7 +261,7 @@ async def test_a_start_fails_while_the_guard_is_seen_out(
         tried.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr(GuardClient, "_see_out", see_out)
+    monkeypatch.setattr(GuardClient, "_await_exit", see_out)
     async with open_guard([], tmp_path, CLOCK) as guard:
         await begin(guard)
         os.kill(guard_of(tmp_path), signal.SIGKILL)
@@ -316,7 +317,7 @@ async def test_a_guard_that_stands_still_beyond_the_end_is_killed(tmp_path: Path
 async def test_so_is_one_that_stands_still_before_it_has_used_force(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leaving: bool
 ) -> None:
-    monkeypatch.setattr(guard_client, "IDLE_PATIENCE_SECONDS", 2 * LIMIT_SECONDS)
+    monkeypatch.setattr(guard_client, "IDLE_TIMEOUT_SECONDS", 2 * LIMIT_SECONDS)
     config = shell(
         f"trap 'kill -STOP $PPID' TERM; echo $$ > {tmp_path}/pid; while :; do sleep 9 & wait; done"
     )
@@ -336,7 +337,7 @@ async def test_after_a_guard_only_what_it_still_ran_is_fenced(
 ) -> None:
     """An address of an earlier configuration may be the machine's own by now."""
     fenced: list[ServiceConfig] = []
-    monkeypatch.setattr(guard_client, "fence_after", lambda *args: fenced.extend(args[-1]))
+    monkeypatch.setattr(guard_client, "fence_without_guard", lambda *args: fenced.extend(args[-1]))
     earlier, later = hook("true", "true"), sleeper(tmp_path / "pid")
     async with open_guard([earlier, later], tmp_path, CLOCK) as guard:
         await begin(guard)
@@ -420,6 +421,25 @@ async def test_one_of_another_version_is_not_taken(tmp_path: Path) -> None:
             with connection:
                 connection.send(encode(GuardHello(VERSION + 1, 1, "")))
                 await why_none(guard, "speaks version")
+                assert "speaks version" in guard.why_unavailable
+                assert "systemctl restart nefia-guard" in guard.why_unavailable
+
+
+async def test_a_guard_of_another_version_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    older = "from nefia.guard import __main__, loop; import sys; loop.VERSION -= 1; "
+    older += "sys.exit(__main__.main(sys.argv[1:]))"
+    monkeypatch.setattr("tests.guard.guard_driver.PROGRAM", ("-c", older))
+    process = GuardProcess(tmp_path, listens=True)
+    try:
+        await eventually((tmp_path / SOCKET_NAME).exists)
+        async with open_guard([], tmp_path, CLOCK) as guard:
+            await begin(guard)
+            assert process.wait() == 0
+    finally:
+        process.process.kill()
+        process.process.wait()
 
 
 @contextmanager
@@ -469,7 +489,7 @@ def test_the_types_are_those_of_the_interface(tmp_path: Path) -> None:
 async def test_a_program_gets_its_user_and_nothing_of_the_daemons(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, account: dict[str, Any], said: str
 ) -> None:
-    """Uid, gid, all groups, name; of the environment no more than `INHERITED` and NEFIA_..."""
+    """Uid, gid, all groups, name; of the environment no more than a few variables and NEFIA_..."""
     monkeypatch.setenv("TOKEN", "the daemon's")
     script = "echo $(id -u) $(id -g) $(id -G) $USER $TOKEN $NEFIA_TERM > /dev/stderr; exit 1"
     config = HookConfig(name="h", on_promote=("sh", "-c", script), **account)

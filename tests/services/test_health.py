@@ -96,7 +96,7 @@ async def test_a_check_has_no_more_than_its_service(
     monkeypatch.setenv("SECRET", "of the daemon")
     check = ("sh", "-c", "echo $(id -G) $USER $NEFIA_TERM $SECRET; false")
     config = CommandConfig(name="app", run=("true",), check=check, user="nobody")
-    assert await vitals.check(config, TENURE) == "sh exits with 1: 65534 nobody 7"
+    assert await vitals.check(config, TENURE) == "sh: exit code 1: 65534 nobody 7"
 
 
 async def test_nothing_is_imported_from_the_working_directory(

@@ -16,7 +16,7 @@ from nefia.config.schema.top_level import KINDS
 from nefia.guard import REASON
 from nefia.guard.ipc import Account, GuardMessageMalformed, HubFacts, Section, Start
 from nefia.guard.kinds import systemd, wireguard
-from nefia.guard.kinds.virtual_ip import service as address
+from nefia.guard.kinds.virtual_ip import service as virtual_ip
 from nefia.guard.plan import Plan, Run
 
 
@@ -66,17 +66,17 @@ def plan_of(
         case WireguardConfig():
             return wireguard.plan_of(config, hub or HubFacts())
         case AddressConfig():
-            return address.plan_of(config)
+            return virtual_ip.plan_of(config)
         case SystemdConfig():
             return systemd.plan_of(config, {**(environment or {}), **dict(config.env)}, triggers)
         case ReactorConfig():
             raise AssertionError("the daemon's own kind never comes here")
 
 
-def cleaning_of(config: ServiceConfig) -> Plan:
+def removal_of(config: ServiceConfig) -> Plan:
     """As `plan_of`, but for its leftovers alone, for which nothing else has to be known."""
     if isinstance(config, AddressConfig):
-        return address.removal_of(config)
+        return virtual_ip.removal_of(config)
     if isinstance(config, WireguardConfig):
         return wireguard.removal_of(config)
     if isinstance(config, SystemdConfig):

@@ -15,14 +15,20 @@ from __future__ import annotations
 import fcntl
 import os
 import re
-from collections.abc import Mapping, Sequence
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.guard import GATES, SYSTEM_PATH
 from nefia.guard.linux import cgroups
 from nefia.guard.plan import Do, Plan, Run
+
+GATES = Path("/run/nefia-units")
+"""The start gates of systemd's units (`systemd`). Only root may enter it: anybody who could lock a
+file there could start the unit."""
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+"""For the commands that nefia has systemd run."""
 
 
 def own_unit() -> str:
@@ -56,9 +62,18 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
 
 
 def removal_of(config: SystemdConfig) -> Plan:
-    """Stops the unit, whoever has started it."""
+    """Return a plan that stops the unit, unless the guard of another daemon runs it."""
     unit = _Unit(config.unit)
-    return Plan(leftovers=_removal(unit), fence=unit.fence, is_present=unit.is_present)
+
+    def leftovers() -> Iterator[Run | Do]:
+        if not unit.has_guard():
+            yield from _removal(unit)
+
+    return Plan(
+        leftovers=leftovers(),
+        fence=lambda: None if unit.has_guard() else unit.fence(),
+        is_present=lambda: not unit.has_guard() and unit.is_present(),
+    )
 
 
 def _removal(unit: _Unit) -> tuple[Run, Do]:
@@ -79,17 +94,15 @@ def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
 def _fence_unit(unit: _Unit) -> Run:
     """ExecStopPost= runs in new processes, so it works even if the waiting process was stopped."""
     name = unit.name.replace("\\", "\\\\")
-    # Globs find its slice. A script could not: systemd 252 garbles "$" and ";" at a daemon-reload.
-    pattern = unit.name.replace("\\", "?")
-    switches = " ".join(f"/sys/fs/cgroup/{'*.slice/' * n}{pattern}/cgroup.kill" for n in (1, 2))
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
         "DefaultDependencies=no",  # At a shutdown the leader hands over first.
         "KillSignal=SIGKILL",
+        "Nice=-20",
         "StandardOutput=null",
         f"Environment=PATH={SYSTEM_PATH}",
         # The short way first: on a busy machine each systemctl takes a large part of the budget.
-        f"ExecStopPost=-sh -c 'echo 1 | tee {switches} 2> /dev/null'",
+        f"ExecStopPost=-sh {GATES}/{name}.kill",
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
@@ -97,8 +110,22 @@ def _fence_unit(unit: _Unit) -> Run:
         properties += [f"BindsTo={guard}", f"Before={guard}"]
     options = ("--quiet", "--collect", "--no-ask-password", f"--unit={unit.fence_unit}")
     argv = ("systemd-run", *options, *(f"--property={each}" for each in properties))
-    waits = ("flock", "--shared", str(unit.gate), "true")
-    return Run((*argv, *waits), what=f"systemd-run {unit.fence_unit}")
+    return Run((*argv, "sh", str(unit.kill_script), "wait"), what=f"systemd-run {unit.fence_unit}")
+
+
+def _kill_script(unit: _Unit) -> str:
+    """Return a script that kills the unit's cgroup; with an argument, once the lock is free.
+
+    It starts no process after the wait, so a busy machine delays it little. It is a file because
+    systemd 252 garbles "$" and ";" in a transient unit at a daemon-reload.
+    """
+    name = shlex.quote(unit.name)
+    switches = " ".join(f"/sys/fs/cgroup/{'*.slice/' * n}{name}/cgroup.kill" for n in (1, 2))
+    return (
+        f"[ $# = 0 ] || flock --shared 0 < {shlex.quote(str(unit.gate))}\n"
+        f'for each in {switches}; do echo 1 > "$each"; done 2> /dev/null\n'
+        "exit 0\n"
+    )
 
 
 class _Unit:
@@ -106,6 +133,8 @@ class _Unit:
         self.name = name
         self.fence_unit = f"nefia-fence-{name.replace('@', ':')}"
         self.gate = GATES / name
+        self.kill_script = GATES / f"{name}.kill"
+        self._closed_gate = GATES / f"{name}.closed"
         self._environment_file = GATES / f"{name}.env"
         self._lock: int | None = None
         self._cgroup: Path | None = None
@@ -114,6 +143,7 @@ class _Unit:
         GATES.mkdir(mode=0o700, exist_ok=True)
         lines = (f'{name}="{_escaped(value)}"\n' for name, value in environment.items())
         self._environment_file.write_text("".join(lines), encoding="utf-8")
+        self.kill_script.write_text(_kill_script(self))
         # The file gets its name once it is locked: a test of the gate locks it for a moment too.
         unnamed = GATES / f"{self.name}.new"
         self._lock = os.open(unnamed, os.O_RDONLY | os.O_CREAT, 0o600)
@@ -122,7 +152,18 @@ class _Unit:
 
     def close_gate(self) -> None:
         """The lock stays, so that the fence unit leaves time for a graceful stop."""
-        self.gate.unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            self.gate.replace(self._closed_gate)
+
+    def has_guard(self) -> bool:
+        """Return True if a living guard runs the unit, or is stopping it."""
+        for path in (self.gate, self._closed_gate):
+            with suppress(OSError), path.open("rb") as file:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    return True
+        return False
 
     def fence(self) -> None:
         lock, self._lock = self._lock, None
@@ -137,8 +178,8 @@ class _Unit:
         return group is not None and cgroups.is_populated(group)
 
     def remove_files(self) -> None:
-        self.close_gate()
-        self._environment_file.unlink(missing_ok=True)
+        for path in (self.gate, self._closed_gate, self._environment_file, self.kill_script):
+            path.unlink(missing_ok=True)
 
     def _find_cgroup(self) -> Path | None:
         """None while systemd has made none. Without cgroup v2 only the fence unit kills it."""

@@ -20,10 +20,12 @@ Interface: TypeAlias = IPv4Interface | IPv6Interface
 NETLINK_ROUTE, NETLINK_NETFILTER = 0, 12
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 REPLACE, CREATE, APPEND = 0x100, 0x400, 0x800
+LINK_EVENTS = 1
+"""RTMGRP_LINK: a socket that binds to this group hears of each change of an interface."""
 
 MAX_ANSWER_BYTES = 32 * 1024
 """The kernel sends a dump in pieces of at most so many."""
-MAX_ANSWER_PIECES = 1000
+MAX_ANSWER_DATAGRAMS = 1000
 """Of one dump; a machine with more addresses than that fill is not one that nefia runs on."""
 
 ROUTE_PROTOCOL = 110
@@ -37,6 +39,8 @@ _NEW_LINK, _DELETE_LINK, _GET_LINK, _SET_LINK, _NEW_LINK_PROPERTY = 16, 17, 18, 
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NEW_ROUTE, _DELETE_ROUTE = 24, 25
 _LINK_NAME, _BY_FAMILY, _PROPERTIES, _ALTNAME = 3, 26, 52, 53
+_MAC = 1
+_UP, _LOWER_UP = 0x1, 0x10000
 _INET_SETTINGS, _PROMOTE_SECONDARIES = 1, 20
 _ADDRESS, _LOCAL, _LIFETIMES, _ADDRESS_FLAGS = 1, 2, 6, 8
 _SECONDARY, _NO_PREFIX_ROUTE = 0x01, 0x200
@@ -89,6 +93,19 @@ class Address(NamedTuple):
         return len(ip) == len(self.ip) and not differing >> (8 * len(ip) - self.prefix)
 
 
+class Link(NamedTuple):
+    """A network interface, as one of the kernel's messages describes it."""
+
+    number: int
+    """The interface index."""
+    exists: bool
+    names: list[str]
+    """The main name, and then the altnames."""
+    mac: bytes
+    is_up: bool
+    has_carrier: bool
+
+
 class Route(NamedTuple):
     """Addresses are packed, and empty where not given. With `link` 0, the kernel chooses one."""
 
@@ -131,7 +148,7 @@ def _each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
         start += size + -size % _ALIGNMENT
 
 
-def link_names(attributes: bytes) -> list[str]:
+def _link_names(attributes: bytes) -> list[str]:
     """The main name and then the altnames, from the attributes of a link's message."""
     values = attributes_in(attributes)
     properties = _each_attribute(values.get(_PROPERTIES | _NESTED, b""))
@@ -139,9 +156,36 @@ def link_names(attributes: bytes) -> list[str]:
     return [name.rstrip(b"\0").decode(errors="replace") for name in names]
 
 
+def link_events(data: bytes) -> Iterator[Link | None]:
+    """Parse what a socket with `LINK_EVENTS` has received. None marks the end of a dump."""
+    for kind, start, end in _each_message(data, len(data)):
+        if kind not in (_NEW_LINK, _DELETE_LINK):
+            yield None
+            continue
+        family, _, index, flags, _ = _LINK.unpack_from(data, start)
+        if family == socket.AF_UNSPEC:  # A bridge also reports on its ports, with AF_BRIDGE.
+            attributes = data[start + _LINK.size : end]
+            names, mac = _link_names(attributes), attributes_in(attributes).get(_MAC, b"")
+            is_up, has_carrier = bool(flags & _UP), bool(flags & _LOWER_UP)
+            yield Link(index, kind == _NEW_LINK, names, mac, is_up, has_carrier)
+
+
+def _each_message(data: bytes | bytearray, size: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the type of each message in `data[:size]`, and the start and end of its body."""
+    start = 0
+    while start < size:
+        length, kind, _, _, _ = _HEADER.unpack_from(data, start)
+        yield kind, start + _HEADER.size, start + length
+        start += length + -length % _ALIGNMENT
+
+
 def message(kind: int, flags: int, *body: bytes) -> bytes:
     content = b"".join(body)
     return _HEADER.pack(_HEADER.size + len(content), kind, REQUEST | flags, 0, 0) + content
+
+
+def dump_links() -> bytes:
+    return message(_GET_LINK, DUMP, _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
 
 
 def delete_link(name: str) -> bytes:
@@ -300,13 +344,9 @@ class Netlink:
 
     def _answers(self) -> Iterator[tuple[int, int, int]]:
         """Of all that has been answered, the kind of each message and where its body is."""
-        for _ in range(MAX_ANSWER_PIECES):
+        for _ in range(MAX_ANSWER_DATAGRAMS):
             try:
                 size = self._socket.recv_into(self._answer)
             except BlockingIOError:
                 return
-            start = 0
-            while start < size:
-                length, kind, _, _, _ = _HEADER.unpack_from(self._answer, start)
-                yield kind, start + _HEADER.size, start + length
-                start += length + -length % _ALIGNMENT
+            yield from _each_message(self._answer, size)

@@ -14,27 +14,25 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from attrs import define, field, frozen
+from attrs import define, field
 
-from nefia.base.system import signal_name
-from nefia.guard import INHERITED
+from nefia.guard.commands import MAX_OUTPUT_BYTES, environment_for
+from nefia.guard.effects import Spawn
 from nefia.guard.ipc import LOCK_NAME, Account
-from nefia.guard.linux import cgroups
+from nefia.guard.linux import cgroups, procfs
 from nefia.guard.linux.cgroups import ServiceGroups
-from nefia.guard.linux.syscalls import Tether, boottime, die_with
-from nefia.guard.plan import Spawn
+from nefia.guard.linux.procfs import Process
+from nefia.guard.linux.syscalls import GroupDeathSignal, boottime, die_with
 
 MARK = "NEFIA_SERVICE_RUN"
 """In the environment of every command: `<guard>/<run>`, `<guard>` as of `guard_mark`."""
 MAX_KILL_PASSES = 8
 """Who forks faster than it is killed is met again at the next census."""
-MAX_OUTPUT_BYTES = 4096
-"""What is kept of a command's last output."""
 MAX_READ_BYTES = 64 * 1024
 MAX_SESSIONS = 1024
 """Remembered before it is looked which of them still have a process."""
@@ -43,29 +41,7 @@ CLOSED = -1
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
-_MAX_STAT_BYTES = 4096
-_PROC = Path("/proc")
-_LISTS_CHILDREN = (_PROC / "thread-self/children").exists()  # CONFIG_PROC_CHILDREN
-_PF_EXITING = 0x4  # linux/sched.h
 _RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGCHLD)
-
-
-@frozen
-class _Process:
-    """As /proc/PID/stat has it. `started` tells two processes of one number apart.
-
-    `has_ended`: only its parent has not noticed yet. `hangs`: it waits where no signal reaches it.
-    `exits`: it runs nothing of its own any more, but may still hold what it had open.
-    """
-
-    pid: int
-    parent: int
-    group: int
-    session: int
-    started: int
-    has_ended: bool
-    hangs: bool
-    exits: bool
 
 
 @define(eq=False)
@@ -91,12 +67,6 @@ class Child:
         data = _read(self.execed, 1)
         return None if data is None else not data
 
-    def account(self, code: int) -> str:
-        """How it has ended, in a clause. `code` as `os.waitstatus_to_exitcode` has it."""
-        how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
-        said = self.tail.decode(errors="replace").strip()
-        return f"{how}: {said}" if said else how
-
 
 class Children:
     """`mark` is this guard's, from `guard_mark`. `groups` is None if it can have no cgroups."""
@@ -110,22 +80,23 @@ class Children:
         """The run of each process found so far, by its number and start."""
         self._sessions: dict[int, int] = {}
         """The run of each command begun, by its session, which has its number."""
-        self._tethers: dict[int, Tether] = {}
+        self._death_signals: dict[int, GroupDeathSignal] = {}
         """Of each command begun, by its group, until the first `begin` that finds that empty."""
-        self._targets: dict[_Process, int | None] | None = None
+        self._targets: dict[Process, int | None] | None = None
         """Whom `send` and `kill` find, and their runs; None if they have to look."""
 
     def begin(self, spawn: Spawn) -> Child:
         """Fork, and execute unless it is too late. Raises OSError without a process."""
-        for group in self._tethers.keys() - self.by_pid.keys():
+        for group in self._death_signals.keys() - self.by_pid.keys():
             if _is_empty(group):
-                self._tethers.pop(group).close()
+                self._death_signals.pop(group).close()
         cgroup = self._groups.make(spawn.run, spawn.service) if self._groups else None
         output_read, output_write = os.pipe()
         exec_read, exec_write = os.pipe()
-        tether = Tether()
+        death_signal = GroupDeathSignal()
         environment = {
-            **_environment_for(spawn.account),
+            # A tunnel's script has no account, and may be told something in nefia's environment.
+            **(environment_for(spawn.account) if spawn.account else os.environ),
             **spawn.environment,
             MARK: f"{self._mark}/{spawn.run}",
         }
@@ -138,13 +109,13 @@ class Children:
                     spawn,
                     environment,
                     self._pid,
-                    tether,
+                    death_signal,
                     cgroup=cgroup,
                     output=output_write,
                     execed=exec_write,
                 )
         except OSError:
-            tether.close()
+            death_signal.close()
             os.close(output_read)
             os.close(exec_read)
             raise
@@ -155,9 +126,9 @@ class Children:
         os.set_blocking(output_read, False)
         os.set_blocking(exec_read, False)
         child = Child(pid, spawn, output_read, exec_read)
-        self.look_anew()
+        self.invalidate_scan()
         self.by_pid[pid] = child
-        self._tethers[pid] = tether
+        self._death_signals[pid] = death_signal
         self._sessions[pid] = spawn.run
         if len(self._sessions) > MAX_SESSIONS:
             self._attributed()
@@ -174,7 +145,7 @@ class Children:
                 return
             yield self.by_pid.pop(pid, None), os.waitstatus_to_exitcode(status)
 
-    def look_anew(self) -> None:
+    def invalidate_scan(self) -> None:
         """Before each burst of signals. They share one look: one for each service would take
         longer than the stop budget."""
         self._targets = None
@@ -214,17 +185,17 @@ class Children:
         if self._groups:
             runs |= self._groups.populated(keep={each.spawn.run for each in self.by_pid.values()})
         # /proc misses who is forked while it is read: that nobody is left, only the kernel knows.
-        strangers = None in runs if runs else has_children()
-        return frozenset(run for run in runs if run is not None), strangers
+        has_unattributed = None in runs if runs else procfs.has_children()
+        return frozenset(run for run in runs if run is not None), has_unattributed
 
-    def _of_run(self, run: int) -> list[_Process]:
+    def _of_run(self, run: int) -> list[Process]:
         if self._targets is None:
             self._targets = self._attributed()
         return [process for process, of in self._targets.items() if of == run]
 
-    def _descendants(self) -> Iterator[_Process]:
+    def _descendants(self) -> Iterator[Process]:
         """All that live outside of the services' cgroups, parents before their children."""
-        children_of = _children_of if _LISTS_CHILDREN else _children_by_scan()
+        children_of = procfs.children_finder()
         seen = {self._pid}
         parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
         while parents:
@@ -238,9 +209,9 @@ class Children:
                         parents.append(process.pid)
                     yield process
 
-    def _attributed(self) -> dict[_Process, int | None]:
+    def _attributed(self) -> dict[Process, int | None]:
         """The run of every descendant that lives."""
-        found: dict[_Process, int | None] = {}
+        found: dict[Process, int | None] = {}
         runs: dict[int, int | None] = {}
         for process in self._descendants():
             run = runs.get(process.parent)
@@ -256,14 +227,14 @@ class Children:
         self._sessions = {each: run for each, run in self._sessions.items() if each in sessions}
         return found
 
-    def _run_of(self, process: _Process) -> int | None:
+    def _run_of(self, process: Process) -> int | None:
         child = self.by_pid.get(process.pid)
         if child is not None:
             return child.spawn.run
         known = self._known.get((process.pid, process.started), self._sessions.get(process.session))
         return self._run_in_environment(process) if known is None else known
 
-    def _run_in_environment(self, process: _Process) -> int | None:
+    def _run_in_environment(self, process: Process) -> int | None:
         # To read it waits for the lock of its memory, which a process that hangs may hold.
         guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
         return int(run) if guard == self._mark and run.isdecimal() else None
@@ -287,7 +258,7 @@ def marked(mark: str, *, skips_hung: bool = False) -> list[int]:
 
     To read the environment of a process that hangs in the kernel may take for ever.
     """
-    pids = (p.pid for p in _processes() if not (p.has_ended or (skips_hung and p.hangs)))
+    pids = (p.pid for p in procfs.all_processes() if not (p.has_ended or (skips_hung and p.hangs)))
     own = os.getpid()
     return [pid for pid in pids if pid != own and mark_of(pid).rpartition("/")[0] == mark]
 
@@ -306,89 +277,8 @@ def kill_leftovers(mark: str, group: Path | None) -> bool:
     return bool(left)
 
 
-def still_runs(pid: int) -> bool:
-    """Not so from before it closes its files."""
-    return any(not process.exits for process in _read_processes([str(pid)]))
-
-
-def exiting() -> list[int]:
-    """Processes of whoever on their way out: they have lost their environment, and so their mark,
-    but not yet their files and locks."""
-    return [process.pid for process in _processes() if process.exits and not process.has_ended]
-
-
 def mark_of(pid: int) -> str:
-    """Empty if it has none, or is not ours to read."""
-    try:
-        environment = (_PROC / str(pid) / "environ").read_bytes()
-    except OSError:
-        return ""
-    prefix = f"{MARK}=".encode()
-    for entry in environment.split(b"\0"):
-        if entry.startswith(prefix):
-            return entry.removeprefix(prefix).decode(errors="replace")
-    return ""
-
-
-def has_children() -> bool:
-    """Without any child, a subreaper has no descendants at all."""
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:
-        return False
-    return True
-
-
-def _children_of(pid: int) -> Iterable[_Process]:
-    """Of all its threads. While it reaps one, the next may be missed (proc_tid_children(5))."""
-    names = []
-    with suppress(OSError):
-        for thread in os.listdir(f"{_PROC}/{pid}/task"):
-            with suppress(OSError), open(f"{_PROC}/{pid}/task/{thread}/children", "rb") as file:
-                names += file.read().decode().split()
-    return _read_processes(names)
-
-
-def _children_by_scan() -> Callable[[int], Iterable[_Process]]:
-    """It takes some 30 ms of the stop budget for each thousand processes of the machine."""
-    below: dict[int, list[_Process]] = {}
-    for process in _processes() if has_children() else ():
-        below.setdefault(process.parent, []).append(process)
-    return lambda pid: below.get(pid, ())
-
-
-def _processes() -> Iterator[_Process]:
-    return _read_processes(os.listdir(_PROC))
-
-
-def _read_processes(names: Iterable[str]) -> Iterator[_Process]:
-    for name in names:
-        if name.isdecimal():
-            with suppress(OSError):
-                text = _stat_of(name)
-                # The name, in parentheses, may hold anything.
-                fields = text[text.rindex(b")") + 2 :].split()
-                state, threads = fields[0], int(fields[17])
-                yield _Process(
-                    pid=int(name),
-                    parent=int(fields[1]),
-                    group=int(fields[2]),
-                    session=int(fields[3]),
-                    started=int(fields[19]),
-                    # A first thread that has ended is a zombie too, while others may go on.
-                    has_ended=state in b"ZX" and threads <= 1,
-                    hangs=state == b"D",
-                    exits=bool(int(fields[6]) & _PF_EXITING),
-                )
-
-
-def _stat_of(pid: str) -> bytes:
-    """Without pathlib and file objects, which cost more than the kernel does. Raises OSError."""
-    fd = os.open(f"{_PROC}/{pid}/stat", os.O_RDONLY)
-    try:
-        return os.read(fd, _MAX_STAT_BYTES)
-    finally:
-        os.close(fd)
+    return procfs.variable(pid, MARK)
 
 
 def _read(fd: int, count: int) -> bytes | None:
@@ -398,7 +288,7 @@ def _read(fd: int, count: int) -> bytes | None:
         return None
 
 
-def _with_groups(processes: Collection[_Process]) -> set[int]:
+def _with_groups(processes: Collection[Process]) -> set[int]:
     """Their numbers and their groups' as kill(2) takes them, which ends a group with whatever it is
     forking. Not the guard's own, which a child has until `setsid`."""
     # To kill(2), 0 and -1 are no groups: they are the guard itself, and the whole machine.
@@ -419,14 +309,6 @@ def _signal(pid: int, number: signal.Signals) -> None:
         os.kill(pid, number)
 
 
-def _environment_for(account: Account | None) -> Mapping[str, str]:
-    """Without an account, the guard's: what brings a tunnel up may be told something there."""
-    if account is None:
-        return os.environ
-    inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
-    return inherited | {"HOME": account.home, "USER": account.name, "LOGNAME": account.name}
-
-
 def _become(account: Account) -> None:
     """For good, as it is a child's. Only root can be another; others are whom they should be."""
     if os.geteuid() == 0:
@@ -439,7 +321,7 @@ def _execute(
     spawn: Spawn,
     environment: Mapping[str, str],
     parent: int,
-    tether: Tether,
+    death_signal: GroupDeathSignal,
     *,
     cgroup: Path | None,
     output: int,
@@ -448,7 +330,7 @@ def _execute(
     """In the child. What cannot be run says so where its output would be."""
     try:
         os.setsid()
-        tether.tie()
+        death_signal.arm()
         if cgroup is not None:
             with suppress(OSError):  # Then it is found in /proc.
                 cgroups.join(cgroup)

@@ -23,10 +23,10 @@ _SIGEV_SIGNAL = 0
 _MCL_CURRENT, _MCL_FUTURE = 1, 2
 _SCHED_RESET_ON_FORK = 0x40000000
 
-URGENT_NICENESS = -20
+NICENESS = -20
 NANOSECONDS = 1_000_000_000
-TRIAL_SECONDS = 0.001
-TRIAL_PATIENCE_SECONDS = 2.0
+TEST_DELAY_SECONDS = 0.001
+TEST_TIMEOUT_SECONDS = 2.0
 """A timer that has not fired so long after its time never will."""
 
 _SIGEVENT_HEAD, _SIGEVENT_BYTES = struct.Struct("Pii"), 64
@@ -95,22 +95,22 @@ def _once_at(when: float) -> bytes:
     return _ITIMERSPEC.pack(0, 0, *divmod(at, NANOSECONDS))
 
 
-def try_timers() -> None:
+def verify_timers() -> None:
     """Prove that both kinds of timer fire, since every promise rests on them. Raises OSError."""
     timer = BootTimer()
     try:
-        timer.set(boottime() + TRIAL_SECONDS)
+        timer.set(boottime() + TEST_DELAY_SECONDS)
         poll = select.poll()
         poll.register(timer.fd, select.POLLIN)
-        if not poll.poll(TRIAL_PATIENCE_SECONDS * 1000):
+        if not poll.poll(TEST_TIMEOUT_SECONDS * 1000):
             raise OSError("the timer for the end of the lease does not fire on this machine")
     finally:
         os.close(timer.fd)
     pid = os.fork()
     if pid == 0:
         try:
-            KillTimer().set(boottime() + TRIAL_SECONDS)
-            time.sleep(TRIAL_PATIENCE_SECONDS)
+            KillTimer().set(boottime() + TEST_DELAY_SECONDS)
+            time.sleep(TEST_TIMEOUT_SECONDS)
         finally:
             os._exit(0)
     if os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) != -signal.SIGKILL:
@@ -129,7 +129,7 @@ def die_with(parent: int) -> None:
         os._exit(1)  # it died before the kernel knew
 
 
-class Tether:
+class GroupDeathSignal:
     """As `die_with`, for a whole process group. The parent makes it before it forks.
 
     It is a pipe of which only the parent keeps the ends. When one closes, the kernel signals the
@@ -139,7 +139,7 @@ class Tether:
     def __init__(self) -> None:
         self._ends = os.pipe()
 
-    def tie(self) -> None:
+    def arm(self) -> None:
         """In a child that leads a group, before it gives up the right to signal all of that."""
         for end in self._ends:
             fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
@@ -157,13 +157,13 @@ def lock_memory() -> None:
     checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
 
 
-def become_urgent() -> None:
+def raise_priority() -> None:
     """First in line for the processor; children are ordinary again. Raises OSError."""
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
-    os.setpriority(os.PRIO_PROCESS, 0, URGENT_NICENESS)
+    os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
     # Where sessions share the CPU evenly, that counts only within its own, and each service has
     # another: sched(7), "The autogroup feature".
     if os.getsid(0) == os.getpid():
         with suppress(OSError), open("/proc/self/autogroup", "wb") as session:
-            session.write(b"%d" % URGENT_NICENESS)
+            session.write(b"%d" % NICENESS)

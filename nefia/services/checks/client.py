@@ -13,9 +13,9 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.system import own_program
 from nefia.node.replication.proposals import Promise
-from nefia.services.checks.helper import READY, CheckOrder
+from nefia.services.checks.helper import READY, CheckRequest
 
-PATIENCE_SECONDS = 1.0
+GRACE_SECONDS = 1.0
 """How much later than a check's own time limit the helper may answer."""
 START_SECONDS = 10.0
 """How long a helper may take to start, which is none of a check's time."""
@@ -54,7 +54,7 @@ class Checks:
     ) -> str:
         """Why the command has failed, "" if it exited with 0. Never much longer than `timeout`,
         unless a helper has to be started."""
-        order: CheckOrder = {
+        request: CheckRequest = {
             "seq": next(self._seqs),
             "key": key,
             "argv": argv,
@@ -64,29 +64,29 @@ class Checks:
             "group": group,
         }
         for _ in range(ATTEMPTS):
-            if (verdict := await self._attempt(order)) is not None:
-                return verdict
+            if (result := await self._attempt(request)) is not None:
+                return result
         return f"{argv[0]} has no verdict: the process that runs checks does not answer"
 
-    async def _attempt(self, order: CheckOrder) -> str | None:
+    async def _attempt(self, request: CheckRequest) -> str | None:
         """None if the helper is lost."""
         self._wanted.set()
-        with self._clock.deadline_scope(self._clock.now() + START_SECONDS) as patience:
+        with self._clock.deadline_scope(self._clock.now() + START_SECONDS) as timeout_scope:
             while not self._ready.is_set():
                 await self._ready.wait()
-            seconds = order["timeout"] + PATIENCE_SECONDS
-            self._clock.move_deadline(patience, self._clock.now() + seconds)
-            self._unsent.append(json.dumps(order).encode() + b"\n")
+            seconds = request["timeout"] + GRACE_SECONDS
+            self._clock.move_deadline(timeout_scope, self._clock.now() + seconds)
+            self._unsent.append(json.dumps(request).encode() + b"\n")
             self._wanted.set()
-            promise = self._waiting[order["seq"]] = Promise[str | None]()
+            promise = self._waiting[request["seq"]] = Promise[str | None]()
             try:
                 return await promise.wait()
             finally:
-                self._waiting.pop(order["seq"], None)
-        self._give_up_helper()
+                self._waiting.pop(request["seq"], None)
+        self._abandon_helper()
         return None
 
-    def _give_up_helper(self) -> None:
+    def _abandon_helper(self) -> None:
         self._helper.cancel()
         if self._ready.is_set():
             self._ready = trio.Event()
@@ -117,12 +117,12 @@ class Checks:
                 await self._read(helper)
                 nursery.cancel_scope.cancel()
         finally:
-            self._give_up_helper()
+            self._abandon_helper()
             with trio.CancelScope(shield=True):
-                await self._see_out(helper)
+                await self._await_exit(helper)
         _log.warning("check_helper_lost", then="another is started")
 
-    async def _see_out(self, helper: trio.Process) -> None:
+    async def _await_exit(self, helper: trio.Process) -> None:
         """Killed at once, it would leave its checks behind."""
         for stream in (helper.stdin, helper.stdout):
             if stream is not None:
@@ -147,8 +147,8 @@ class Checks:
     async def _read(self, helper: trio.Process) -> None:
         assert helper.stdout is not None
         rest = b""
-        async for piece in helper.stdout:
-            *lines, rest = (rest + piece).split(b"\n")
+        async for chunk in helper.stdout:
+            *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:
                 seq, error = json.loads(line)
                 if seq == READY:

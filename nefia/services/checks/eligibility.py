@@ -32,7 +32,7 @@ FIRST_GUARD_SECONDS = 3.0
 for that would no longer be where the operator adds the next node."""
 FILES_SECONDS = 5.0
 """From one look at the files to the next, and how long one may take."""
-MAX_HUNG_LOOKS = 2
+MAX_HUNG_THREADS = 2
 NEEDED_TO_START = ("run", "on_promote", "check")
 """The keys of the commands without which a service never becomes ready."""
 
@@ -53,13 +53,13 @@ class EligibilityCheck:
         self._configs = configs
         self._guard = guard
         self._health = health
-        self._found: dict[str, str] = {}
+        self._reasons: dict[str, str] = {}
         """Why the services could not run, by what was looked at; "" where nothing is wrong."""
-        self._unseen: set[str] = set()
+        self._pending: set[str] = set()
         """What has not been looked at yet."""
         self._failures: dict[str, int] = {}
         """For each service whose `can_run` has ever succeeded, its failures in a row since."""
-        self._looks = trio.CapacityLimiter(MAX_HUNG_LOOKS)
+        self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._reconfigured = trio.Event()
         roster.say(is_examined=not roster.own.may_lead)
 
@@ -73,16 +73,16 @@ class EligibilityCheck:
         while True:
             self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
-                examinations = dict(self._examinations())
+                checks = dict(self._checks())
                 # What was wrong before is so until everything has been looked at once.
-                self._found = dict.fromkeys(examinations, self._roster.own.reason)
-                self._unseen = {*examinations}
-                for examine in examinations.values():
-                    nursery.start_soon(examine)
+                self._reasons = dict.fromkeys(checks, self._roster.own.reason)
+                self._pending = {*checks}
+                for check in checks.values():
+                    nursery.start_soon(check)
                 await self._reconfigured.wait()
                 nursery.cancel_scope.cancel()
 
-    def _examinations(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
+    def _checks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         if self._guard is not None:
             yield "guard", partial(self._watch_guard, self._guard)
         yield "links", self._watch_links
@@ -97,26 +97,24 @@ class EligibilityCheck:
                 name = f"can_run of {config.name}"
                 yield name, partial(self._repeat, name, ask, config.check_interval)
 
-    def _note(self, what: str, reason: str) -> None:
-        self._found[what] = reason
-        found = next(filter(None, self._found.values()), "")
+    def _report(self, what: str, reason: str) -> None:
+        self._reasons[what] = reason
+        found = next(filter(None, self._reasons.values()), "")
         self._roster.say(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
-        self._unseen.discard(what)
-        if not self._unseen:
+        self._pending.discard(what)
+        if not self._pending:
             self._roster.say(is_examined=True)
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
             seconds = GUARD_GRACE_SECONDS if self._roster.own.is_examined else FIRST_GUARD_SECONDS
-            with self._clock.deadline_scope(self._clock.now() + seconds) as patience:
+            with self._clock.deadline_scope(self._clock.now() + seconds) as grace:
                 await guard.available()
-            while patience.cancelled_caught:  # The reason may change while the guard is away.
-                self._note("guard", f"its guard is missing or busy: {guard.why_unavailable}")
-                with self._clock.deadline_scope(
-                    self._clock.now() + GUARD_GRACE_SECONDS
-                ) as patience:
+            while grace.cancelled_caught:  # The reason may change while the guard is away.
+                self._report("guard", f"its guard is missing or busy: {guard.why_unavailable}")
+                with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as grace:
                     await guard.available()
-            self._note("guard", "")
+            self._report("guard", "")
             await guard.unavailable()
 
     async def _watch_links(self) -> None:
@@ -125,12 +123,12 @@ class EligibilityCheck:
             changed = links.changed
             if links.is_known:
                 down = (self._health.obstacle(config) for config in self._configs)
-                self._note("links", next(filter(None, down), ""))
+                self._report("links", next(filter(None, down), ""))
             await changed.wait()
 
-    async def _repeat(self, what: str, look: Callable[[], Awaitable[str]], pause: float) -> None:
+    async def _repeat(self, what: str, check: Callable[[], Awaitable[str]], pause: float) -> None:
         while True:
-            self._note(what, await look())
+            self._report(what, await check())
             await sleep(self._clock, pause)
 
     async def _can_run(self, config: ServiceConfig) -> str:
@@ -151,7 +149,7 @@ class EligibilityCheck:
                 why_unreadable,
                 self._configs,
                 abandon_on_cancel=True,
-                limiter=self._looks,
+                limiter=self._threads,
             )
         return "the files of its services are on a disk that does not answer"
 

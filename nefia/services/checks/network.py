@@ -20,7 +20,7 @@ MAX_HEAD_BYTES = 16 * 1024
 """How much of an answer is read in search of its status."""
 HEALTHY = range(200, 400)
 
-_KERNEL_PATIENCE_SECONDS = 600.0
+_TCP_TIMEOUT_SECONDS = 600.0
 """As long as the longest `check_timeout`."""
 _STATUS = re.compile(rb"HTTP/1\.\d (\d{3})[ \r\n]")
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
@@ -28,7 +28,7 @@ _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 
 async def check_tcp(address: str) -> str:
     try:
-        await trio.aclose_forcefully(await TcpNetwork(_KERNEL_PATIENCE_SECONDS).dial(address))
+        await trio.aclose_forcefully(await TcpNetwork(_TCP_TIMEOUT_SECONDS).dial(address))
     except OSError as error:
         return f"{address}: {_reason(error)}"
     return ""
@@ -56,14 +56,14 @@ async def _status_of(url: str) -> int | None:
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     head = f"GET {target} HTTP/1.1\r\nHost: {parts.netloc}\r\nUser-Agent: nefia\r\n"
     address = format_address(host, parts.port or (443 if is_tls else 80))
-    stream = await TcpNetwork(_KERNEL_PATIENCE_SECONDS).dial(address)
+    stream = await TcpNetwork(_TCP_TIMEOUT_SECONDS).dial(address)
     try:
         if is_tls:
             stream = trio.SSLStream(stream, _context(), server_hostname=host, https_compatible=True)
         await stream.send_all(f"{head}Accept: */*\r\nConnection: close\r\n\r\n".encode())
         answer = b""
-        while len(answer) < MAX_HEAD_BYTES and (piece := await stream.receive_some(4096)):
-            answer += piece
+        while len(answer) < MAX_HEAD_BYTES and (chunk := await stream.receive_some(4096)):
+            answer += chunk
             if status := _final_status(answer):
                 return status
         return None

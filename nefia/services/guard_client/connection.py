@@ -37,6 +37,10 @@ MAX_WAITING = 512
 """Messages that the guard has not taken yet. It takes them at once, unless it is stopped."""
 
 
+class OtherVersion(GuardLost):
+    """The guard has no daemon, and is of another release than this one."""
+
+
 class GuardConnection:
     """Made by `connect_guard` or `start_guard`; `hello` is heard first, then it is `run`.
 
@@ -69,7 +73,7 @@ class GuardConnection:
             if message.refused:
                 raise GuardLost(f"the guard refuses this daemon: {message.refused}")
             if message.version != VERSION:
-                raise GuardLost(
+                raise OtherVersion(
                     f"the guard speaks version {message.version}, not {VERSION}",
                     hint="restart the guard: systemctl restart nefia-guard",
                 )
@@ -81,10 +85,10 @@ class GuardConnection:
             hint="its log says what it waits for",
         )
 
-    def kill_guard(self) -> None:
-        if self.pid:
+    def kill_guard(self, number: signal.Signals = signal.SIGKILL) -> None:
+        if self.pid not in (0, os.getpid()):
             with suppress(ProcessLookupError, PermissionError):
-                os.kill(self.pid, signal.SIGKILL)
+                os.kill(self.pid, number)
 
     # Sending.
 
@@ -94,11 +98,11 @@ class GuardConnection:
             self.close("it does not read")
         elif not self.lost_because:
             self._waiting.append(encode(message))
-            self._send_what_goes()
+            self._flush()
 
     def renew(self, message: Renew) -> None:
         self._lease = message
-        self._send_what_goes()
+        self._flush()
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
         """The error in the answer to a request; empty if there is none. Raises GuardLost."""
@@ -114,7 +118,7 @@ class GuardConnection:
             raise GuardLost(self.lost_because)
         return answer.error
 
-    def _send_what_goes(self) -> None:
+    def _flush(self) -> None:
         try:
             while self._waiting or self._lease:
                 # A lease after all else that waits: it can wait, the order of the rest counts.
@@ -131,8 +135,8 @@ class GuardConnection:
 
     # Running.
 
-    async def run(self, heed: Callable[[FromGuard], None]) -> None:
-        """Until the connection ends; `heed` gets what is not an answer."""
+    async def run(self, handle: Callable[[FromGuard], None]) -> None:
+        """Until the connection ends; `handle` gets what is not an answer."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_later)
@@ -141,7 +145,7 @@ class GuardConnection:
                     if isinstance(message, Answered):
                         self._answered(message)
                     else:
-                        heed(message)
+                        handle(message)
                 nursery.cancel_scope.cancel()
         except* GuardLost as group:
             self.close(str(group.exceptions[0]))
@@ -161,7 +165,7 @@ class GuardConnection:
             await self._can_send.wait()
             self._can_send = trio.Event()
             await trio.lowlevel.wait_writable(self._socket)
-            self._send_what_goes()
+            self._flush()
 
     async def _receive(self) -> FromGuard:
         """Raises GuardLost."""

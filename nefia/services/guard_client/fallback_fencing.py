@@ -15,7 +15,7 @@ import structlog
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
-from nefia.guard.kinds.factory import cleaning_of
+from nefia.guard.kinds.factory import removal_of
 from nefia.guard.linux.processes import (
     MAX_KILL_PASSES,
     guard_mark,
@@ -26,7 +26,7 @@ from nefia.guard.linux.processes import (
 _log = structlog.get_logger("nefia.guard")
 
 
-def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
+def fence_without_guard(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
     """Floating addresses and processes, each whatever becomes of the others. Blocks.
 
     A tunnel falls silent by its lease in the kernel; its link tells the next guard to run PostDown.
@@ -42,7 +42,7 @@ def fence_after(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
 
 
 def _remove(address: AddressConfig) -> None:
-    cleaning_of(address).fence()
+    removal_of(address).fence()
 
 
 def _kill_processes(state_dir: Path) -> None:

@@ -22,15 +22,15 @@ from nefia.services.interface import Guard
 _log = structlog.get_logger("nefia.services")
 
 
-async def keep_recipients(node: Node, guard: Guard, clock: NodeClock) -> None:
+async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None:
     """For ever. While this node leads, they are greeted too, so that they know of a closed port."""
     raft, pause = node.replica.raft, trio.CancelScope()
 
-    def heed(notice: Notice) -> None:
+    def on_notice(notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged):
             pause.cancel()
 
-    node.replica.notice_observers.append(heed)
+    node.replica.notice_observers.append(on_notice)
     while True:
         pause = trio.CancelScope()
         members = raft.log.configuration.members

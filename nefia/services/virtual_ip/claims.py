@@ -61,7 +61,7 @@ def claimed_in(protocol: int, packet: bytes) -> bytes:
     return packet[48:64] if packet[40] == ADVERTISEMENT else packet[8:24]
 
 
-async def listen(protocol: int, clock: NodeClock, heed: Callable[[Claim], None]) -> None:
+async def listen(protocol: int, clock: NodeClock, on_claim: Callable[[Claim], None]) -> None:
     """Report the claims in `ETH_ARP` or `ETH_IPV6` until cancelled. Raises OSError."""
     kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
     with socket.socket(socket.AF_PACKET, kind, socket.htons(protocol)) as frames:
@@ -73,7 +73,7 @@ async def listen(protocol: int, clock: NodeClock, heed: Callable[[Claim], None])
             with suppress(BlockingIOError):
                 for _ in range(MAX_FRAMES_AT_ONCE):
                     packet, (interface, *_, mac) = frames.recvfrom(_HEAD_BYTES)
-                    heed(Claim(claimed_in(protocol, packet), mac, interface))
+                    on_claim(Claim(claimed_in(protocol, packet), mac, interface))
             await sleep(clock, PAUSE_SECONDS)
 
 

@@ -27,10 +27,9 @@ from nefia.guard.kinds.virtual_ip.announcements import ETH_ARP, ETH_IPV6, announ
 from nefia.guard.kinds.virtual_ip.records import DIRECTORY, in_use
 from nefia.guard.linux.netlink import IPV4_BYTES, NETLINK_ROUTE, Address, Netlink, unpacked
 from nefia.services.checks.links import Links
-from nefia.services.virtual_ip import claims as address_claims
-from nefia.services.virtual_ip.claims import Claim
+from nefia.services.virtual_ip.claims import PAUSE_SECONDS, Claim, listen
 
-LOOK_SECONDS = 1.0
+SCAN_SECONDS = 1.0
 RETRY_SECONDS = 60.0
 SETTLE_SECONDS = 0.25
 """After a start, the previous leader's last announcement may still be on its way."""
@@ -116,12 +115,12 @@ class AddressMonitor:
                 nursery.start_soon(self._listen, protocol)
             while True:
                 self._reconfigured = trio.Event()
-                await self._look(is_serving=is_serving())
-                pause = LOOK_SECONDS if self._configs else math.inf
+                await self._scan(is_serving=is_serving())
+                pause = SCAN_SECONDS if self._configs else math.inf
                 with self._clock.deadline_scope(self._clock.now() + pause):
                     await self._reconfigured.wait()
 
-    async def _look(self, *, is_serving: bool) -> None:
+    async def _scan(self, *, is_serving: bool) -> None:
         # In a thread: the kernel answers only when nobody else is changing an interface.
         try:
             strays, put_back, chosen = await trio.to_thread.run_sync(
@@ -182,7 +181,7 @@ class AddressMonitor:
                 for config in configs
                 if (created := self._running.get(config.name)) is not None
                 for each in filter(is_leased, _copies(netlink, table, config))
-                if _is_new_again(each, created)
+                if _was_recreated(each, created)
             ]
             strays = [e for e in copies if not is_leased(e) or (e.ip, e.link) in self._suspects]
             self._suspects = {(each.ip, each.link) for each in copies if each not in strays}
@@ -209,7 +208,7 @@ class AddressMonitor:
         """
 
         def has_lease() -> bool:
-            return trio.current_time() < trio.current_effective_deadline()
+            return self._clock.now() < trio.current_effective_deadline()
 
         claims, waiting = trio.open_memory_channel[tuple[Claim, int]](MAX_CLAIMS_WAITING)
         async with trio.open_nursery() as nursery:
@@ -235,7 +234,7 @@ class AddressMonitor:
             while True:
                 with suppress(OSError):  # The next round may get through.
                     present, own = await trio.to_thread.run_sync(
-                        _whereabouts, config, abandon_on_cancel=True
+                        _locate, config, abandon_on_cancel=True
                     )
                     for each in present:
                         if each.ip not in held:
@@ -260,7 +259,7 @@ class AddressMonitor:
             ips = [each.ip for each in addresses if each.link == link]
             for start in range(0, len(ips), PROBES_AT_ONCE):
                 # The pause also lets the listener open its socket before the first answer.
-                await sleep(self._clock, address_claims.PAUSE_SECONDS)
+                await sleep(self._clock, PAUSE_SECONDS)
                 probe(link, ips[start : start + PROBES_AT_ONCE], sources.get(link))
 
     async def _listen(self, protocol: int) -> None:
@@ -268,12 +267,12 @@ class AddressMonitor:
         await self._wanted[protocol].wait()
         while True:
             try:
-                await address_claims.listen(protocol, self._clock, self._heed)
+                await listen(protocol, self._clock, self._on_claim)
             except OSError as error:
                 _log.warning("address_claims_not_heard", reason=str(error))
                 await sleep(self._clock, RETRY_SECONDS)
 
-    def _heed(self, claim: Claim) -> None:
+    def _on_claim(self, claim: Claim) -> None:
         now = self._clock.now()
         for held in self._held.get(claim.ip, ()):
             is_foreign = claim.interface == self._name(held.link) and not self._links.has(claim.mac)
@@ -283,7 +282,7 @@ class AddressMonitor:
                     held.claims.send_nowait((claim, held.link))
 
 
-def _is_new_again(address: Address, created: dict[bytes, int]) -> bool:
+def _was_recreated(address: Address, created: dict[bytes, int]) -> bool:
     """Whether the address was recreated since the last look, which `created` then remembers."""
     before, created[address.ip] = created.get(address.ip), address.created
     return before not in (None, address.created)
@@ -294,7 +293,7 @@ def _copies(netlink: Netlink, table: AddressTable, config: AddressConfig) -> lis
     return [*table.copies((each.ip for each in configured(config)), link)]
 
 
-def _whereabouts(config: AddressConfig) -> tuple[list[Address], list[Address]]:
+def _locate(config: AddressConfig) -> tuple[list[Address], list[Address]]:
     """The service's addresses as they are on this node, and the node's own. Raises OSError."""
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         table = AddressTable(netlink.dump_addresses())

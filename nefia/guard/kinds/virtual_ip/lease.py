@@ -33,11 +33,15 @@ Tables for each service would stall `nft list`, which starts over if a renewal c
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Iterator, Sequence
+import struct
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import ClassVar, NamedTuple
 
+from nefia.guard.kinds.virtual_ip.address_table import is_link_local
 from nefia.guard.linux import nftables as nft
+from nefia.guard.linux.netlink import Address
 from nefia.guard.linux.nftables import Lease, Table, batch
 
 _LEASE = "lease"
@@ -81,27 +85,27 @@ class AddressLease(Lease):
 
     def __init__(self, key: str) -> None:
         self.key = key
-        self._ips: dict[str, Sequence[bytes]] = {}
+        self._addresses: dict[str, Sequence[Address]] = {}
         self._inet, self._arp = _tables(key)
         super().__init__(_Batches(self._inet, self._arp, ()))
 
     @classmethod
     def shared(cls, key: str) -> AddressLease:
         """The one that other services have joined, or else a new one. Raises OSError."""
-        if cls._current is None or not cls._current._ips:
+        if cls._current is None or not cls._current._addresses:
             cls._current = cls(key)
         return cls._current
 
-    def join(self, service: str, ips: Sequence[bytes], end: float) -> None:
+    def join(self, service: str, addresses: Sequence[Address], end: float) -> None:
         """Raises OSError; the service has to `leave` even then."""
-        self._ips[service] = ips
+        self._addresses[service] = addresses
         self._end = max(self._end, end)
         self._rebuild()
 
     def leave(self, service: str) -> None:
         """Raises OSError."""
-        self._ips.pop(service, None)
-        if self._ips:
+        self._addresses.pop(service, None)
+        if self._addresses:
             self._rebuild()
         elif self.is_wanted:
             self.remove()
@@ -111,17 +115,21 @@ class AddressLease(Lease):
             super().renew(end)
 
     def _rebuild(self) -> None:
-        ips = {ip for each in self._ips.values() for ip in each}
-        self.messages = _Batches(self._inet, self._arp, ips)
+        addresses = [*chain.from_iterable(self._addresses.values())]
+        self.messages = _Batches(self._inet, self._arp, addresses)
         self.is_held = False
         self.make()
 
 
 class _Batches:
-    def __init__(self, inet: Table, arp: Table, ips: Collection[bytes]) -> None:
+    def __init__(self, inet: Table, arp: Table, addresses: Iterable[Address]) -> None:
+        ips: set[bytes] = set()
+        link_local: dict[int, set[bytes]] = {}
+        for ip, _, link, *_ in addresses:
+            (link_local.setdefault(link, set()) if is_link_local(ip) else ips).add(ip)
         keys = {each: [ip for ip in ips if len(ip) == each.size] for each in (_IPV4, _IPV6)}
         flush = inet.flush_set(_LEASE) + arp.flush_set(_LEASE)
-        self.make = batch(*_inet_table(inet, keys), *_arp_table(arp, keys[_IPV4]))
+        self.make = batch(*_inet_table(inet, keys, link_local), *_arp_table(arp, keys[_IPV4]))
         self.remove = batch(*(table.replace() + table.delete() for table in (inet, arp)))
         self.silence = batch(flush)
         elements = [inet.add_element(_LEASE, version.family) for version in keys]
@@ -133,18 +141,33 @@ class _Batches:
         return nft.TIMEOUT.pack(milliseconds).join(self._around_timeouts)
 
 
-def _inet_table(table: Table, keys: dict[_Version, list[bytes]]) -> Iterator[bytes]:
+def _inet_table(
+    table: Table, keys: dict[_Version, list[bytes]], link_local: dict[int, set[bytes]]
+) -> Iterator[bytes]:
     yield table.replace()
     yield table.add_set(_LEASE, _PROTOCOL_TYPE, 1)
     yield table.add_chain("incoming", nft.PREROUTING, nft.RAW_PRIORITY)
     yield table.add_chain("outgoing", nft.POSTROUTING, _AFTER_SOURCE_NAT)
-    family = nft.load_meta(nft.META_FAMILY)
     for version, ips in keys.items():
-        yield _address_set(table, version, ips)
-        has_expired = (family, nft.not_in_set(_LEASE), family, nft.equals(version.family))
-        offsets = {"incoming": version.source_at + version.size, "outgoing": version.source_at}
-        for chain, at in offsets.items():
-            yield table.add_rule(chain, *has_expired, *_is_ours(version, at), nft.drop())
+        yield from _drop_rules(table, version, ips)
+    for set_id, (link, on_link) in enumerate(link_local.items(), _IPV6.set_id + 1):
+        version = _IPV6._replace(set_name=f"ipv6_link_{link}", set_id=set_id)
+        yield from _drop_rules(table, version, on_link, link)
+
+
+def _drop_rules(
+    table: Table, version: _Version, ips: Iterable[bytes], link: int = 0
+) -> Iterator[bytes]:
+    """Drop packets to and from `ips` without a lease; with a `link`, only on that interface."""
+    yield _address_set(table, version, ips)
+    family = nft.load_meta(nft.META_FAMILY)
+    has_expired = (family, nft.not_in_set(_LEASE), family, nft.equals(version.family))
+    for name, at, link_key in (
+        ("incoming", version.source_at + version.size, nft.META_INCOMING_LINK),
+        ("outgoing", version.source_at, nft.META_OUTGOING_LINK),
+    ):
+        on_link = (nft.load_meta(link_key), nft.equals(struct.pack("=I", link))) if link else ()
+        yield table.add_rule(name, *has_expired, *on_link, *_is_ours(version, at), nft.drop())
 
 
 def _arp_table(table: Table, ips: list[bytes]) -> Iterator[bytes]:
@@ -157,7 +180,7 @@ def _arp_table(table: Table, ips: list[bytes]) -> Iterator[bytes]:
     yield table.add_rule("outgoing", *has_expired, *_is_ours(_IPV4, _ARP_SENDER_AT), nft.drop())
 
 
-def _address_set(table: Table, version: _Version, ips: list[bytes]) -> bytes:
+def _address_set(table: Table, version: _Version, ips: Iterable[bytes]) -> bytes:
     name, key_type = version.set_name, version.key_type
     return table.add_fixed_set(name, key_type, version.size, ips, version.set_id)
 

@@ -54,11 +54,11 @@ REFRESH_SECONDS = 1.0
 """How often lifetimes are renewed, and missing routes put back."""
 IPV6_PER_REFRESH = 200
 """With more, a round of renewals takes longer: for each one, the kernel goes through them all."""
-AT_ONCE = 100
+ADDRESSES_PER_STEP = 100
 """Addresses that are added or removed in one step, so that the guard hears of its lease between."""
-LOOK_SECONDS = 0.25
+SCAN_SECONDS = 0.25
 """How often the guard looks for missing addresses."""
-PATIENCE_SECONDS = 2.0
+FAIL_AFTER_SECONDS = 2.0
 """An address or route that cannot be put back for so long is a failure of the service."""
 
 _ON_LINK_METRICS = range(1025, 65536)
@@ -69,17 +69,19 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
     """Raises OSError without a netlink socket. `now` is in seconds."""
     service = _Service(config, now)
     what = _named(config)
-    parts = range(0, len(config.all_addresses), AT_ONCE)
+    parts = range(0, len(config.all_addresses), ADDRESSES_PER_STEP)
     return Plan(
         leftovers=(Do(f"remove earlier copies of {what}", service.clear),),
         start=(
-            Do("let nftables hold the lease", service.make_lease, may_fail=True),
             Do(f"find the interface for {what}", service.place),
+            Do("let nftables hold the lease", service.make_lease, may_fail=True),
             *(Do(f"add {what}", partial(service.add, first)) for first in parts),
             Do("add the routes", service.add_routes),
             Do(f"announce {what}", service.announce, may_fail=True),
         ),
-        stop=tuple(Do(f"remove {what}", partial(service.remove, AT_ONCE)) for _ in parts),
+        stop=tuple(
+            Do(f"remove {what}", partial(service.remove, ADDRESSES_PER_STEP)) for _ in parts
+        ),
         fence=service.remove,
         after=(Do("remove the lease from nftables", service.release),),
         is_present=service.is_present,
@@ -93,7 +95,7 @@ def removal_of(config: AddressConfig) -> Plan:
 
     A copy that somebody else has added is left to the daemon, which also reports it.
     """
-    added = _Added(config)
+    added = _Resources(config)
     return Plan(
         leftovers=(
             Do("remove what earlier guards have recorded", remove_abandoned),
@@ -109,7 +111,7 @@ def remove_abandoned() -> None:
     lease_keys = set()
     for config, lease_key in abandoned():
         with suppress(OSError):  # One record must not block all services; its addresses expire.
-            _Added(config).remove()
+            _Resources(config).remove()
         lease_keys.add(lease_key)
     for lease_key in lease_keys:  # Last, since other services' addresses were silenced by it too.
         remove_tables(lease_key)
@@ -120,7 +122,7 @@ def _named(config: AddressConfig) -> str:
     return f"{first} and {len(more)} more" if more else first
 
 
-class _Added:
+class _Resources:
     """What a service of this configuration adds to the kernel, and how to remove it."""
 
     def __init__(self, config: AddressConfig) -> None:
@@ -144,14 +146,14 @@ class _Added:
             self._netlink.request_gone(delete_route(route))
 
     def remove_all(self) -> None:
-        if not self._is_anothers():
+        if not self._has_guard():
             self.remove()
             remove_tables(self._key)
 
     def is_present(self) -> bool:
-        return bool(self._present(self._table())) and not self._is_anothers()
+        return bool(self._present(self._table())) and not self._has_guard()
 
-    def _is_anothers(self) -> bool:
+    def _has_guard(self) -> bool:
         """Whether a living guard has it: that of a leader on the same machine as this standby."""
         return not in_use().isdisjoint((self._key, *self._config.ips))
 
@@ -194,7 +196,7 @@ class _Added:
         return Route(packed(to), int(prefix), metric, route.table, via, source, link)
 
 
-class _Service(_Added):
+class _Service(_Resources):
     """One address service in one tenure."""
 
     _seen: ClassVar[tuple[float, AddressTable] | None] = None
@@ -213,13 +215,13 @@ class _Service(_Added):
         ipv6_count = sum(len(ip) != IPV4_BYTES for ip in self._ips)
         self._period = max(math.ceil(ipv6_count / IPV6_PER_REFRESH), 1) * REFRESH_SECONDS
         self._longest_lease = 0.0
-        self._turns: Iterator[Address] = iter(())
+        self._rotation: Iterator[Address] = iter(())
         self._refreshed_until = math.inf
         """The addresses take turns at being renewed, at an even pace. This far they have come."""
-        self._routes_at = self._looked_at = -math.inf
+        self._routes_at = self._scanned_at = -math.inf
         self._announce_at: list[float] = []
         """The next one is last."""
-        self._trouble: tuple[float, str] | None = None
+        self._failure: tuple[float, str] | None = None
         """Since when putting something back fails, and why it failed last."""
 
     # Starting.
@@ -235,7 +237,7 @@ class _Service(_Added):
         with suppress(OSError):  # A full /run is no reason to stay down.
             self._record.write(self._config, self._lease.key if self._lease else self._key)
         if self._lease is not None:
-            self._lease.join(self._key, self._ips, self._lease_end)
+            self._lease.join(self._key, self._addresses, self._lease_end)
 
     def place(self) -> None:
         table, link = self._table(), self._named_link()
@@ -247,11 +249,11 @@ class _Service(_Added):
         self._without_route = {each.ip for each in self._addresses if _needs_no_route(each, table)}
         for index in {each.link for each in self._addresses if len(each.ip) == IPV4_BYTES}:
             self._netlink.request(promote_secondaries(index))
-        self._turns = cycle(self._addresses)
+        self._rotation = cycle(self._addresses)
         self._refreshed_until = self._now()
 
     def add(self, first: int) -> None:
-        part = self._addresses[first : first + AT_ONCE]
+        part = self._addresses[first : first + ADDRESSES_PER_STEP]
         self._in_kernel += part
         self._add(part)
 
@@ -279,9 +281,9 @@ class _Service(_Added):
             return
         now = self._now()
         try:
-            self._keep_up(now)
+            self._maintain(now)
         except OSError as error:
-            self._trouble = (self._trouble[0] if self._trouble else now, str(error))
+            self._failure = (self._failure[0] if self._failure else now, str(error))
         if self._announce_at and now >= self._announce_at[-1]:
             later = [at for at in self._announce_at if at > now]
             self._announce_at = later or [now + self._config.announce_interval]
@@ -293,8 +295,8 @@ class _Service(_Added):
             "lease_in_kernel": self._lease is not None and self._lease.is_held,
             "lifetime_s": self._lifetime,
         }
-        if self._trouble and self._now() >= self._trouble[0] + PATIENCE_SECONDS:
-            status["failure"] = self._trouble[1]
+        if self._failure and self._now() >= self._failure[0] + FAIL_AFTER_SECONDS:
+            status["failure"] = self._failure[1]
         return status
 
     @property
@@ -305,27 +307,27 @@ class _Service(_Added):
         """
         return min(math.ceil(self._longest_lease + self._period) + 1, int(MAX_LEASE_SECONDS))
 
-    def _keep_up(self, now: float) -> None:
+    def _maintain(self, now: float) -> None:
         missing: list[Address] = []
-        if self._trouble or now >= self._looked_at + LOOK_SECONDS:
-            self._looked_at = now
-            missing = self._missing(self._recent_table(now))[:AT_ONCE]
+        if self._failure or now >= self._scanned_at + SCAN_SECONDS:
+            self._scanned_at = now
+            missing = self._missing(self._recent_table(now))[:ADDRESSES_PER_STEP]
         pace = self._period / len(self._addresses)
         self._refreshed_until = max(self._refreshed_until, now - self._period - pace)
         count = int((now - self._refreshed_until) / pace)
         self._refreshed_until += count * pace
         # A renewal also creates an address that is missing, so each needs a valid lease.
-        due = [*missing, *islice(self._turns, min(count, len(self._addresses)))]
+        due = [*missing, *islice(self._rotation, min(count, len(self._addresses)))]
         self._add(takewhile(lambda _: self._has_lease(), due))
         if missing:
             _Service._seen = None
             self._announce_soon()
-        if missing or self._trouble or now >= self._routes_at + REFRESH_SECONDS:
+        if missing or self._failure or now >= self._routes_at + REFRESH_SECONDS:
             self._add_routes()
-        self._trouble = None
+        self._failure = None
 
     def _recent_table(self, now: float) -> AddressTable:
-        if _Service._seen is None or now >= _Service._seen[0] + LOOK_SECONDS / 2:
+        if _Service._seen is None or now >= _Service._seen[0] + SCAN_SECONDS / 2:
             _Service._seen = (now, self._table())
         return _Service._seen[1]
 
@@ -367,7 +369,7 @@ class _Service(_Added):
         self._routes_at = self._now()
 
     def _announce_soon(self) -> None:
-        now = self._looked_at = self._now()
+        now = self._scanned_at = self._now()
         self._announce_at = [now + after for after in reversed(ANNOUNCED_AFTER_SECONDS)]
 
     def _has_lease(self) -> bool:

@@ -74,11 +74,6 @@ def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
             == 0
         )
 
-    def perform(steps: tuple) -> None:
-        for step in steps:
-            if isinstance(step, Do):
-                step.action()
-
     plan = systemd.plan_of(SystemdConfig(name="a", unit="a.service"), {}, ())
     assert not is_open()
     for end in (lambda: perform(plan.stop), plan.fence):
@@ -89,6 +84,42 @@ def test_the_gate_is_open_only_while_the_guard_holds_it(tmp_path: Path) -> None:
         plan.fence()
         perform(plan.after)
         assert not list((tmp_path / "gates").iterdir())
+
+
+def perform(steps) -> None:
+    for step in steps:
+        if isinstance(step, Do):
+            step.action()
+
+
+def test_a_guard_leaves_alone_the_unit_that_another_runs(tmp_path: Path) -> None:
+    config = SystemdConfig(name="a", unit="a.service")
+    plan = systemd.plan_of(config, {}, ())
+    for steps in (plan.start, plan.stop):
+        perform(steps)
+        assert not list(systemd.removal_of(config).leftovers)
+    plan.fence()  # The lock is free, as after the guard's death.
+    assert "stop" in next(iter(systemd.removal_of(config).leftovers)).argv
+
+
+@pytest.mark.skipif(shutil.which("flock") is None, reason="needs flock")
+def test_the_fence_unit_kills_the_cgroup_once_the_lock_is_free(tmp_path: Path) -> None:
+    name = r"a@b\x2dc.service"
+    switch = tmp_path / "system.slice/system-a.slice" / name / "cgroup.kill"
+    switch.parent.mkdir(parents=True)
+    switch.touch()
+    plan = systemd.plan_of(SystemdConfig(name="a", unit=name), {}, ())
+    perform(plan.start)
+    script = (tmp_path / "gates" / f"{name}.kill").read_text()
+    argv = ["sh", "-c", script.replace("/sys/fs/cgroup", str(tmp_path)), "sh", "wait"]
+    with subprocess.Popen(argv) as waiting:
+        try:
+            with pytest.raises(subprocess.TimeoutExpired):
+                waiting.wait(0.1)
+            assert switch.read_text() == ""
+        finally:
+            plan.fence()
+    assert switch.read_text() == "1\n"
 
 
 def test_the_operators_directory_keeps_its_mode(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from nefia.config.schema.services import HookConfig, WireguardConfig
+from nefia.guard.effects import Spawn
 from nefia.guard.ipc import (
     SOCKET_NAME,
     Answered,
@@ -29,7 +30,6 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.processes import EXIT_TOO_LATE, MAX_OUTPUT_BYTES, Children
 from nefia.guard.linux.syscalls import boottime
-from nefia.guard.plan import Spawn
 from tests.guard import guard_driver
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.processes import lives, pid_in
@@ -454,7 +454,8 @@ class TestOneThatListens:
 def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
     """Guards begun from here on lack it."""
     program = (
-        "import sys; from nefia.guard import __main__ as launch, children, kernel, loop; "
+        "import sys; from nefia.guard import __main__ as launch, loop; "
+        "from nefia.guard.linux import cgroups, processes, syscalls; "
         f"{mechanism}; sys.exit(launch.main(sys.argv[1:]))"
     )
     monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", program))
@@ -465,7 +466,7 @@ def test_a_slow_census_does_not_keep_it_from_reaping(
 ) -> None:
     """Among hundreds of zombies the next is due when one is done, and finds them again."""
     slow = "print('CENSUS', file=sys.stderr) or launch.time.sleep(0.11) or census(self)"
-    census = "children.Children.census"
+    census = "processes.Children.census"
     without(monkeypatch, f"census = {census}; {census} = lambda self: {slow}")
     with guard(tmp_path) as process:
         assert process.begin() == process.start(shell("exec sleep 100")) == ""
@@ -492,7 +493,7 @@ class TestTheseTestsNotice:
     def test_that_what_a_killed_guard_leaves_is_looked_for(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, f"{NO_CGROUPS}; children.marked = lambda mark, **_: []")
+        without(monkeypatch, f"{NO_CGROUPS}; processes.marked = lambda mark, **_: []")
         orphan, _ = left_by_a_killed_guard(tmp_path)
         with guard(tmp_path):
             assert lives(orphan)
@@ -501,7 +502,7 @@ class TestTheseTestsNotice:
     def test_that_children_die_with_a_killed_guard(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        without(monkeypatch, "children.die_with = children.Tether.tie = lambda _: None")
+        without(monkeypatch, "processes.die_with = processes.GroupDeathSignal.arm = lambda _: None")
         orphan, child = left_by_a_killed_guard(tmp_path)
         time.sleep(0.2)
         assert lives(child)

@@ -31,6 +31,6 @@ def test_without_a_netlink_socket_all_else_is_still_tried(
         for host in (1, 2)
     ]
     with capture_logs() as logged:
-        fallback_fencing.fence_after(tmp_path, floating)
+        fallback_fencing.fence_without_guard(tmp_path, floating)
     assert [each["event"] for each in logged] == ["fence_failed", "fence_failed"]
     assert killed == [guard_mark(tmp_path)]

@@ -8,13 +8,13 @@ import pytest
 
 from nefia.config.schema.services import HookConfig
 from nefia.guard import sandbox
-from nefia.guard.ipc import Means
+from nefia.guard.ipc import FencingSupport
 from nefia.services.fencing_status import describe
 from nefia.services.guard_client.client import open_guard
 from tests.services.test_guard_client import CLOCK, TENURE, begin
 from tests.waiting import eventually
 
-SHIPPED = Means(unit="nefia-guard.service")
+SHIPPED = FencingSupport(unit="nefia-guard.service")
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ SHIPPED = Means(unit="nefia-guard.service")
         (
             "hook",
             {},
-            Means("why"),
+            FencingSupport("why"),
             0.5,
             "guard cgroup:missing kill_timer guard_unit:missing",
             False,
@@ -44,7 +44,7 @@ SHIPPED = Means(unit="nefia-guard.service")
     ],
 )
 def test_states(
-    kind: str, detail: dict, means: Means, budget: float, states: str, warns: bool
+    kind: str, detail: dict, means: FencingSupport, budget: float, states: str, warns: bool
 ) -> None:
     shown = describe(kind, detail, means, budget)
     found = [f"{each['by']}:{each['state']}".removesuffix(":ok") for each in shown["fencing"]]

@@ -28,7 +28,7 @@ async def test_a_claim_is_answered_once_and_only_under_the_lease(
 ) -> None:
     sent = []
     monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
-    monkeypatch.setattr(conflict_monitor, "_whereabouts", lambda _: ([VIP], []))
+    monkeypatch.setattr(conflict_monitor, "_locate", lambda _: ([VIP], []))
     monkeypatch.setattr(conflict_monitor, "probe", lambda *_: None)
     monkeypatch.setattr(conflict_monitor, "announce", lambda _, ips, __: sent.append(ips))
     monitor = AddressMonitor(TrioNodeClock(), Links(TrioNodeClock()))
@@ -44,8 +44,8 @@ async def test_a_claim_is_answered_once_and_only_under_the_lease(
         mock_clock.jump(1)
         await wait_all_tasks_blocked()
         mock_clock.jump(frozen_seconds)
-        monitor._heed(CLAIM)
-        monitor._heed(CLAIM)
+        monitor._on_claim(CLAIM)
+        monitor._on_claim(CLAIM)
         await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     assert (len(sent), "has claimed" in monitor.warning) == (answers, bool(answers))

@@ -11,12 +11,12 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from nefia.guard.linux import processes
+from nefia.guard.linux import processes, procfs
 
 
 def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """As one does that is forked after the list was made, by a parent that has ended since."""
-    monkeypatch.setattr(processes, "_read_processes", lambda names: ())
+    monkeypatch.setattr(procfs, "_read_processes", lambda names: ())
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
         assert processes.Children("mark").census() == (frozenset(), True)
 
@@ -26,15 +26,15 @@ def test_and_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
     forks = ["sh", "-c", "(sleep 10; echo survived) & exit"]
     with subprocess.Popen(forks, stdout=subprocess.PIPE, start_new_session=True) as first:
         os.waitid(os.P_PID, first.pid, os.WEXITED | os.WNOWAIT)
-        listed = [each for each in processes._processes() if each.pid == first.pid]
-        monkeypatch.setattr(processes, "_read_processes", lambda names: listed)
+        listed = [each for each in procfs.all_processes() if each.pid == first.pid]
+        monkeypatch.setattr(procfs, "_read_processes", lambda names: listed)
         processes.Children("mark").kill_all()
         assert first.communicate()[0] == b""
 
 
-@pytest.mark.parametrize("lists", {False, processes._LISTS_CHILDREN})
+@pytest.mark.parametrize("lists", {False, procfs._LISTS_CHILDREN})
 def test_the_child_of_any_thread_is_found(monkeypatch: pytest.MonkeyPatch, lists: bool) -> None:
-    monkeypatch.setattr(processes, "_LISTS_CHILDREN", lists)
+    monkeypatch.setattr(procfs, "_LISTS_CHILDREN", lists)
     code = "import os, threading; threading.Thread(target=os.system, args=['echo $$; cat']).start()"
     pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-c", code], stdin=pipe, stdout=pipe) as child:
@@ -50,9 +50,9 @@ def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
 ) -> None:
     """/proc gives one that is being reaped the group -1: to kill that is to kill process 1."""
     signalled: list[int] = []
-    (own,) = processes._read_processes([str(os.getpid())])
+    (own,) = procfs._read_processes([str(os.getpid())])
     listed = evolve(own, pid=4712, parent=parent, group=group)
-    monkeypatch.setattr(processes, "_read_processes", lambda names: [listed])
+    monkeypatch.setattr(procfs, "_read_processes", lambda names: [listed])
     monkeypatch.setattr(processes, "_signal", lambda pid, number: signalled.append(pid))
     processes.Children("mark").kill_all()
     assert signalled == []

@@ -18,11 +18,11 @@ from nefia.base.errors import GuardLost
 from nefia.guard.ipc import FromGuard, GuardHello
 from nefia.guard.linux.syscalls import boottime
 from nefia.services.guard_client import connection as guard_connection
-from nefia.services.guard_client.client import HEARING_SECONDS, UNIT_ONLY, open_guard
+from nefia.services.guard_client.client import RECEIVE_SECONDS, UNIT_ONLY, open_guard
 from nefia.services.guard_client.connection import GuardConnection
 from tests.guard import guard_driver
 from tests.guard.guard_driver import hook
-from tests.guard.test_guard_loop import without
+from tests.guard.test_loop import without
 from tests.processes import lives
 from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, guard_of, over
 from tests.waiting import eventually
@@ -42,7 +42,7 @@ async def test_one_that_wakes_a_little_later_cleans_up(tmp_path: Path) -> None:
         os.kill(pid, signal.SIGSTOP)
         guard.end("the lease is over")
         stand_still(budget)
-        await trio.sleep(3 * HEARING_SECONDS)
+        await trio.sleep(3 * RECEIVE_SECONDS)
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGCONT)
         await over(guard)

@@ -7,9 +7,10 @@ import math
 import pytest
 
 from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.guard.effects import Census, KillAll, SendToDaemon, Spawn, TakeCensus, Terminate
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, FromGuard, LeaseHeld, Pledged
-from nefia.guard.lifecycle import MAX_SERVICES, StartOrder
-from nefia.guard.plan import Census, KillAll, Look, Plan, Run, Spawn, Tell, Terminate
+from nefia.guard.lifecycle import MAX_SERVICES, ServiceSpec
+from nefia.guard.plan import Plan, Run
 from nefia.guard.state_machine import TenureMachine
 from nefia.services.interface import Tenure
 from tests.guard.guard_mutants import MUTANTS, Mutant, mutated
@@ -43,11 +44,11 @@ def violates(seed: int, machine: type[TenureMachine]) -> bool:
 
 
 def said(machine: TenureMachine) -> list[FromGuard]:
-    return [effect.message for effect in machine.take() if isinstance(effect, Tell)]
+    return [effect.message for effect in machine.take() if isinstance(effect, SendToDaemon)]
 
 
-def order(name: str = "app", plan: Plan = APP) -> StartOrder:
-    return StartOrder(name, plan, {"NEFIA_ROLE": "leader"}, start_timeout=5.0, stop_timeout=5.0)
+def order(name: str = "app", plan: Plan = APP) -> ServiceSpec:
+    return ServiceSpec(name, plan, {"NEFIA_ROLE": "leader"}, start_timeout=5.0, stop_timeout=5.0)
 
 
 @pytest.fixture
@@ -164,5 +165,5 @@ def test_it_rests_when_there_is_nothing_to_do(machine: TenureMachine) -> None:
     main = started(machine)
     machine.executed(0.1, main)
     machine.tick(0.1)
-    assert not any(isinstance(effect, Look) for effect in machine.take())
+    assert not any(isinstance(effect, TakeCensus) for effect in machine.take())
     assert machine.deadline == 1.0

@@ -1,0 +1,78 @@
+"""What all of an operator's commands have in common: account, environment and error text.
+
+Three places start commands, because each has another constraint. The guard forks without ever
+blocking (`linux.processes`). Health checks may hang in the kernel, so they run below a helper
+process (`services.checks.helper`). The Reactor feeds its commands from the daemon's event loop
+(`services.reactor.actions`).
+"""
+
+from __future__ import annotations
+
+import grp
+import os
+import pwd
+import re
+
+from nefia.base.system import signal_name
+from nefia.guard import NODE_ID
+from nefia.guard.ipc import Account
+
+MAX_OUTPUT_BYTES = 4096
+"""How much of the end of a command's output is kept."""
+MAX_LINE_CHARACTERS = 300
+"""An error quotes at most this much of a line of output."""
+MAX_EARLIER_LINES = 2
+"""An error quotes at most this many error messages from before the last line of output."""
+
+_INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID, "HOME", "USER", "LOGNAME")
+_ERROR_MESSAGE = re.compile(
+    r"error|fail|fatal|emerg|panic|cannot|can't|could not|unable|invalid|denied|refused|no such"
+    r"|not (found|permitted|supported)|read-only|in use",
+    re.IGNORECASE,
+)
+
+
+def find_account(user: str | None, group: str | None) -> Account:
+    """Look up a user and a group; None means this process's own. May block on a user directory.
+
+    Raises KeyError if either does not exist.
+    """
+    if user is not None:
+        entry = pwd.getpwnam(user)
+        name, uid, gid, home = entry.pw_name, entry.pw_uid, entry.pw_gid, entry.pw_dir
+    else:
+        uid, gid = os.geteuid(), os.getegid()
+        try:
+            entry = pwd.getpwuid(uid)
+            name, home = entry.pw_name, entry.pw_dir
+        except KeyError:  # A container's user may have a number and nothing else.
+            name, home = str(uid), "/"
+    return Account(name, uid, gid if group is None else grp.getgrnam(group).gr_gid, home)
+
+
+def environment_for(account: Account | None) -> dict[str, str]:
+    """Return the few variables that a command inherits from nefia, with those of its account.
+
+    Without an account, it inherits HOME, USER and LOGNAME too.
+    """
+    environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+    if account is not None:
+        environment |= {"HOME": account.home, "USER": account.name, "LOGNAME": account.name}
+    return environment
+
+
+def describe_exit(code: int, output: bytes | bytearray) -> str:
+    """Say how a command ended, and quote the lines of its output that most likely say why.
+
+    `code` is negative for a signal, as in `subprocess`. The cause is usually in the last line, but
+    many programs follow it with a summary or with their clean-up. Indented lines are the frames of
+    a traceback.
+    """
+    how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
+    lines = output.decode(errors="replace").strip().splitlines()
+    if not lines:
+        return how
+    errors = [line for line in lines[:-1] if line[:1].strip() and _ERROR_MESSAGE.search(line)]
+    earlier = [line for line in dict.fromkeys(errors) if line != lines[-1]][-MAX_EARLIER_LINES:]
+    quoted = (line.strip()[:MAX_LINE_CHARACTERS] for line in (*earlier, lines[-1]))
+    return f"{how}: {'; '.join(quoted)}"

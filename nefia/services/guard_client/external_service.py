@@ -1,0 +1,201 @@
+"""External."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
+
+import trio
+from msgspec.structs import replace
+
+from nefia.base.errors import GuardLost, InvalidConfiguration, ServiceFailed
+from nefia.config import ServiceConfig
+from nefia.config.schema.services import HookConfig, ProgramBase, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.guard.commands import find_account
+from nefia.guard.ipc import (
+    Account,
+    Ask,
+    Fence,
+    Finish,
+    GuardMessageMalformed,
+    HubFacts,
+    Start,
+    Stop,
+    ToGuard,
+)
+from nefia.guard.kinds.factory import removal_of, to_section
+from nefia.services import systemd_units
+from nefia.services.interface import Tenure
+from nefia.services.tunnel.hook_script import build_hook_script
+
+T = TypeVar("T")
+
+POLL_SECONDS = 3.0
+"""How often it is looked whether what a service has brought up is still there."""
+MAX_READS = 2
+"""Threads that may wait for a tunnel's file on a hung disk, each left by an attempt to start."""
+
+
+class GuardLink(Protocol):
+    """The part of `GuardClient` that its services use."""
+
+    units: systemd_units.Units
+    started: dict[str, ServiceConfig]
+    undemoted: dict[str, Start]
+
+    async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
+    def send(self, message: ToGuard) -> None: ...
+    async def over(self) -> None: ...
+    async def sleep(self, seconds: float) -> None: ...
+
+
+class ExternalService:
+    """Implements `nefia.services.interface.Service` for the kinds that only the guard runs."""
+
+    def __init__(self, config: ServiceConfig, guard: GuardLink) -> None:
+        self.config = config
+        self.detail: dict[str, Any] = {}
+        self._guard = guard
+        self.started_with = config
+        self._reads = trio.CapacityLimiter(MAX_READS)
+        self._failed = trio.Event()
+        self._failure = ""
+
+    async def start(self, tenure: Tenure) -> None:
+        self.detail = {}
+        self._failed = trio.Event()
+        self.started_with = self._guard.started[self.config.name] = self.config
+        try:
+            start = Start(0, to_section(self.config), tenure.environment("leader"))
+            start = replace(start, hub=await self._hub_facts(), account=await self._account())
+            error = await self._start(start)
+        except (GuardLost, GuardMessageMalformed, InvalidConfiguration, ServiceFailed) as failure:
+            error = failure.message
+        if error:
+            raise ServiceFailed(f"{self.config.name} did not start: {error}")
+        self._guard.send(Ask(self.config.name))
+
+    async def _start(self, start: Start) -> str:
+        """Why it did not start; empty if it did."""
+
+        def numbered(seq: int) -> Start:
+            if isinstance(self.started_with, HookConfig):
+                self._guard.undemoted[self.config.name] = start
+            return replace(start, seq=seq)
+
+        return await self._guard.ask(numbered)
+
+    async def finish(self) -> None:
+        """Have the guard run the rest of the start. Raises ServiceFailed."""
+        try:
+            error = await self._guard.ask(lambda seq: Finish(seq, self.config.name))
+        except GuardLost as failure:
+            error = failure.message
+        if error:
+            raise ServiceFailed(f"{self.config.name} did not start: {error}")
+
+    async def _hub_facts(self) -> HubFacts | None:
+        """Of a tunnel. Raises InvalidConfiguration; may take as long as the disk hangs."""
+        if not isinstance(self.config, WireguardConfig):
+            return None
+        path = self.config.config
+        try:
+            return build_hook_script(self.config, await self._read(read_tunnel_file, path))
+        except (OSError, ValueError) as error:
+            raise InvalidConfiguration(f"{path}: {error}") from None
+
+    async def _account(self) -> Account | None:
+        """Of a program of the operator's. Raises InvalidConfiguration."""
+        if not isinstance(self.config, ProgramBase):
+            return None
+        try:
+            return await self._read(find_account, self.config.user, self.config.group)
+        except KeyError as error:
+            raise InvalidConfiguration(f"there is no such account: {error}") from None
+
+    async def _read(self, read: Callable[..., T], *arguments: object) -> T:
+        """In a thread, since disks and directories of users may hang."""
+        return await trio.to_thread.run_sync(
+            read, *arguments, abandon_on_cancel=True, limiter=self._reads
+        )
+
+    async def failed(self) -> ServiceFailed:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._monitor)
+            await self._failed.wait()
+            nursery.cancel_scope.cancel()
+        return ServiceFailed(f"{self.config.name} has ended by itself: {self._failure}")
+
+    async def _monitor(self) -> None:
+        """The guard hears of processes that end, but not of a link that is removed.
+
+        It puts addresses and routes back itself, and reports a `failure` if it cannot.
+        """
+        while True:
+            await self._guard.sleep(POLL_SECONDS)
+            with suppress(OSError):
+                if is_gone(self.started_with):
+                    self.has_failed("somebody else has removed its link")
+            if failure := self.detail.get("failure"):
+                self.has_failed(failure)
+
+    async def stop(self, reason: str) -> None:
+        try:
+            await self._guard.ask(lambda seq: Stop(seq, self.config.name, reason))
+            self._guard.undemoted.pop(self.config.name, None)
+        except GuardLost:
+            await self._guard.over()  # which it does without being asked, or the next one does
+
+    def fence(self) -> None:
+        self._guard.send(Fence(self.config.name))
+
+    def set_config(self, config: ServiceConfig) -> None:
+        self.config = config
+
+    async def reload(self) -> str | None:
+        if self.config != self.started_with:
+            raise ServiceFailed(
+                f"{self.config.name} runs with the settings that it was started with; those in "
+                "nefia.yaml are others",
+                hint=f"run `nefia service restart {self.config.name}`",
+            )
+        return await self._reload()
+
+    async def _reload(self) -> str | None:
+        return f"a service of kind {self.config.kind} has nothing to reload"
+
+    def status(self) -> dict[str, Any]:
+        return self.detail
+
+    def has_failed(self, detail: str) -> None:
+        self._failure = detail
+        self._failed.set()
+
+
+class UnitService(ExternalService):
+    """A unit of systemd. The guard starts and ends it; the daemon asks systemd how it is."""
+
+    @property
+    def _unit(self) -> str:
+        assert isinstance(self.started_with, SystemdConfig)
+        return self.started_with.unit
+
+    async def _start(self, start: Start) -> str:
+        triggers = await self._guard.units.prepare(self._unit)
+        error = await super()._start(replace(start, triggers=triggers))
+        # systemctl reports success for a start that a condition has skipped.
+        return error or (await systemd_units.why_ended(self._unit))[0]
+
+    async def _monitor(self) -> None:
+        self.has_failed(await self._guard.units.end_of(self._unit))
+
+    async def _reload(self) -> str | None:
+        return await systemd_units.reload(self._unit)
+
+
+def is_gone(service: ServiceConfig) -> bool:
+    """Whether the link of a tunnel that runs here is not there. Raises OSError."""
+    return isinstance(service, WireguardConfig) and not removal_of(service).is_present()
