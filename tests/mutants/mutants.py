@@ -439,7 +439,7 @@ MUTANTS = (
         19,
         "services start before those of earlier leaders are over",
         LEADERSHIP,
-        "            await self._predecessors_are_over()\n",
+        "            await self._await_previous_tenures()\n",
         "",
         SERVICES,
         simulated=False,
@@ -471,8 +471,8 @@ MUTANTS = (
         LEADERSHIP,
         "        await self.supervisor.stop(reason)\n        if self._guard is not None:\n"
         "            self._guard.end(reason)\n            await self._guard.over()\n"
-        "        await self._insist(ReleaseTenure(tenure.term))\n",
-        "        await self._insist(ReleaseTenure(tenure.term))\n"
+        "        await self._commit(ReleaseTenure(tenure.term))\n",
+        "        await self._commit(ReleaseTenure(tenure.term))\n"
         "        self._replica.resign(reason)\n        await trio.sleep_forever()\n",
         SERVICES,
         simulated=False,

@@ -21,7 +21,7 @@ def _of_cluster(name: str, file: str, old: str, new: str) -> Mutant:
 
 
 def _of_guard(name: str, file: str, old: str, new: str) -> Mutant:
-    tests = ("tests/guard/test_guard_tenure.py::test_nothing_is_violated",)
+    tests = ("tests/guard/test_state_machine.py::test_nothing_is_violated",)
     return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="guard")
 
 
@@ -55,17 +55,17 @@ PROOF_MUTANTS = (
     _of_cluster(
         "services start before acquired is committed",
         LEADERSHIP,
-        "        await self._insist(acquired)\n",
-        "        with trio.move_on_after(0):\n            await self._insist(acquired)\n",
+        "        await self._commit(acquired)\n",
+        "        with trio.move_on_after(0):\n            await self._commit(acquired)\n",
     ),
     _of_cluster(
         "acquired comes before the wait",
         LEADERSHIP,
-        "            await self._predecessors_are_over()\n",
+        "            await self._await_previous_tenures()\n",
         """\
             over, run = trio.Event(), type(self)._run
             async def wait():
-                await self._predecessors_are_over()
+                await self._await_previous_tenures()
                 over.set()
             async def run_later(tenure):
                 await over.wait()
@@ -108,8 +108,8 @@ PROOF_MUTANTS = (
     _of_guard(
         "it goes out before the clean-up",
         TENURE,
-        "            self._lives.clean_up_all()\n",
-        "            self._lives.clean_up_all()\n"
+        "            self._services.clean_up_all()\n",
+        "            self._services.clean_up_all()\n"
         "            self._proof.tenure_over(self._out.now)\n",
     ),
     _of_guard(
@@ -127,7 +127,7 @@ PROOF_MUTANTS = (
     _of_guard(
         "the end of a later daemon passes for that of the tenure's",
         PROOF,
-        "        self.forgo()\n        self._has_daemon = True\n",
+        "        self.discard()\n        self._has_daemon = True\n",
         "        self._has_daemon = True\n",
     ),
     _of_cluster(

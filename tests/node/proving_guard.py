@@ -65,11 +65,11 @@ class ProvingGuard(StubGuard):
 
     def end(self, reason: str) -> None:
         if self.has_daemon() and self._back.is_set():
-            self._proof.forgo()
+            self._proof.discard()
             super().end(reason)
 
     def vanish(self) -> None:
-        self._proof.forgo()
+        self._proof.discard()
         super().vanish()
 
     def tenure_over(self) -> None:

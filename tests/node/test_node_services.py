@@ -125,7 +125,7 @@ async def test_without_the_wait_two_nodes_run_them_at_once(
     async def no_wait(self: leadership_module.TenureManager) -> None:
         pass
 
-    monkeypatch.setattr(leadership_module.TenureManager, "_predecessors_are_over", no_wait)
+    monkeypatch.setattr(leadership_module.TenureManager, "_await_previous_tenures", no_wait)
     services = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
     await nodes.until(lambda: len(services.lives.running()) == 2)

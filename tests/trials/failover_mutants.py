@@ -41,8 +41,8 @@ MUTANTS = {
     ),
     "the guard does not act at the end of the lease": Mutant(
         "nefia/guard/state_machine.py",
-        "tenure.lease_end = self._lives.lease_end = lease_end",
-        "tenure.lease_end = self._lives.lease_end = lease_end + 60",
+        "tenure.lease_end = self._services.lease_end = lease_end",
+        "tenure.lease_end = self._services.lease_end = lease_end + 60",
         "freeze",
     ),
     "the guard uses no force": Mutant(

@@ -34,7 +34,7 @@ from nefia.config.schema.reactor import (
     ExecConfig,
     ReactorConfig,
 )
-from nefia.guard import INHERITED
+from nefia.guard.commands import environment_for
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
@@ -49,7 +49,6 @@ OUTPUT_SECONDS = 0.5
 REAP_SECONDS = 1.0
 """What SIGKILL may take; a process that the kernel cannot kill is left behind."""
 
-_INHERITED = (*INHERITED, "HOME", "USER", "LOGNAME")
 _LEVELS = {"debug": "debug", "info": "info", "warning": "warning"}
 _encode = msgspec.json.Encoder().encode
 _log = structlog.get_logger()
@@ -83,7 +82,6 @@ class Commands:
         Raises ActionFailed for any other end, and InvalidArgument where the event lacks a value.
         """
         argv = [rendered_argument(each, event) for each in action.run]
-        inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
         try:
             process = await trio.lowlevel.open_process(
                 argv,
@@ -91,7 +89,7 @@ class Commands:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                env={**inherited, **environment},
+                env={**environment_for(None), **environment},
             )
         except (OSError, ValueError) as error:
             raise ActionFailed(f"{argv[0]} cannot be run: {error}") from error
