@@ -389,7 +389,7 @@ def _size(count: int) -> str:
 @tunnel.command("import")
 @click.argument("file", type=click.Path(path_type=Path))
 @_SERVICE
-@click.option("--dry-run", is_flag=True, help="Only show the names that the peers would get.")
+@click.option("--dry-run", is_flag=True, help="Show what would be imported, and change nothing.")
 @timeout_option
 @pass_setup
 def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> int:
@@ -411,15 +411,12 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
     new = [peer for peer in hub.peers if peer.public_key not in known]
     refused = {peer.public_key: why for peer in new if (why := _why_not_imported(peer))}
     due = [each for key, each in peers.items() if key not in known and key not in refused]
-    if not dry_run:
-        refused |= _import(setup, due, params)
+    refused |= _import(setup, due, params, dry_run=dry_run)
     done = [each for each in due if each["public_key"] not in refused]
     if done:
         line("\n".join(f"{each['name']}: {', '.join(each['allowed_ips'])}" for each in done))
     for key, why in refused.items():
         note(f"{peers[key]['name']} is not imported: {why}")
-    if dry_run:
-        note("The leader will also refuse peers whose names or networks are taken.")
     if hub.reserved:
         note("Peers that are commented out keep their addresses only while they are in the file.")
     verb, old = "to import" if dry_run else "imported", len(hub.peers) - len(new)
@@ -464,24 +461,31 @@ def _why_not_imported(peer: WireguardPeer) -> str:
     return ""
 
 
-def _import(setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any]) -> dict[str, str]:
+def _import(
+    setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any], *, dry_run: bool
+) -> dict[str, str]:
     """Returns the reason for each public key that is refused."""
     refused: dict[str, str] = {}
     parts = [*_parts(peers)]
     for part in parts:
         is_last = part is parts[-1]
-        ask = partial(setup.ask, "tunnel_import", peers=part, wait=is_last, forward=True)
+        ask = partial(
+            setup.ask, "tunnel_import", peers=part, wait=is_last, dry_run=dry_run, forward=True
+        )
         try:
             try:
                 result = _with_retries(partial(ask, service=params["service"]), params["timeout"])
             except UnknownAction:  # the daemon or the leader has version 0.1
+                if dry_run:
+                    note("The leader runs version 0.1 and cannot check names and networks yet.")
+                    break
                 refused |= _import_singly(setup, part, params)
                 continue
         except NefiaError as error:
-            error.changed = error.changed if part is parts[0] else "unknown"
+            error.changed = error.changed if part is parts[0] or dry_run else "unknown"
             raise
         refused |= result["refused"]
-        if is_last and not result["in_effect"]:
+        if is_last and not (dry_run or result["in_effect"]):
             note(NOT_IN_EFFECT)
     return refused
 

@@ -44,6 +44,8 @@ def _hub_address(text: str) -> Interface:
     network = given.network
     if network.num_addresses < 4:
         raise click.BadParameter(f"{network} has no room for a peer; give a shorter prefix")
+    if given.version == 4 and given.ip == network.broadcast_address:
+        raise click.BadParameter(f"{given.ip} is the broadcast address of {network}")
     if given.ip != network.network_address:
         return given
     return ip_interface(f"{network.network_address + 1}/{network.prefixlen}")

@@ -121,6 +121,19 @@ def test_an_import_takes_a_request_for_each_thousand(tmp_path: Path) -> None:
     assert result.exit_code == EXIT_FAILED
 
 
+def test_a_dry_run_asks_the_leader(tmp_path: Path) -> None:
+    file = peers_file(tmp_path, "ab")
+    answer = {"refused": {key("1"): "It is in the way."}, "in_effect": False}
+    with FakeDaemon(tmp_path, tunnel_list=NO_PEERS, tunnel_import=answer) as fake:
+        result = run("tunnel", "import", file, "--dry-run")
+        assert fake.requests[-1].params.dry_run
+        fake.answers["tunnel_import"] = UnknownAction('there is no action "tunnel_import"')
+        assert "cannot check" in run("tunnel", "import", file, "--dry-run").stderr
+    assert result.stderr == "b is not imported: It is in the way.\n"
+    assert result.stdout.endswith("1 to import, 0 known already, 1 refused.\n")
+    assert "tunnel_add" not in {each.action for each in fake.requests}
+
+
 def test_a_daemon_of_the_last_release_gets_the_peers_one_by_one(tmp_path: Path) -> None:
     unknown = UnknownAction('there is no action "tunnel_import"')
     with FakeDaemon(
@@ -193,6 +206,7 @@ def test_init_writes_tunnels_that_do_not_get_in_each_others_way(tmp_path: Path, 
         (("wg1", "--endpoint", "hub:7", "--port", "51820"), "wg0 has the port 51820"),
         (("wg1", "--endpoint", "hub:7", "--network", "10.77.3.0/24"), "10.77.0.5/16 of lan"),
         (("wg1", "--endpoint", "hub:7", "--network", "10.1.0.1/32"), "no room for a peer"),
+        (("wg1", "--endpoint", "hub:7", "--network", "10.1.0.255/24"), "is the broadcast address"),
         (("wg1", "--virtual-ip", "192.0.2.10"), "with a prefix"),
     ],
 )

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from nefia.base.text import PEER_NAME
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.peer_names import as_name
+from nefia.config.tunnel.references import files_read_by_hooks
 from nefia.config.tunnel.wg_quick import (
     MAX_FILE_BYTES,
     MAX_LINES,
@@ -152,3 +153,23 @@ def test_a_file_that_a_hook_tests_or_writes_is_no_program(tmp_path, hook, paths)
     path.write_text(f"{OWN}PostUp = {hook}\n")
     found = programs.run_by(WireguardConfig(name="hub", config=path))
     assert [word for _, word in found if "/" in word] == paths
+
+
+@pytest.mark.parametrize(
+    ("hook", "paths"),
+    [
+        ("wg set %i private-key /etc/wireguard/%i.key", {"/etc/wireguard/wg0.key"}),
+        (
+            "wg set %i peer K preshared-key <(cat /k/a) peer L preshared-key '/k/b c'",
+            {"/k/a", "/k/b c"},
+        ),
+        (
+            'wg addconf %i "/k/peers.conf"; x=$(</k/x); nft -f - < /k/rules',
+            {"/k/peers.conf", "/k/x", "/k/rules"},
+        ),
+        ("wg set %i private-key /dev/stdin <<< /k/no; cat /k/$name /k/*.key > /k/out", set()),
+        ("cat /k/*.key; [[ $(</proc/sys/net/ipv4/ip_forward) == 0 ]]", set()),
+    ],
+)
+def test_the_files_that_hooks_read_are_found(hook, paths):
+    assert files_read_by_hooks(parse_tunnel_file(f"{OWN}PostUp = {hook}\n"), "wg0") == paths

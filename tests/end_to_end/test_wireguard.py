@@ -1,4 +1,4 @@
-"""Real WireGuard over real daemons: remote hosts find the new leader by themselves (issue 8)."""
+"""Real WireGuard over real daemons: remote hosts find the new leader by themselves."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from nefia.config.tunnel.wg_quick import read_tunnel_file
-from tests.end_to_end.tunnels import needs_wireguard
+from tests.end_to_end.tunnels import needs_wireguard, new_pair
 from tests.trials.tunnel_outage import MAX_LOSS_SECONDS, Tunnelled
 from tests.trials.tunnel_peers import Office, reaches
 from tests.waiting import until
@@ -42,6 +42,13 @@ def test_peers_are_added_and_removed_for_every_hub(tmp_path: Path) -> None:
         office.await_hub()
         office.laptop.run("wg-quick", "up", str(office.laptop_file))
         until(lambda: reaches(office.laptop), "the laptop has its tunnel")
+        twin = tmp_path / "twin.conf"
+        twin.write_text(
+            f"# laptop\n[Peer]\nPublicKey = {new_pair().public}\nAllowedIPs = 10.9.0.1\n"
+        )
+        tried = office.follower().cli("tunnel", "import", str(twin), "--dry-run")
+        assert "has a peer laptop already" in tried.stderr
+        assert "2 to import" in office.tunnel("import", str(office.network.hub_file), "--dry-run")
         assert "2 imported, 1 known" in office.tunnel("import", str(office.network.hub_file))
         office.follower().call("service_reload", name="tunnel", forward=True)
         laptop, *others = json.loads(office.tunnel("list", "-o", "json"))["peers"]

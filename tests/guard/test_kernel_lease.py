@@ -152,7 +152,7 @@ def test_a_stop_between_the_look_at_the_clock_and_the_message_gains_nothing(host
     late = """
 end = now() + 5
 times = iter([end - 5, end + 1])
-from nefia.guard import nftables
+from nefia.guard.linux import nftables
 nftables.boottime = lambda: next(times)
 lease.renew(end)
 """

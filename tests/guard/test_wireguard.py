@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -32,7 +33,8 @@ from tests.end_to_end.tunnels import (
     write_tunnel,
 )
 from tests.guard.plan_runner import Runner
-from tests.hosts import Host
+from tests.hosts import Host, needs_hosts
+from tests.waiting import at_leisure
 
 NOWHERE = "10.231.8.99"
 LEASE_SECONDS = 0.5
@@ -218,6 +220,60 @@ def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -
         run("start")
         assert reaches(network.remotes[0], SOON_SECONDS if are_known else 1.0) == are_known
         assert network.endpoints(0) == (ports if are_known else {})
+
+
+@needs_wireguard
+def test_a_lost_initiation_is_repeated_by_the_hub(network: Network) -> None:
+    """So is one that a peer refuses because the new hub's clock is behind that of the last."""
+    host = network.remotes[0]
+    network.bring_up_remotes(NOWHERE)
+    port = host.run("wg", "show", "wg0", "listen-port").strip()
+    lose_first = f"udp dport {port} numgen inc mod 1000 == 0 counter drop"
+    host.run(
+        "nft", f"table inet t {{ chain c {{ type filter hook input priority 0; {lose_first}; }}; }}"
+    )
+    with hub(network, endpoints={network.remote_keys[0].public: f"10.231.8.21:{port}"}) as run:
+        run("lease", LONG_LEASE)
+        run("start")
+        at_leisure(
+            lambda: host.run("wg", "show", "wg0", "latest-handshakes").split()[1] != "0",
+            "a session",
+        )
+    assert "packets 1 " in host.run("nft", "list table inet t")
+
+
+RESTORE_ROUTES = """
+import subprocess, trio
+from nefia.config.tunnel.wg_quick import parse_tunnel_file
+from nefia.services.tunnel.execute import execute
+from nefia.services.tunnel.routes import Routes
+def sh(line):
+    return subprocess.check_output(line, shell=True, text=True)
+async def main():
+    sh("ip link add wg0 up type veth; ip link set veth0 up; ip address add 10.0.0.1/24 dev wg0")
+    routes = Routes("wg0", parse_tunnel_file("[Interface]\\nAddress = 10.0.0.1/24"), execute)
+    await routes.route({"10.1.0.0/16"})
+    sh("ip route add 10.3.0.0/16 dev wg0 mtu 1300; ip route add 10.2.0.0/16 via 10.3.0.1")
+    sh("ip route add default dev wg0 table 7; ip -6 route add default dev wg0 table 7")
+    await routes.accept_changes()
+    await routes.route(set())
+    show = "ip route show table all dev wg0 | grep -v -e fe80 -e ff00"
+    before = sh(show)
+    sh("ip address flush dev wg0 scope global; ip -6 route flush table 7")
+    await routes.restore()
+    assert (sh(show), routes.missing) == (before, set()), sh(show)
+    assert "10.1.0.0" not in before
+    sh("ip route replace 10.3.0.0/16 dev veth0")
+    await routes.restore()
+    print(*routes.missing)
+trio.run(main)
+"""
+
+
+@needs_hosts
+def test_the_routes_of_hooks_come_back_with_a_deleted_address() -> None:
+    with Host() as host:
+        assert host.run(sys.executable, "-c", RESTORE_ROUTES).splitlines()[-1] == "10.3.0.0/16"
 
 
 def with_hooks(network: Network, hooks: str) -> None:

@@ -28,7 +28,10 @@ SESSION = (
     "tests/end_to_end/test_like_wg_quick.py",
     "tests/kernel",
 )
-PYTEST = ("pytest", "-p", "no:cacheprovider", "--timeout=900", "--verbose", "--durations=10")
+PYTEST = (
+    *("pytest", "-p", "no:cacheprovider", "-p", "tests.kernel.early_report"),
+    *("--timeout=900", "--verbose", "--durations=25"),
+)
 PROGRAMS = ("mmdebstrap", "qemu-system-x86_64", "mke2fs")
 
 

@@ -7,6 +7,7 @@ import shutil
 import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -24,6 +25,7 @@ from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.device import PeerStatus, parse_dump
 from nefia.services.tunnel.endpoints import MAX_CHANGES, MAX_ENDPOINTS
 from nefia.services.tunnel.execute import execute
+from nefia.services.tunnel.replicated_state import ReplicaTunnelStore
 from nefia.services.tunnel.routes import routed_networks
 from nefia.services.tunnel.service import (
     COMMAND_TIMEOUT_SECONDS,
@@ -84,9 +86,15 @@ class Kept:
         return self.driver.machine.tunnels.usage(3 if self.has_sightings else 2)
 
     def sightings(self):
-        return {
-            key: each for (_, key), each in self.driver.machine.tunnels.sightings.records.items()
-        }
+        return self._store().sightings()
+
+    def orphaned_sightings(self):
+        return self._store().orphaned_sightings()
+
+    def _store(self):
+        replica = SimpleNamespace(applier=self.driver)
+        configs = [SimpleNamespace(name=name) for name in (self.service, "other")]
+        return ReplicaTunnelStore(replica, self.service, lambda: configs)
 
     async def record(self, sightings):
         await trio.lowlevel.checkpoint()

@@ -5,8 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from attrs import evolve
 
-from nefia.base.errors import Conflict, NotFound
+from nefia.base.errors import Conflict, InvalidArgument, NotFound
+from nefia.config.schema.services import AddressConfig, RouteConfig
+from nefia.config.tunnel.references import competing_routes
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.peer_directory import FilePeers, PeerDirectory
@@ -90,3 +93,33 @@ def test_a_peer_is_found_by_the_name_in_its_comment() -> None:
     directory = directory_of(f"# Client: Jürgen K (2)\n[Peer]\nPublicKey = {key('j')}\n")
     assert directory.removal("Jürgen K", force=False, level=3).name == "Jürgen-K"
     directory.removal("Jürgen K", force=False, level=2).check()
+
+
+@pytest.mark.parametrize(
+    ("network", "cause"),
+    [
+        ("10.0.0.255/32", "10.0.0.255 is the broadcast address of 10.0.0.0/24"),
+        ("10.0.0.0/32", "10.0.0.0 is the network address of 10.0.0.0/24"),
+        ("fd00::/128", "fd00:: is the network address of fd00::/64"),
+        ("255.255.255.255/32", "is the broadcast address"),
+    ],
+)
+def test_a_peer_gets_no_broadcast_or_network_address(network: str, cause: str) -> None:
+    directory = directory_of("[Interface]\nAddress = 10.0.0.1/24, fd00::1/64, 10.1.0.1/31\n")
+    with pytest.raises(InvalidArgument, match=cause):
+        directory.addition(addition("new", allowed_ips=(network,)), "", {})
+    hosts = ("10.1.0.0/32", "10.2.0.255/32", "fd00::ffff:ffff:ffff:ffff/128")
+    assert directory.addition(addition("new", allowed_ips=hosts), "", {}).allowed_ips == hosts
+
+
+def test_a_peer_gets_no_network_that_a_service_routes() -> None:
+    routes = [RouteConfig(to=f"10.{n}.0.0/16", table=table) for n, table in ((20, 254), (21, 7))]
+    services = [
+        AddressConfig(name="lan", routes=tuple(routes)),
+        AddressConfig(name="inside", interface="wg0", routes=(RouteConfig(to="10.22.0.0/16"),)),
+    ]
+    directory = evolve(DIRECTORY, service_routes=competing_routes(DIRECTORY.hub, "wg0", services))
+    with pytest.raises(Conflict, match=r"the service lan has a route to 10\.20\.0\.0/16"):
+        directory.addition(addition("new", allowed_ips=("10.20.0.0/16",)), "", {})
+    others = ("10.20.1.0/24", "10.21.0.0/16", "10.22.0.0/16")
+    assert directory.addition(addition("new", allowed_ips=others), "", {}).allowed_ips == others

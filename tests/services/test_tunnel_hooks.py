@@ -11,7 +11,8 @@ from nefia.base.errors import ServiceFailed
 from nefia.services.tunnel import forwarding
 from nefia.services.tunnel.endpoints import HANDSHAKE_SECONDS, MAX_ENDPOINTS, EndpointRecorder
 from nefia.services.tunnel.service import POLL_SECONDS
-from nefia.state.commands import SetKeyDisabled
+from nefia.state.commands import RecordSightings, SetKeyDisabled
+from nefia.state.records import PeerSighting
 from nefia.state.tunnels import peers as tunnels
 from tests.end_to_end.tunnels import write_tunnel
 from tests.services.test_tunnel import A, B, C, Kept, Wire, peer, simulated, started, watch
@@ -55,10 +56,10 @@ def link():
     return Link()
 
 
-def with_post_up(inner, hook):
+def with_post_up(inner, hook, line="x"):
     """`hook` is what the guard does for the file's PostUp."""
     path = inner.config.config
-    path.write_text(path.read_text().replace("[Interface]\n", "[Interface]\nPostUp = x\n"))
+    path.write_text(path.read_text().replace("[Interface]\n", f"[Interface]\nPostUp = {line}\n"))
 
     async def finish():
         await trio.lowlevel.checkpoint()
@@ -267,3 +268,22 @@ async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
     assert [link.has(each, "Endpoint") for each in (A, B)] == ["192.0.2.1:2", "192.0.2.8:8"]
     await recorder.update([], {B}, 0)
     assert kept.sightings() == {}
+
+
+async def test_the_sightings_of_a_renamed_tunnel_are_purged():
+    kept = Kept()
+    kept.has_sightings = True
+    sightings = [PeerSighting(name, A, "192.0.2.1:1", 1) for name in ("former", "other")]
+    kept.driver.do(RecordSightings(tuple(sightings)))
+    await EndpointRecorder(kept).update([peer(A)], {A}, 0)
+    assert set(kept.driver.machine.tunnels.sightings.records) == {("wg0", A), ("other", A)}
+
+
+@simulated
+@pytest.mark.parametrize(("changed", "keepalive"), [(C, "off"), (B, "3")])
+async def test_a_hook_can_turn_a_keepalive_off(inner, link, changed, keepalive):
+    line = f"wg set %i peer {changed} persistent-keepalive off"
+    with_post_up(inner, lambda: link.set(changed, PersistentKeepalive="off"), line)
+    tunnel = await started(inner, link)
+    await tunnel.reload()
+    assert link.has(C, "PersistentKeepalive") == keepalive

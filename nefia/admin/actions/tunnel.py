@@ -33,6 +33,7 @@ from nefia.base.caller import client_who_asks, who_asks
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
+from nefia.config.tunnel.references import competing_routes
 from nefia.node.replication.proposals import Promise
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
@@ -51,6 +52,7 @@ from nefia.state.commands import (
 from nefia.state.limits import MAX_LIFETIME_MS
 from nefia.state.records import Outcome, PeerState, Refusal, TunnelOutcome
 from nefia.state.tables import page_of
+from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_16_BITS, MAX_ALLOWED_IPS
 
 TUNNEL = "tunnel"
@@ -196,6 +198,7 @@ class TunnelActions:
         ),
         _SERVICE,
         Parameter("wait", BOOLEAN, "Wait until the running hub has the peers.", default=True),
+        Parameter("dry_run", BOOLEAN, "Give the result, but change nothing.", default=False),
         result='`{"imported": count, "refused": {public key: reason}, "in_effect": bool}`',
     )
     async def tunnel_import(self, request: AdminRequest) -> dict[str, Any]:
@@ -204,24 +207,11 @@ class TunnelActions:
         params = request.params
         async with self._adding:
             tunnel, directory = await self._find_as_leader(params.service)
-            members = self._node.replica.raft.log.configuration.members
-            if self._node.replica.feature_level < AddTunnelPeerV3.level:
-                for peer in params.peers:  # as the last release imports them
-                    peer.keepalive *= bool(peer.endpoint)
-            asked = [(self._addition(directory, p), p.preshared_key) for p in params.peers]
-            refused: dict[str, str] = {}
-
-            def complete() -> list[AddTunnelPeer]:
-                protected, commands = protected_networks(tunnel.config.interface, members), []
-                for command, preshared_key in asked:
-                    try:
-                        if command.public_key not in directory.records:
-                            commands.append(directory.addition(command, preshared_key, protected))
-                    except (Conflict, InvalidArgument, TooLarge) as error:
-                        refused[command.public_key] = error.message
-                return commands
-
-            commands = await self._in_thread(complete)
+            commands, refused = await self._prepare_import(tunnel, directory, params.peers)
+            if params.dry_run:
+                by_state = await self._in_thread(lambda: _trial_refusals(commands, directory))
+                count = len(commands) - len(by_state)
+                return {"imported": count, "refused": refused | by_state, "in_effect": False}
             names: list[str] = []
             try:
                 for first in range(0, len(commands), IMPORTED_AT_ONCE):
@@ -231,12 +221,39 @@ class TunnelActions:
                 error.changed = "unknown" if names else error.changed
                 raise
             if names:
-                detail = (
+                await self._record(
                     f"{len(names)} peers are imported into {directory.service}: {listed(names)}"
                 )
-                await self._record(detail)
             in_effect = await tunnel.sync_peers() if params.wait else False
         return {"imported": len(names), "refused": refused, "in_effect": in_effect}
+
+    async def _prepare_import(
+        self, tunnel: Tunnel, directory: PeerDirectory, peers: Sequence[Any]
+    ) -> tuple[list[AddTunnelPeer], dict[str, str]]:
+        """Return the commands for the new peers, and the leader's reasons for refusing others."""
+        replica = self._node.replica
+        members, level = replica.raft.log.configuration.members, replica.feature_level
+        if level < AddTunnelPeerV3.level:
+            for peer in peers:  # Below that level, a keepalive needs an endpoint.
+                peer.keepalive *= bool(peer.endpoint)
+        asked = [(self._addition(directory, peer), peer.preshared_key) for peer in peers]
+
+        def complete() -> tuple[list[AddTunnelPeer], dict[str, str]]:
+            protected = protected_networks(tunnel.config.interface, members)
+            commands, refused = [], {}
+            for command, preshared_key in asked:
+                if command.public_key in directory.records:
+                    continue
+                if command.level > level:
+                    refused[command.public_key] = NEEDS_UPGRADE
+                    continue
+                try:
+                    commands.append(directory.addition(command, preshared_key, protected))
+                except (Conflict, InvalidArgument, TooLarge) as error:
+                    refused[command.public_key] = error.message
+            return commands, refused
+
+        return await self._in_thread(complete)
 
     async def _commit_all(
         self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
@@ -245,9 +262,6 @@ class TunnelActions:
         replica, client = self._node.replica, client_who_asks()
         promises = []
         for command in commands:
-            if command.level > replica.feature_level:
-                refused[command.public_key] = NEEDS_UPGRADE
-                continue
             promise: Promise[Outcome] = Promise()
             replica.propose(command, "", promise.settle, client)
             promises.append((command, promise))
@@ -392,12 +406,14 @@ class TunnelActions:
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
             file = last.file
         registry = tunnel.store.registry()
+        configs = [each.service.config for each in supervised]
+        routes = competing_routes(file.hub, tunnel.config.interface, configs)
         if (
             last is None
             or last.file is not file
-            or (last.service, last.registry) != (name, registry)
+            or (last.service, last.registry, last.service_routes) != (name, registry, routes)
         ):
-            last = self._directory = PeerDirectory(name, file, registry)
+            last = self._directory = PeerDirectory(name, file, registry, routes)
         return tunnel, last
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
@@ -435,6 +451,13 @@ class TunnelActions:
 
 
 ACTIONS = actions_of(TunnelActions)
+
+
+def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory) -> dict[str, str]:
+    """Apply the commands to a copy of the state, and return the refusals by public key."""
+    copy, now = Tunnels(directory.registry.peers.values()), directory.registry.time_ms
+    outcomes = ((each.public_key, copy.add(each, now)) for each in commands)
+    return {key: outcome.message for key, outcome in outcomes if isinstance(outcome, Refusal)}
 
 
 def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:

@@ -153,6 +153,8 @@ class Device:
         wanted: Mapping[str, WireguardPeer],
         dormant: Iterable[str],
         endpoints: Mapping[str, str],
+        *,
+        with_keepalives: bool,
     ) -> dict[str, WireguardPeer]:
         """Add the peers for PostUp to see, and return them as they were given.
 
@@ -169,7 +171,8 @@ class Device:
             }
             for key, peer in wanted.items():
                 endpoint = _valid_endpoint(endpoints, key) or peer.endpoint
-                staged[key] = evolve(peer, endpoint=endpoint, keepalive="")
+                keepalive = peer.keepalive if with_keepalives else ""
+                staged[key] = evolve(peer, endpoint=endpoint, keepalive=keepalive)
             return staged, _peer_sections(staged.values(), clears_key=False)
 
         staged, sections = await _in_thread(compose)

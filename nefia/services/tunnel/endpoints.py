@@ -41,6 +41,9 @@ class EndpointStore(Protocol):
 
     def sightings(self) -> Mapping[str, PeerSighting]: ...
 
+    def orphaned_sightings(self) -> Sequence[PeerSighting]:
+        """Return the sightings of tunnels that were renamed, or removed from the configuration."""
+
     async def record(self, sightings: Sequence[PeerSighting]) -> None: ...
 
     def remembered(self) -> Mapping[str, str]: ...
@@ -86,6 +89,9 @@ class EndpointRecorder:
             return age > CONNECTED_SECONDS or (are_due and age > 0)
 
         changes = [PeerSighting(memory.service, key, "", 0) for key in known if key not in kept]
+        changes += [
+            PeerSighting(s.service, s.public_key, "", 0) for s in memory.orphaned_sightings()
+        ]
         changes += [
             PeerSighting(memory.service, peer.public_key, peer.endpoint, peer.latest_handshake)
             for peer in filter(is_new, heard)

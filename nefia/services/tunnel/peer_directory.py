@@ -157,6 +157,8 @@ class PeerDirectory:
     service: str
     file: FilePeers
     registry: PeerRegistry
+    service_routes: Mapping[str, str] = field(factory=dict)
+    """The result of `competing_routes`."""
 
     @property
     def hub(self) -> TunnelFile:
@@ -234,6 +236,7 @@ class PeerDirectory:
                 hint="choose another name",
             )
         for ip in asked.allowed_ips:
+            self._require_usable(ip)
             for taken, owner in self._overlapping(ip, key, protected):
                 what = f"{ip} overlaps {taken} of {owner}"
                 raise Conflict(what, hint="give addresses that only this peer has")
@@ -247,6 +250,29 @@ class PeerDirectory:
             )
         file = self.file
         return replace(asked, sealed_key=sealed, networks=file.networks, reserved=file.reserved)
+
+    def _require_usable(self, network: str) -> None:
+        """Refuse a network whose packets the hub would not send to the peer."""
+        if role := self._special_addresses.get(network):
+            address = network.partition("/")[0]
+            raise InvalidArgument(f"{address} is {role}", hint="give the peer another address")
+        if service := self.service_routes.get(network):
+            raise Conflict(
+                f"the service {service} has a route to {network} already",
+                hint="remove that route from nefia.yaml, or give the peer another network",
+            )
+
+    @cached_property
+    def _special_addresses(self) -> dict[str, str]:
+        """Map the addresses that no host can have, each as a network, to a description."""
+        special = {"255.255.255.255/32": "the broadcast address"}
+        for network in (each.network for each in self.hub.addresses):
+            # In a point-to-point network, both addresses are hosts (RFC 3021, RFC 6164).
+            if network.num_addresses > 2:
+                special[str(ip_network(network[0]))] = f"the network address of {network}"
+                if network.version == 4:
+                    special[str(ip_network(network[-1]))] = f"the broadcast address of {network}"
+        return special
 
     def _overlapping(
         self, network: str, key: str, protected: Mapping[str, str]

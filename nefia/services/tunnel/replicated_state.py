@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 from typing import Protocol
@@ -10,6 +10,7 @@ from typing import Protocol
 from attrs import frozen
 
 from nefia.base.text import parse_address
+from nefia.config import ServiceConfig
 from nefia.node.replication.replica import Replica
 from nefia.services.tunnel.admission import PeerRegistry
 from nefia.services.tunnel.endpoints import EndpointStore
@@ -36,6 +37,8 @@ class ReplicaTunnelStore:
 
     replica: Replica
     service: str
+    configured: Callable[[], Iterable[ServiceConfig]]
+    """Returns this node's services as they are configured now."""
 
     def remembered(self) -> Mapping[str, str]:
         return self.replica.applier.machine.succession.remembered(self.service)
@@ -50,6 +53,11 @@ class ReplicaTunnelStore:
     def sightings(self) -> Mapping[str, PeerSighting]:
         records = self.replica.applier.machine.tunnels.sightings.records
         return {each.public_key: each for each in records.values() if each.service == self.service}
+
+    def orphaned_sightings(self) -> list[PeerSighting]:
+        names = {each.name for each in self.configured()}
+        records = self.replica.applier.machine.tunnels.sightings.records
+        return [each for each in records.values() if each.service not in names]
 
     async def record(self, sightings: Sequence[PeerSighting]) -> None:
         await self._change(RecordSightings(tuple(sightings)))

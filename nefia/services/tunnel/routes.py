@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
+from contextlib import suppress
+from typing import TypeAlias
 
 import structlog
 
+from nefia.config.schema.services import MAIN_TABLE
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.services.tunnel.execute import Execute
 from nefia.state.tunnels.validation import is_host, span_of
 
 _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}
 """By whether it is IPv6: the option of ip, the default route, and the length of an address."""
+_UNICAST = re.compile(r"(default|[0-9a-f]*[.:][0-9a-f.:/]*) ")
+"""The start of an ordinary route. Others begin with their type, such as "local"."""
+_TRANSIENT = re.compile(r" proto (?!boot |static )| expires ")
+"""Marks a route that the kernel or a routing daemon manages, or that is meant to end."""
+_TABLE = re.compile(r" table (\S+)")
+
+_Place: TypeAlias = tuple[str, str]
+"""A route's table and destination."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -37,12 +49,13 @@ class Routes:
         self._run = run
         self._of_peers = _Table(interface, "main" if hub.table == "auto" else hub.table, run)
         self._of_addresses = _Table(interface, "main", run)
+        self._of_hooks = _HookRoutes(interface, run)
         self._of_addresses.assume(n for n in map(network_text, hub.addresses) if not is_host(n))
 
     @property
     def missing(self) -> set[str]:
         """The networks whose routes ip has refused. They are tried again."""
-        return self._of_peers.missing | self._of_addresses.missing
+        return self._of_peers.missing | self._of_addresses.missing | self._of_hooks.missing
 
     async def route(self, networks: Collection[str]) -> None:
         """Route these networks of peers, and no others."""
@@ -52,6 +65,7 @@ class Routes:
         """A route that PostUp has deleted, or moved elsewhere, is meant to stay that way."""
         for table in (self._of_peers, self._of_addresses):
             await table.accept_changes()
+        await self._of_hooks.adopt(self._of_peers, self._of_addresses)
 
     async def restore(self) -> None:
         """Put back what somebody has deleted. Raises OSError."""
@@ -66,6 +80,48 @@ class Routes:
             await self._run(("ip", "-batch", "-"), "".join(lines))
         for table in tables:
             await table.retry()
+        await self._of_hooks.restore()
+
+
+class _HookRoutes:
+    """The routes that hooks have added on the link, in any table.
+
+    The kernel drops them with the link's address, and a hook does not run again.
+    """
+
+    def __init__(self, interface: str, run: Execute) -> None:
+        self._interface = interface
+        self._run = run
+        self._wanted: dict[_Place, str] = {}
+        """The command for `ip -batch` that adds each."""
+        self.missing: set[str] = set()
+        """The destinations of those that could not be put back."""
+
+    async def adopt(self, *ours: _Table) -> None:
+        """Take all routes on the link for a hook's, except `ours` and the kernel's own."""
+        routes = (await self._list()).items()
+        self._wanted = {at: add for at, add in routes if not any(each.has(at) for each in ours)}
+
+    async def restore(self) -> None:
+        lost = self._wanted.keys() - (await self._list()).keys() if self._wanted else set()
+        if lost:
+            # A gateway has to be reachable first.
+            lines = sorted([self._wanted[at] for at in lost], key=lambda line: " via " in line)
+            with suppress(OSError):  # The next listing shows which were refused.
+                await self._run(("ip", "-force", "-batch", "-"), "".join(lines))
+            lost -= (await self._list()).keys()
+        self.missing = {network for _, network in lost}
+
+    async def _list(self) -> dict[_Place, str]:
+        show = ("ip", "-oneline", "route", "show", "dev", self._interface, "table", "all")
+        routes = {}
+        for line in (await self._run(show, "")).splitlines():
+            if (found := _UNICAST.match(line)) and not _TRANSIENT.search(line):
+                network = _network_of(found[1], is_ipv6=" pref " in line)
+                rest = line[found.end(1) :].replace(" linkdown", "")
+                table = named[1] if (named := _TABLE.search(rest)) else "main"
+                routes[table, network] = f"route add {network} dev {self._interface}{rest}\n"
+        return routes
 
 
 class _Table:
@@ -73,6 +129,7 @@ class _Table:
 
     def __init__(self, interface: str, name: str, run: Execute) -> None:
         self._interface = interface
+        self._is_main = name in ("main", str(MAIN_TABLE))
         self._where = ("dev", interface, "table", name)
         self._run = run
         self._wanted: set[str] = set()
@@ -82,6 +139,11 @@ class _Table:
     @property
     def missing(self) -> set[str]:
         return self._wanted - self._present
+
+    def has(self, place: _Place) -> bool:
+        """Tell whether a route is one of these. ip may show a table's number by its name."""
+        table, network = place
+        return network in self._wanted and (table == "main") == self._is_main
 
     def assume(self, networks: Iterable[str]) -> None:
         """The kernel has added these by itself."""
@@ -124,17 +186,21 @@ class _Table:
 
     async def _in_kernel(self, networks: Collection[str]) -> set[str]:
         """Those of `networks` that have a route."""
-        found = set()
+        found: set[str] = set()
         for is_ipv6 in {":" in network for network in networks}:
-            family, default, bits = _FAMILIES[is_ipv6]
-            show = ("ip", family, "-oneline", "route", "show", *self._where)
+            show = ("ip", _FAMILIES[is_ipv6][0], "-oneline", "route", "show", *self._where)
             try:
                 lines = (await self._run(show, "")).splitlines()
             except OSError as error:
                 if "table" not in str(error):
                     raise
                 continue  # A table without routes does not exist.
-            for line in lines:
-                network = line.partition(" ")[0].replace("default", default)
-                found.add(network if "/" in network else f"{network}/{bits}")
+            found.update(_network_of(line.partition(" ")[0], is_ipv6) for line in lines)
         return found.intersection(networks)
+
+
+def _network_of(destination: str, is_ipv6: bool) -> str:
+    """Add the prefix length where ip omits it."""
+    _, default, bits = _FAMILIES[is_ipv6]
+    network = destination.replace("default", default)
+    return network if "/" in network else f"{network}/{bits}"

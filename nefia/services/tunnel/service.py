@@ -132,7 +132,11 @@ class Tunnel:
         await self._admit(file)
         admitted = self._admission
         dormant = admitted.known - admitted.peers.keys() - admitted.left_out
-        staged = await device.stage(admitted.peers, dormant, last_endpoints(self.store))
+        # That a hook turns a keepalive off shows only if it was on.
+        sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
+        staged = await device.stage(
+            admitted.peers, dormant, last_endpoints(self.store), with_keepalives=sets_keepalives
+        )
         routes = await trio.to_thread.run_sync(routed_networks, file, file.peers)
         await self._routes.route(routes & admitted.routes)
         is_quarantined = bool(blocked) and await self._quarantine()

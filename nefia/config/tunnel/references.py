@@ -1,0 +1,42 @@
+"""What a tunnel's file has to do with the rest of the machine: key files and competing routes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from nefia.config.schema.services import MAIN_TABLE, AddressConfig
+from nefia.config.tunnel.wg_quick import TunnelFile
+
+_FILE_ARGUMENT = re.compile(
+    r"""(?:\b(?:private-key|preshared-key|cat|source|(?:add|set|sync)conf\s+\S+)\s+|(?<!<)<\s*)"""
+    r"""(?:"(/[^"$`]+)"|'(/[^']+)'|(/[^\s"'$`*?\\<>;&|()]+)(?=$|[\s<>;&|)]))"""
+)
+"""An absolute path that wg or the shell reads. A path with a variable in it does not match."""
+_VOLATILE = ("/dev/", "/proc/", "/run/", "/sys/", "/tmp/")
+
+
+def files_read_by_hooks(file: TunnelFile, interface: str) -> set[str]:
+    """Return the files, such as keys, that the hooks visibly read and that every node needs."""
+    hooks = (hook.replace("%i", interface) for hook in file.hooks)
+    paths = ("".join(forms) for hook in hooks for forms in _FILE_ARGUMENT.findall(hook))
+    return {path for path in paths if not path.startswith(_VOLATILE)}
+
+
+def competing_routes(
+    file: TunnelFile, interface: str, services: Iterable[object]
+) -> dict[str, str]:
+    """Map each destination in the `routes` of an address service to that service's name.
+
+    A peer must not have one of these networks, since only one of the two routes would be used.
+    Wider and narrower networks are no conflict: the longest prefix wins. Routes in another table
+    than the tunnel's, and routes that lead into the tunnel, are left out.
+    """
+    table = str(MAIN_TABLE) if file.table in ("auto", "main") else file.table
+    return {
+        route.network: service.name
+        for service in services
+        if isinstance(service, AddressConfig) and service.interface != interface
+        for route in service.routes
+        if str(route.table) == table
+    }
