@@ -114,7 +114,8 @@ class ServiceFactory:
         assert self._guard is not None
         service = self._guard.service(config)
         if isinstance(config, WireguardConfig):
-            return Tunnel(service, ReplicaTunnelStore(self._node.replica, config.name), self._clock)
+            store = ReplicaTunnelStore(self._node.replica, config.name, lambda: self._configs)
+            return Tunnel(service, store, self._clock)
         return service
 
     async def _watch_for_strays(self) -> None:
