@@ -1,1 +1,1 @@
-"""What nefia costs, measured: see docs/performance.md."""
+"""Benchmarks of failover, throughput and scaling. docs/benchmarks.md has the results."""

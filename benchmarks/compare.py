@@ -1,6 +1,6 @@
-"""nefia beside etcd and PySyncObj: the same load on each, interleaved round by round.
+"""Compare nefia's write throughput with etcd's and PySyncObj's, interleaved round by round.
 
-python -m benchmarks.compare [--rounds 3] [--only nefia,etcd] [--directory DIRECTORY]
+    python -m benchmarks.compare [--rounds 3] [--only nefia,etcd] [--directory DIRECTORY]
 """
 
 from __future__ import annotations
@@ -35,10 +35,12 @@ TUNED_APPEND_SECONDS = 0.002
 
 @frozen
 class Peer:
-    """`start` takes a directory. `missing` says what to install, if anything."""
+    """A system to measure."""
 
     start: Callable[[Path], AbstractContextManager[Cluster]]
+    """Starts a cluster in the given directory."""
     missing: Callable[[], str] = str
+    """Returns the command that installs the system, or "" if it is installed."""
 
 
 PEERS = {
@@ -57,7 +59,7 @@ PEERS = {
 
 
 def one_round(peer: Peer, directory: Path, seconds: float) -> list[Figures]:
-    """A new cluster, warmed up, under each plan."""
+    """Start a cluster, warm it up, and measure it under each plan."""
     with tempfile.TemporaryDirectory(dir=directory) as place, peer.start(Path(place)) as cluster:
         measure(cluster, WARM_UP, PAYLOAD_BYTES)
         return [measure(cluster, evolve(plan, seconds=seconds), PAYLOAD_BYTES) for plan in PLANS]
@@ -90,7 +92,7 @@ def main() -> None:
 
 
 def report(found: dict[str, list[Figures]]) -> str:
-    """A table with a row for each peer."""
+    """Format a table with one row for each system."""
     rows = []
     for name, rounds in found.items():
         middle = median(rounds)

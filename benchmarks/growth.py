@@ -1,6 +1,6 @@
-"""How the cost of a change grows: with nodes, payload, requests in flight, log length, state size.
+"""Measure how a change's cost scales with nodes, payload, concurrency, log and state size.
 
-python -m benchmarks.growth [--only nodes,payload,in-flight,log,state] [--rounds 3] [--quick]
+    python -m benchmarks.growth [--only nodes,payload,in-flight,log,state] [--rounds 3] [--quick]
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ IN_FLIGHT = 64
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=3.0)
 CHANGES = 20_000
 MIN_TURNS = 8
-"""Each of those in flight is answered so often at least."""
+"""A measurement has at least this many requests for each one in flight."""
 MAX_MEASURED_BYTES = 64 << 20
-"""Of payload in one measurement, since all of it stays in every server's memory."""
+"""The most payload in one measurement, because all of it stays in every server's memory."""
 
 NODES = (3, 5, 7)
 PAYLOADS = (16, 256, 4096, 65_536)
@@ -45,7 +45,7 @@ IN_FLIGHTS = (1, 4, 16, 64, 256, 1024, 4096)
 LOG_ENTRIES = (0, 10_000, 100_000)
 STATE_TASKS = (0, 10_000, 100_000)
 NO_SNAPSHOTS = {"snapshot_threshold": 10_000_000, "trailing_logs": 10_000_000}
-"""So that the log is as long as it is meant to be."""
+"""These settings keep snapshots from shortening the log."""
 
 IDLE_SECONDS = 5.0
 STATUS_CALLS = 20
@@ -53,7 +53,7 @@ STATUS_CALLS = 20
 
 @frozen
 class Budget:
-    """What one run may take. Sizes beyond `most` are left out."""
+    """The limits of one run. Log and state sizes above `most` are skipped."""
 
     rounds: int
     seconds: float
@@ -66,7 +66,7 @@ class Budget:
 
     @contextmanager
     def cluster(self, nodes: int = 3, raft: dict[str, int] | None = None) -> Iterator[NefiaCluster]:
-        """A new one, warmed up."""
+        """Start a cluster and warm it up."""
         with (
             tempfile.TemporaryDirectory(dir=self.directory, prefix="nefia-") as place,
             NefiaCluster(Path(place), nodes, raft) as cluster,
@@ -105,21 +105,21 @@ def by_in_flight(budget: Budget) -> str:
 
 
 def by_log(budget: Budget) -> str:
-    """Entries that leave no state: a session is touched, one entry at a time, again and again."""
+    """Grow the log without growing the state, by touching one session repeatedly."""
     return _by_stages(budget, "entries", LOG_ENTRIES, NefiaCluster.lengthen_log)
 
 
 def by_state(budget: Budget) -> str:
-    """Tasks that are pushed many at a time, so that the log stays short."""
+    """Grow the state in large batches, so that the log stays short."""
     return _by_stages(budget, "tasks", STATE_TASKS, NefiaCluster.fill)
 
 
 def _by_stages(
     budget: Budget, what: str, stages: Sequence[int], grow: Callable[[NefiaCluster, int], None]
 ) -> str:
-    """One cluster that grows; at each stage, what a change costs and what idleness costs.
+    """Grow one cluster, and measure it under load and idle at each stage.
 
-    A stage of 0 has what the warm-up left.
+    Stage 0 holds what the warm-up left.
     """
     rows = []
     with budget.cluster(raft=NO_SNAPSHOTS) as cluster:
@@ -134,7 +134,7 @@ def _by_stages(
 
 
 def _at_rest(cluster: NefiaCluster) -> tuple[float, float, float]:
-    """All servers' CPU share, the median time of a status call, the leader's memory."""
+    """Return the idle servers' CPU share, the latency of `status`, and the leader's memory."""
     time.sleep(1.0)
     before, begun = cpu_of(cluster.pids), time.perf_counter()
     time.sleep(IDLE_SECONDS)

@@ -1,4 +1,4 @@
-"""One measurement of one cluster, and what has to be known of the machine that it ran on."""
+"""Measure one cluster under load, and describe the machine that it ran on."""
 
 from __future__ import annotations
 
@@ -21,43 +21,45 @@ from nefia.cli.processes import cpu_seconds
 SYNCS = 200
 SYNC_BYTES = 4096
 FASTEST_DISK_SECONDS = 20e-6
-"""What syncs faster keeps its files in memory."""
+"""A file system that syncs faster than this keeps its files in memory."""
 ATTEMPTS = 3
 CHANGES = 10_000
-"""What CPU seconds are given for."""
+"""CPU seconds are reported per this many changes."""
 
 
 class Cluster(Protocol):
-    """A cluster that runs."""
+    """A running cluster of any system."""
 
     @property
     def pids(self) -> Sequence[int]:
-        """Of its servers."""
+        """The process ids of its servers."""
         ...
 
     @property
     def changes(self) -> int:
-        """How many changes its leader has applied until now."""
+        """The number of changes that its leader has applied."""
         ...
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
-        """A connection to its leader, and how changes are asked for there."""
+        """Connect to its leader, and return the socket with the protocol to speak on it."""
         ...
 
 
 @frozen
 class Figures:
-    """Of one measurement. The CPU seconds are of all servers, and of the client, for `CHANGES`."""
+    """The results of one measurement."""
 
     changes_per_second: float
     p50_ms: float
     p99_ms: float
     max_ms: float
     cpu_seconds: float
+    """The CPU time of all servers together, per `CHANGES` changes."""
     client_cpu_seconds: float
+    """The CPU time of the load generator, per `CHANGES` changes."""
 
     def row(self) -> tuple[float, ...]:
-        """In the order of `HEADERS`."""
+        """Return the figures in the order of `HEADERS`."""
         return astuple(self)
 
 
@@ -65,9 +67,10 @@ HEADERS = ("changes/s", "p50 ms", "p99 ms", "max ms", "CPU s", "client CPU s")
 
 
 def measure(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
-    """Run the plan; again, and not in silence, if a request failed. Raises NefiaError in the end.
+    """Run the plan, and repeat it with a note on stderr if a request fails.
 
-    On a busy machine a leader may lose its lease: what was measured until then is no figure.
+    On a busy machine a leader can lose its lease, which spoils the measurement. Raises NefiaError
+    after `ATTEMPTS` failures.
     """
     for _ in range(ATTEMPTS - 1):
         try:
@@ -78,9 +81,9 @@ def measure(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
 
 
 def measure_once(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figures:
-    """Raises NefiaError if a request failed.
+    """Run the plan once. Raises NefiaError if a request fails.
 
-    What is acknowledged has to be there, or nobody measured what was meant.
+    It also checks that the leader has applied every acknowledged change.
     """
     changes = cluster.changes
     connection, exchange = cluster.connect(payload_bytes)
@@ -106,7 +109,7 @@ def measure_once(cluster: Cluster, plan: LoadPlan, payload_bytes: int) -> Figure
 
 
 def median(rounds: Sequence[Figures]) -> Figures:
-    """Of each figure by itself."""
+    """Return the median of each figure, taken separately."""
     return Figures(*map(statistics.median, zip(*(each.row() for each in rounds), strict=True)))
 
 
@@ -115,13 +118,13 @@ def cpu_of(pids: Iterable[int]) -> float:
 
 
 def memory_mib(pid: int) -> float:
-    """What the process holds in memory now."""
+    """Return the resident memory of a process."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
 def sync_seconds(directory: Path) -> float:
-    """Median of appending 4 KiB and fdatasync. Exits if that costs nothing here."""
+    """Return the median time to append 4 KiB and fdatasync. Exits if the directory is in memory."""
     path = directory / "calibration"
     taken = []
     with path.open("wb", buffering=0) as file:
@@ -138,7 +141,7 @@ def sync_seconds(directory: Path) -> float:
 
 
 def machine() -> str:
-    """One line for above a table."""
+    """Describe the hardware, kernel, Python and load in one line."""
     with open("/proc/cpuinfo") as file:
         models = [line.partition(":")[2].strip() for line in file if line.startswith("model name")]
     return (
@@ -149,7 +152,7 @@ def machine() -> str:
 
 
 def table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """In Markdown; floats with three digits."""
+    """Format a Markdown table, with three significant digits for floats."""
     lines = [headers, ["---"] * len(headers), *([shown(cell) for cell in row] for row in rows)]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 

@@ -1,6 +1,6 @@
-"""How long others wait while a cluster is busy: status and reads, beside many changes in flight.
+"""Measure the latency of status requests and reads while the cluster is busy with writes.
 
-python -m benchmarks.mixed [--rounds 3] [--seconds 5]
+    python -m benchmarks.mixed [--rounds 3] [--seconds 5]
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PAYLOAD_BYTES = 256
 IN_FLIGHT = 256
 MAX_CHANGES = 200_000
 BEFORE = LoadPlan(in_flight=IN_FLIGHT, count=20_000)
-"""What a follower misses that comes back, or what the first snapshot holds."""
+"""The load before the measurement, which a returning follower misses or a snapshot holds."""
 PAUSE_SECONDS = 0.02
 SHARES = (0.50, 0.99, 1.0)
 PROBES: dict[str, tuple[str, dict[str, Any]]] = {
@@ -33,16 +33,16 @@ PROBES: dict[str, tuple[str, dict[str, Any]]] = {
     "linearizable read": ("queue_get", {"id": "1"}),
     "local read": ("queue_get", {"id": "1", "consistency": "local"}),
 }
-"""By what they are: action and parameters."""
+"""The action and parameters of each probe, by its label."""
 
 
 @frozen
 class Situation:
-    """With `busy`, `IN_FLIGHT` changes are always on their way. `raft`: settings of the cluster."""
+    """The conditions of one measurement. If `busy`, `IN_FLIGHT` changes are always in flight."""
 
     busy: bool = True
     returning: bool = False
-    """A follower that missed some starts with the measurement."""
+    """If true, a lagging follower starts when the measurement does."""
     raft: dict[str, Any] = field(factory=dict)
 
 
@@ -58,7 +58,7 @@ SITUATIONS = {
 
 @define
 class Answers:
-    """How long the calls took, in seconds, and how many were answered with an error."""
+    """The latency of each successful call in seconds, and the number of failed calls."""
 
     taken: list[float] = field(factory=list)
     failed: int = 0
@@ -70,7 +70,7 @@ class Answers:
 
 
 def probe(path: str, action: str, params: dict[str, Any], seconds: float) -> Answers:
-    """Ask again and again, with a pause after each answer."""
+    """Repeat one call for `seconds`, with a pause after each answer."""
     answers = Answers()
     end = time.perf_counter() + seconds
     with AdminClient(path) as client:
@@ -85,7 +85,7 @@ def probe(path: str, action: str, params: dict[str, Any], seconds: float) -> Ans
 
 
 def load(cluster: NefiaCluster, plan: LoadPlan) -> None:
-    """A load that fails is told; the others' answers are of interest all the same."""
+    """Run the write load. A failure is only printed, because the probes' results still count."""
     try:
         measure_once(cluster, plan, PAYLOAD_BYTES)
     except NefiaError as error:
@@ -93,7 +93,7 @@ def load(cluster: NefiaCluster, plan: LoadPlan) -> None:
 
 
 def one_round(situation: Situation, directory: Path, seconds: float) -> dict[str, Answers]:
-    """A new cluster; by probe, what each call took. The probes are processes of their own."""
+    """Start a cluster, and run each probe against it in a process of its own."""
     with (
         tempfile.TemporaryDirectory(dir=directory, prefix="nefia-") as place,
         NefiaCluster(Path(place), raft=situation.raft) as cluster,

@@ -1,4 +1,4 @@
-"""Three, or any number of, real nefia daemons on loopback, with the default configuration."""
+"""Real nefia daemons on loopback, as a cluster to measure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.opened import Opened
 
 QUEUE = "benchmark"
 ENTRIES_IN_FLIGHT = 8
-"""Few, since changes that wait together share an entry."""
+"""This is small, because changes that wait together share an entry."""
 MAX_GROWTH_RUNS = 100
 FILL_BATCH = 500
 FILL_BYTES = 256
@@ -28,7 +28,7 @@ FILL_IN_FLIGHT = 4
 
 
 class NefiaCluster(Opened):
-    """`raft` are settings other than the defaults, as in nefia.yaml."""
+    """A formed cluster. `raft` overrides the defaults of `cluster.raft` in nefia.yaml."""
 
     def __init__(self, directory: Path, nodes: int = 3, raft: dict[str, Any] | None = None) -> None:
         self._cluster = new_cluster(directory, nodes, raft=raft)
@@ -51,12 +51,12 @@ class NefiaCluster(Opened):
 
     @property
     def changes(self) -> int:
-        """How many tasks the leader has taken up since it was made."""
+        """The number of tasks in the benchmark's queue."""
         queues = self.leader.call("queue_stats", queue=QUEUE)["queues"]
         return sum(queues[QUEUE][state.value] for state in TaskState)
 
     def status_seconds(self, calls: int) -> float:
-        """The median time in which the leader says how it is."""
+        """Return the median time that the leader takes to answer `status`."""
         leader, taken = self.leader, []
         with AdminClient(leader.socket) as client:
             for _ in range(calls):
@@ -66,7 +66,7 @@ class NefiaCluster(Opened):
         return statistics.median(taken)
 
     def lengthen_log(self, entries: int) -> None:
-        """Until the log has so many, with changes that leave the state as large as it was."""
+        """Grow the log to this many entries, with changes that do not grow the state."""
         session = self.leader.call("session_open", host="h")["session"]["id"]
         line = b'{"action":"session_touch","seq":%%d,"id":"%b"}\n' % session.encode()
         self._grow(
@@ -76,7 +76,7 @@ class NefiaCluster(Opened):
         )
 
     def fill(self, tasks: int) -> None:
-        """Until there are so many, all of them pending, in entries of many each."""
+        """Grow the queue to this many pending tasks, in large batches."""
         pushes = Pushes(QUEUE, FILL_BYTES, FILL_BATCH, forward=False)
         self._grow(
             pushes.line(), FILL_IN_FLIGHT, lambda: math.ceil((tasks - self.changes) / FILL_BATCH)
@@ -85,7 +85,7 @@ class NefiaCluster(Opened):
     def _grow(
         self, line: Callable[[int], bytes], in_flight: int, missing: Callable[[], int]
     ) -> None:
-        """Send requests until none is missing, to whoever leads."""
+        """Send requests to the current leader until `missing` returns 0."""
         for _ in range(MAX_GROWTH_RUNS):
             if (count := missing()) <= 0:
                 return

@@ -1,9 +1,9 @@
-"""Figures for snapshots of a large state: `python -m benchmarks.snapshots` or `nox -s big`.
+"""Measure snapshots of a large state: `python -m benchmarks.snapshots` or `nox -s big`.
 
-Three real daemons on loopback are filled with tasks of 256 bytes. Then, while changes go on at a
-fixed rate, a snapshot is taken, a follower is restarted, and one is emptied and added again. Memory
-is what /proc says. A stall is the longest time that an asker who asks for the status every 5 ms had
-to wait; so it has in it what other processes take away from the daemon.
+Three daemons on loopback are filled with tasks of 256 bytes. While changes continue at a fixed
+rate, the leader takes a snapshot, and a follower is restarted, then emptied and added again. A
+probe sends a small request every 5 ms. Its longest wait includes the time that other processes take
+from the daemon.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from tests.waiting import until
 
 TASKS = 1_000_000
 PAYLOAD_CHARACTERS = 254
-"""And two quotation marks: 256 bytes."""
+"""With two quotation marks, a payload has 256 bytes."""
 TASKS_PER_PUSH = 1_000
 CHANGES_PER_SECOND = 500
 CLIENTS = 16
-"""That together make so many."""
+"""The threads that share `CHANGES_PER_SECOND`."""
 ASK_SECONDS = 0.005
 LIMIT_SECONDS = 900.0
 MIB = 1024 * 1024
@@ -70,7 +70,7 @@ def payload(random: Random) -> str:
 
 
 def fill(cluster: Cluster, count: int) -> None:
-    """Whoever leads: where other programs take the machine away, that may change."""
+    """Push `count` tasks to the current leader, which can change on a busy machine."""
     random = Random(1)
     for number in range(count // TASKS_PER_PUSH):
         tasks = [{"payload": payload(random)} for _ in range(TASKS_PER_PUSH)]
@@ -82,12 +82,12 @@ def pushed(cluster: Cluster, tasks: list[dict[str, str]], request_id: str) -> bo
     return leader.ask("queue_push", 60.0, tasks=tasks, request_id=request_id) is not None
 
 
-# What goes on meanwhile.
+# # Background load.
 
 
 @contextmanager
 def in_background(work: Any) -> Iterator[None]:
-    """`work(stop)` in a thread until the block ends."""
+    """Run `work(stop)` in a thread until the block ends."""
     stop = threading.Event()
     thread = threading.Thread(target=work, args=(stop,))
     thread.start()
@@ -99,7 +99,7 @@ def in_background(work: Any) -> Iterator[None]:
 
 
 def changing(leader: Daemon, made: list[int]) -> Any:
-    """`CHANGES_PER_SECOND` small changes; how many there were comes into `made`."""
+    """Return work that pushes `CHANGES_PER_SECOND` tasks, and appends the real rate to `made`."""
 
     def one(stop: threading.Event, counts: list[int]) -> None:
         random, count, began = Random(2), 0, time.monotonic()
@@ -140,7 +140,7 @@ def asking(daemon: Daemon, waits: list[float]) -> Any:
 
 
 def memory_mib(daemon: Daemon, key: str) -> float:
-    """VmRSS or VmHWM."""
+    """Read `key`, which is VmRSS or VmHWM, from /proc."""
     for line in Path(f"/proc/{daemon.pid}/status").read_text().splitlines():
         if line.startswith(f"{key}:"):
             return int(line.split()[1]) / 1024
@@ -151,7 +151,7 @@ def forget_peak(daemon: Daemon) -> None:
     Path(f"/proc/{daemon.pid}/clear_refs").write_text("5")
 
 
-# The figures.
+# # Measurements on real daemons.
 
 
 def snapshot(leader: Daemon, figures: Figures) -> None:
@@ -172,8 +172,8 @@ def snapshot(leader: Daemon, figures: Figures) -> None:
     figures.add("snapshot: time", seconds, "s")
     figures.add("snapshot: additional peak memory", memory_mib(leader, "VmHWM") - before, "MiB")
     figures.add("snapshot: size on disk", taken["bytes"] / MIB, "MiB")
-    figures.add("longest wait of an asker without a snapshot", 1000 * max(quiet), "ms")
-    figures.add("longest wait of an asker during it", 1000 * max(waits), "ms")
+    figures.add("longest wait of the probe without a snapshot", 1000 * max(quiet), "ms")
+    figures.add("longest wait of the probe during it", 1000 * max(waits), "ms")
 
 
 def restart(leader: Daemon, follower: Daemon, figures: Figures) -> None:
@@ -185,7 +185,7 @@ def restart(leader: Daemon, follower: Daemon, figures: Figures) -> None:
     figures.add("restart: time to serving", time.monotonic() - began, "s")
     target = leader.status()["applied_index"]
     until(lambda: _applied(follower) >= target, "it has caught up", LIMIT_SECONDS)
-    figures.add("restart: time to level with the leader", time.monotonic() - began, "s")
+    figures.add("restart: time to catch up", time.monotonic() - began, "s")
     figures.add("restart: RSS", memory_mib(follower, "VmRSS"), "MiB")
     figures.add("restart: peak memory", memory_mib(follower, "VmHWM"), "MiB")
 
@@ -210,7 +210,7 @@ def empty_follower(leader: Daemon, follower: Daemon, figures: Figures) -> None:
         seconds = time.monotonic() - began
     figures.add("an empty follower: time to voter", seconds, "s")
     figures.add("an empty follower: changes meanwhile", rates[0], "/s")
-    figures.add("an empty follower: longest wait of an asker", 1000 * max(waits), "ms")
+    figures.add("an empty follower: longest wait of the probe", 1000 * max(waits), "ms")
     figures.add("an empty follower: its peak memory", memory_mib(follower, "VmHWM"), "MiB")
 
 
@@ -226,11 +226,11 @@ def _add(leader: Daemon, follower: Daemon) -> None:
     until(voter, "it votes", LIMIT_SECONDS)
 
 
-# The event loop alone.
+# # Measurement of the event loop alone.
 
 
 class Steps(trio.abc.Instrument):
-    """The longest that one step of a task kept the event loop, by the clock and by its own work."""
+    """Records the longest step of any task, in wall time and in CPU time."""
 
     def __init__(self) -> None:
         self.longest_seconds = self.longest_work_seconds = 0.0
@@ -254,7 +254,7 @@ def filled_machine(count: int) -> Machine:
 
 
 async def one_snapshot(machine: Machine, directory: Path) -> None:
-    """As a node takes it, on a log of which nothing but the state is left."""
+    """Take a snapshot with the node's own code, on a fully compacted log."""
     place = SnapshotMeta(machine.applied_index, 1, Configuration(), 0)
     replica: Any = SimpleNamespace(
         applier=SimpleNamespace(machine=machine),

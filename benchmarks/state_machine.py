@@ -1,7 +1,9 @@
-"""What a change and a question cost the state machine, by the number of tasks that it holds.
+"""Measure each operation of the state machine, by the number of tasks that it holds.
 
-`python -m benchmarks.state_machine [--sizes 1000 10000 100000 1000000]` prints a table of
-microseconds: the least median of a few rounds, of processor time, since the machine is shared.
+    python -m benchmarks.state_machine [--sizes 1000 10000 100000 1000000]
+
+It prints microseconds of CPU time, as the lowest median of several rounds, so that other load on
+the machine matters little.
 """
 
 from __future__ import annotations
@@ -37,11 +39,11 @@ QUEUES = [f"queue-{number}" for number in range(8)]
 PAYLOAD_BYTES = 256
 LEASE_MS = 30_000
 LONG_MS = 20 * 3_600_000
-"""Longer than a measurement's own changes move the time on."""
+"""This is longer than a measurement advances cluster time."""
 
 
 class Bench:
-    """A machine with many tasks: three in five ready, and one each delayed, leased and done."""
+    """A state machine with many tasks: two fifths ready, and one each delayed, leased and done."""
 
     def __init__(self, size: int) -> None:
         self.machine = Machine()
@@ -88,7 +90,7 @@ class Bench:
 
 Step = Callable[[], object]
 Steps = Callable[[Bench], Iterator[Step]]
-"""Endless steps, each prepared before its time is taken."""
+"""An endless source of steps. Each is prepared before it is timed."""
 
 
 def push(bench: Bench) -> Iterator[Step]:

@@ -1,9 +1,9 @@
-"""What TLS costs a whole cluster: changes a second and take-overs, with and without, in one run.
+"""Measure what mTLS costs a cluster in throughput and failover time.
 
-python -m benchmarks.tls_cluster [--rounds 7] [--count 3000] [--in-flight 64]
+    python -m benchmarks.tls_cluster [--rounds 7] [--count 3000] [--in-flight 64]
 
-Two clusters of three daemons on this machine, which take turns, so that a busy machine
-slows both: look at the ratio of the medians.
+Two clusters of three daemons take turns, so that a busy machine slows both. Compare the ratio of
+the medians.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.end_to_end.cluster import Cluster, new_cluster
 from tests.trials.failover_time import next_change
 
 TRIES = 5
-"""An overloaded machine costs a leader its lease now and then."""
+"""A run is repeated, because an overloaded machine can cost the leader its lease."""
 KINDS = {"plain": False, "TLS": True}
 
 
@@ -34,7 +34,7 @@ def changes_per_second(cluster: Cluster, count: int, in_flight: int) -> float:
     raise AssertionError(failure)
 
 
-def takeover_milliseconds(cluster: Cluster) -> float:
+def failover_milliseconds(cluster: Cluster) -> float:
     leader = cluster.wait_healthy()
     leader.kill()
     seconds = next_change(cluster, without=leader)
@@ -63,7 +63,7 @@ def main() -> None:
                 rate = changes_per_second(cluster, asked.count, asked.in_flight)
                 figures["changes/s"][kind].append(rate)
             for kind, cluster in clusters.items():
-                figures["kill -9: next change, ms"][kind].append(takeover_milliseconds(cluster))
+                figures["kill -9: next change, ms"][kind].append(failover_milliseconds(cluster))
     print("| median of " + str(asked.rounds) + " | plain | TLS | TLS / plain |")
     print("|---|---|---|---|")
     for what, by_kind in figures.items():

@@ -1,10 +1,9 @@
-"""How fast nefia's TLS is, next to the standard library's under the same trio.SSLStream.
+"""Compare the speed of nefia's TLS with the standard library's, both under trio.SSLStream.
 
-python -m benchmarks.tls_throughput [--rounds 9] [--megabytes 64]
+    python -m benchmarks.tls_throughput [--rounds 9] [--megabytes 64]
 
-Both ends run in this one process, over a TCP connection on loopback, with the same certificates.
-Seconds are those of the processor (user and system), so that others on this machine count little,
-and the kinds take turns: look at the ratio of the medians.
+Both ends run in this process, over loopback TCP, with the same certificates. Times are CPU time,
+and the variants take turns, so that other load matters little. Compare the ratio of the medians.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ async def connected(wrap: Wrap) -> tuple[Stream, Stream]:
 
 
 async def bulk(wrap: Wrap, size_bytes: int) -> float:
-    """MB in a second of processor time, one way."""
+    """Return the one-way throughput, in MB per CPU second."""
     near, far = await connected(wrap)
     chunk = bytes(CHUNK_BYTES)
 
@@ -89,7 +88,7 @@ async def bulk(wrap: Wrap, size_bytes: int) -> float:
 
 
 async def ping_pong(wrap: Wrap, _: int) -> float:
-    """Round trips of small messages in a second of processor time."""
+    """Return the round trips of small messages per CPU second."""
     near, far = await connected(wrap)
     message = bytes(SMALL_BYTES)
 

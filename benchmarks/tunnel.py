@@ -1,9 +1,9 @@
-"""How importing, listing and starting a hub grow with the number of peers.
+"""Measure how importing, listing and starting a hub scale with the number of peers.
 
-python -m benchmarks.tunnel [--peers 10 1000 10000] [--rounds 3]
+    python -m benchmarks.tunnel [--peers 10 1000 10000] [--rounds 3]
 
-As root. One node runs in a network namespace, and the sizes take turns in each round. The peers are
-those of the hub's own file, as when a hub moves to nefia. Commands are timed as whole processes.
+It needs root. One node runs in a network namespace, and each round measures every size. The peers
+come from the hub's own file, as when a hub moves to nefia. Commands are timed as whole processes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What all microbenchmarks work on: pushes of one task of 256 bytes each, and their entries."""
+"""Sample data for the microbenchmarks: pushes of one 256-byte task, and their log entries."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ T = TypeVar("T")
 
 PAYLOAD = b'"' + b"x" * 254 + b'"'
 BATCHES = (1, 64, 256)
-"""How many changes arrive together."""
+"""The numbers of changes that arrive together."""
 
 
 class Benchmark(Protocol):
-    """What is used of pytest-benchmark's fixture."""
+    """The part of pytest-benchmark's fixture that these tests use."""
 
     def __call__(self, function: Callable[..., T], *args: Any) -> T: ...
 
@@ -28,7 +28,7 @@ class Benchmark(Protocol):
         setup: Callable[[], tuple[tuple[Any, ...], dict[str, Any]]],
         rounds: int,
     ) -> T:
-        """Time `target(*args, **kwargs)` of what `setup` gives, once a round."""
+        """Time `target` once a round, with the arguments that `setup` returns."""
         ...
 
 
@@ -37,7 +37,7 @@ def push(time_ms: int = 1_000_000) -> Change:
 
 
 def batch(size: int) -> bytes:
-    """The payload of an entry that holds so many pushes."""
+    """Return the payload of an entry that holds `size` pushes."""
     return batch_of([encode_change(push())] * size)
 
 

@@ -1,4 +1,4 @@
-"""Frames between two nodes: over a socket of this machine, from one task to another."""
+"""Frames between two tasks, over a local socket pair."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values to bytes and back: changes, and the messages that carry their entries."""
+"""Encoding and decoding of changes, and of the messages that carry their entries."""
 
 from __future__ import annotations
 

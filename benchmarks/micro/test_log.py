@@ -1,4 +1,4 @@
-"""The log in memory: what it costs must not depend on how long it is."""
+"""The in-memory log, whose cost must not depend on its length."""
 
 from __future__ import annotations
 

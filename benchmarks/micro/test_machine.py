@@ -13,7 +13,7 @@ from tests.state.state_driver import Driver
 pytestmark = pytest.mark.benchmark(group="machine")
 
 STATES = (0, 50_000)
-"""Tasks that are there already."""
+"""The numbers of tasks in the state before the measurement."""
 FILLED_AT_ONCE = 1_000
 
 
@@ -64,6 +64,6 @@ def test_digest_after_one_change(benchmark: Benchmark, driver: Driver) -> None:
 
 
 def test_begin_a_snapshot(benchmark: Benchmark, driver: Driver) -> None:
-    """The call that stops the loop; the records are written out in slices afterwards."""
+    """Only this call blocks the event loop. The records are written in slices afterwards."""
     machine: Machine = driver.machine
     assert next(benchmark(machine.snapshot_records))[0] == "counters"

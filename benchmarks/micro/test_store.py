@@ -1,6 +1,6 @@
-"""The log: a durable write, in the thread that makes it, and as the event loop sees it.
+"""Durable log writes, measured in the writing thread and from the event loop.
 
-`--basetemp` has to be on a real disk, or a sync costs nothing.
+`--basetemp` must be on a real disk, or a sync costs nothing.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ WRITES = 50
 
 
 def writes(payload: bytes, entries_each: int = 1) -> Iterator[Write]:
-    """One after the other, as a leader makes them."""
+    """Yield consecutive writes, as a leader makes them."""
     for sequence in count(1):
         first = 1 + (sequence - 1) * entries_each
         yield Write(sequence, entries=tuple(entries(first, entries_each, payload)))
@@ -56,8 +56,7 @@ def test_many_entries_at_once(benchmark: Benchmark, log: LogFiles, entries_each:
 
 @pytest.mark.parametrize("writes_each", [0, WRITES])
 def test_writes_from_the_event_loop(benchmark: Benchmark, tmp_path: Path, writes_each: int) -> None:
-    """With opening a new store. What a write takes here beyond `log.write` is the way to the thread
-    and back."""
+    """This includes opening a store. The cost above `log.write` is the round trip to the thread."""
     runs = count()
 
     async def write() -> int:

@@ -1,1 +1,1 @@
-"""Other systems, started and asked in the same way as nefia, to compare it with."""
+"""Other systems, started and loaded in the same way as nefia, for comparison."""

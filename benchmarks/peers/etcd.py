@@ -1,9 +1,8 @@
-"""etcd, by its own gRPC API.
+"""An etcd cluster, and a minimal client of its gRPC API.
 
-The gRPC library for Python costs seven times as much, and would be part of what is measured. So the
-frames of HTTP/2 (RFC 9113) are made here, ready as bytes as all requests of the load generator:
-each call is a HEADERS and a DATA frame that differ in the stream id alone, and its answer is a DATA
-frame, which gRPC sends for a call that succeeded and for no other.
+Python's gRPC library takes seven times the CPU of this client, and would distort the measurement.
+So this module builds the HTTP/2 frames (RFC 9113) itself. Each call is a HEADERS and a DATA frame.
+gRPC answers with a DATA frame only if the call succeeded.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from tests.processes import free_ports
 PROGRAM = "etcd"
 HEARTBEAT_MS = 100
 ELECTION_MS = 1000
-"""Its defaults."""
+"""Both are etcd's defaults."""
 HTTP_SECONDS = 2.0
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -36,7 +35,7 @@ DEFAULT_WINDOW_BYTES = 65_535
 MAX_WINDOW_BYTES = 2**31 - 1
 FRAME_HEADER_BYTES = 9
 MAX_PAYLOAD_BYTES = 16_000
-"""So that a request is one frame of the size that every server takes, and within its window."""
+"""With this limit, a request fits into one frame of the default size, and into the window."""
 
 
 def frame(kind: int, flags: int, stream: int, body: bytes) -> bytes:
@@ -44,18 +43,18 @@ def frame(kind: int, flags: int, stream: int, body: bytes) -> bytes:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A header that enters no table (RFC 7541 6.2.2), so that all requests have the same bytes."""
+    """Encode a header without indexing (RFC 7541 6.2.2), so that all requests have equal bytes."""
     return b"\x00" + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
 def varint(value: int) -> bytes:
-    """As protobuf writes lengths."""
+    """Encode a protobuf varint."""
     low, rest = value & 0x7F, value >> 7
     return bytes([low | 0x80]) + varint(rest) if rest else bytes([low])
 
 
 def put_request(key: bytes, value: bytes) -> bytes:
-    """`etcdserverpb.PutRequest` with fields 1 and 2, behind the prefix of a gRPC message."""
+    """Encode an `etcdserverpb.PutRequest` with fields 1 and 2 as a gRPC message."""
     message = b"\x0a" + varint(len(key)) + key + b"\x12" + varint(len(value)) + value
     return b"\x00" + struct.pack(">I", len(message)) + message
 
@@ -82,9 +81,9 @@ class Puts:
         self._received = bytearray()
         self._window_bytes = DEFAULT_WINDOW_BYTES
         self._answered: set[int] = set()
-        """Streams whose DATA has come and whose trailers have not."""
+        """The streams that have received DATA but no trailers yet."""
         self._waiting: deque[tuple[int, bytes]] = deque()
-        """Requests that do not fit the window yet: how much they take of it, and their bytes."""
+        """The requests that do not fit into the window yet, each with its size and its bytes."""
         settings = struct.pack(">HI", INITIAL_WINDOW_SIZE, MAX_WINDOW_BYTES)
         room = struct.pack(">I", MAX_WINDOW_BYTES - DEFAULT_WINDOW_BYTES)
         self._control = [
@@ -125,13 +124,14 @@ class Puts:
                 if flags & END_STREAM:
                     self._end(stream)
             else:
-                self._hear(kind, flags, stream, bytes(received[at + FRAME_HEADER_BYTES : end]))
+                body = bytes(received[at + FRAME_HEADER_BYTES : end])
+                self._control_frame(kind, flags, stream, body)
             at = end
         del received[:at]
         return done
 
     def _end(self, stream: int) -> None:
-        """The trailers have come. An error has no DATA frame before them."""
+        """Handle a stream's trailers. Without an earlier DATA frame, the call has failed."""
         if stream in self._answered:
             self._answered.remove(stream)
         else:
@@ -141,8 +141,8 @@ class Puts:
         self.refused += 1
         self.error = self.error or Internal(what)
 
-    def _hear(self, kind: int, flags: int, stream: int, body: bytes) -> None:
-        """Frames that are about the connection."""
+    def _control_frame(self, kind: int, flags: int, stream: int, body: bytes) -> None:
+        """Handle a connection-level frame."""
         if kind == WINDOW_UPDATE and stream == 0:
             self._window_bytes += int.from_bytes(body, "big")
         elif kind in (SETTINGS, PING) and not flags & ACK:
@@ -156,7 +156,7 @@ class EtcdCluster(Servers):
 
     @staticmethod
     def missing() -> str:
-        """What has to be installed first; empty if it is there."""
+        """Return the command that installs etcd, or "" if it is installed."""
         return "" if shutil.which(PROGRAM) else "apt-get install etcd-server"
 
     def __init__(self, directory: Path, nodes: int = 3) -> None:
@@ -187,7 +187,7 @@ class EtcdCluster(Servers):
 
     @property
     def changes(self) -> int:
-        """How many changes the leader has applied since it was made."""
+        """The number of changes that the leader has applied."""
         return int(self._status(self.leader)["header"]["revision"])
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
@@ -198,7 +198,7 @@ class EtcdCluster(Servers):
         return connection, Puts(leader, payload_bytes)
 
     def find_leader(self) -> str | None:
-        """The client address of the node that all nodes take for the leader."""
+        """Return the client address of the leader, once all nodes agree on it."""
         statuses = {client: self._status(client) for client in self._clients}
         for client, status in statuses.items():
             own = status.get("header", {}).get("member_id")

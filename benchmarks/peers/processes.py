@@ -1,4 +1,4 @@
-"""Server processes of a peer: started together, killed together, with a log each."""
+"""The server processes of another system, started and killed together, each with a log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HOST = "127.0.0.1"
 
 
 class Servers(Opened):
-    """The processes of a peer's cluster, which can be used once it has a leader."""
+    """A cluster of processes. Entering it waits for a leader."""
 
     def __init__(self, directory: Path, commands: Sequence[Sequence[str]]) -> None:
         self._directory = directory
@@ -31,7 +31,7 @@ class Servers(Opened):
 
     @abstractmethod
     def find_leader(self) -> Any:
-        """Where clients reach it, once there is one."""
+        """Return the leader's client address, or None while there is no leader."""
 
     @property
     def leader(self) -> Any:
@@ -54,7 +54,7 @@ class Servers(Opened):
 
     def _end(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         for process in self._processes:
-            # With the children that it may have: PySyncObj writes its dumps in one.
+            # # Kill its children too: PySyncObj writes its dumps in one.
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()

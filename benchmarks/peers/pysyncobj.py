@@ -48,11 +48,11 @@ class Puts:
 
 
 class PySyncObjCluster(Servers):
-    """`tick_seconds`: how long its loop waits for the network before it looks at what to send."""
+    """A PySyncObj cluster. Its loop waits `tick_seconds` for the network before it sends."""
 
     @staticmethod
     def missing() -> str:
-        """What has to be installed first; empty if it is there."""
+        """Return the command that installs PySyncObj, or "" if it is installed."""
         return "" if find_spec("pysyncobj") else "pip install pysyncobj"
 
     def __init__(
@@ -86,7 +86,7 @@ class PySyncObjCluster(Servers):
 
     @property
     def changes(self) -> int:
-        """How many entries the leader has applied since it was made."""
+        """The number of entries that the leader has applied."""
         return int(self._status(self.leader)["applied"])
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
@@ -95,7 +95,7 @@ class PySyncObjCluster(Servers):
         return connection, Puts(payload_bytes)
 
     def find_leader(self) -> int | None:
-        """The client port of the leader, once it is ready."""
+        """Return the client port of the leader, once it is ready."""
         for port in self._clients:
             status = self._status(port)
             if status.get("is_leader") and status.get("is_ready"):

@@ -75,7 +75,7 @@ class Node:
         return json.dumps(status).encode() + b"\n"
 
     def _answer(self) -> None:
-        """All that is due, in one send for each connection."""
+        """Send all pending answers, with one send for each connection."""
         answers: defaultdict[socket.socket, list[bytes]] = defaultdict(list)
         while self._answers:
             connection, line = self._answers.popleft()

@@ -1,0 +1,260 @@
+"""Measure how long a virtual IP is silent after a fault, under nefia and under keepalived.
+
+    python -m benchmarks.virtual_ip [--trials 10] [SYSTEM ...]
+
+It needs root, and Debian's keepalived. Each system gets three gateways and a client, in network
+namespaces on a bridge of their own. The systems run side by side, and are idle most of the time.
+The client sends a datagram to the virtual IP every 2 ms, and the silence is the longest time
+between two answers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import signal
+import statistics
+import sys
+import tempfile
+import time
+from abc import abstractmethod
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+
+from attrs import frozen
+
+from benchmarks.measure import machine, table
+from tests.end_to_end.cluster import Cluster, Daemon
+from tests.end_to_end.floating import holders
+from tests.hosts import Host, Switch
+from tests.opened import Opened
+from tests.waiting import at_leisure
+
+VIP = "192.0.2.10"
+FAULTS = {"kill": "`kill -9`", "vanish": "the machine vanishes", "stop": "planned stop"}
+SAMPLE_SECONDS = 0.02
+LIMIT_SECONDS = 6.0
+"""A trial ends after this long even if two gateways still hold the address."""
+SETTLE_SECONDS = (1.0, 2.0)
+"""The random pause before a fault, which keeps it out of step with the heartbeats."""
+FAST_PROFILE = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
+
+SERVER = """
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("", 7000))
+while True:
+    server.sendto(*server.recvfrom(16))
+"""
+CLIENT = f"""
+import contextlib, socket, time
+client = socket.socket(type=socket.SOCK_DGRAM)
+client.settimeout(0.002)
+while True:
+    with contextlib.suppress(OSError):
+        client.sendto(b"?", ("{VIP}", 7000))
+    with contextlib.suppress(OSError):
+        client.recv(16)
+        print(time.monotonic(), flush=True)
+        time.sleep(0.002)
+"""
+KEEPALIVED = """
+global_defs {{
+    vrrp_version 3
+}}
+vrrp_instance gateway {{
+    state BACKUP
+    nopreempt
+    interface eth0
+    virtual_router_id 51
+    priority {priority}
+    advert_int {advert_seconds}
+    virtual_ipaddress {{
+        {vip}/24
+    }}
+}}
+"""
+
+
+@frozen
+class Outcome:
+    """The result of one trial, in seconds."""
+
+    silence: float
+    two_owners: float
+
+
+class Gateways(Opened):
+    """Three gateways, numbered from 0, and a client."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._answers = directory / "answers"
+
+    def open(self, stack: ExitStack) -> None:
+        self._switch = stack.enter_context(Switch())
+        client, *self._hosts = (stack.enter_context(Host()) for _ in range(4))
+        self._switch.plug_in(client, "192.0.2.100/24")
+        self._ports = []
+        for number, host in enumerate(self._hosts, 1):
+            self._ports.append(self._switch.plug_in(host, f"192.0.2.{number}/24"))
+            host.keep(sys.executable, "-IS", "-c", SERVER)
+        client.keep(sys.executable, "-IS", "-c", CLIENT, output=self._answers)
+
+    @abstractmethod
+    def signal(self, number: int, which: signal.Signals) -> None:
+        """Signal the process that decides where the address is, without waiting for it."""
+
+    @abstractmethod
+    def restart(self, number: int) -> None:
+        """Start that process again, and wait until it could take over."""
+
+    def _owners(self) -> list[int]:
+        named = {str(number): host for number, host in enumerate(self._hosts)}
+        return [int(name) for name in holders(named, VIP)]
+
+    def trial(self, fault: str) -> Outcome:
+        at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
+        time.sleep(random.uniform(*SETTLE_SECONDS))
+        old, *_ = at_leisure(self._owners, "a gateway has the address")
+        began = time.monotonic()
+        if fault == "vanish":
+            self._switch.set_port(self._ports[old], "down")
+        else:
+            self.signal(old, signal.SIGKILL if fault == "kill" else signal.SIGTERM)
+        two_owners = self._watch(old, is_connected=fault != "vanish")
+        time.sleep(0.5)  # for the client to learn the new owner's MAC
+        silence = self._longest_silence(began)
+        if fault == "vanish":
+            self._switch.set_port(self._ports[old], "up")
+            time.sleep(2)  # for the old owner to rejoin
+        else:
+            self.restart(old)
+        return Outcome(silence, two_owners)
+
+    def _watch(self, old: int, *, is_connected: bool) -> float:
+        """Wait until the address has moved. Return how long two connected gateways had it."""
+        began = last = time.monotonic()
+        two_owners = 0.0
+        while last - began < LIMIT_SECONDS:
+            time.sleep(SAMPLE_SECONDS)
+            owners = [each for each in self._owners() if is_connected or each != old]
+            now = time.monotonic()
+            if len(owners) > 1:
+                two_owners += now - last
+            elif owners and owners != [old]:
+                break
+            last = now
+        return two_owners
+
+    def _longest_silence(self, since: float) -> float:
+        *lines, _unfinished = self._answers.read_text().split("\n")
+        times = [at for at in map(float, lines) if at > since]
+        return max(b - a for a, b in pairwise([since, *times, time.monotonic()]))
+
+
+class Nefia(Gateways):
+    def __init__(self, directory: Path, raft: dict[str, str] | None = None) -> None:
+        super().__init__(directory)
+        self._raft = raft
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        self._daemons = [self._daemon(number) for number in range(3)]
+        self._cluster = stack.enter_context(Cluster(self._daemons)).form()
+
+    def _daemon(self, number: int) -> Daemon:
+        name, address = f"node-{number + 1}", f"192.0.2.{number + 1}:9700"
+        prefix = self._hosts[number].prefix
+        daemon = Daemon(self._directory, name, address, prefix=prefix, raft=self._raft)
+        services = [{"name": "vip", "kind": "address", "address": f"{VIP}/24"}]
+        values = json.loads(daemon.config.read_text()) | {"services": services}
+        daemon.config.write_text(json.dumps(values))
+        return daemon
+
+    def signal(self, number: int, which: signal.Signals) -> None:
+        os.kill(self._daemons[number].pid, which)
+
+    def restart(self, number: int) -> None:
+        daemon = self._daemons[number]
+        at_leisure(lambda: daemon not in self._cluster.running, "the daemon has ended")
+        daemon.start()
+        self._cluster.wait_healthy()
+
+
+class Keepalived(Gateways):
+    def __init__(self, directory: Path, advert_seconds: float = 1) -> None:
+        super().__init__(directory)
+        self._advert_seconds = advert_seconds
+        self._pids: dict[int, int] = {}
+
+    def open(self, stack: ExitStack) -> None:
+        super().open(stack)
+        for number in range(3):
+            self.restart(number)
+
+    def signal(self, number: int, which: signal.Signals) -> None:
+        """SIGKILL goes to the VRRP child first, which would otherwise resign in good order."""
+        pid = self._pids[number]
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        for each in [*map(int, children), pid] if which == signal.SIGKILL else [pid]:
+            os.kill(each, which)
+
+    def restart(self, number: int) -> None:
+        host = self._hosts[number]
+        at_leisure(lambda: self._pids.get(number) not in host.processes(), "keepalived has ended")
+        host.run("ip", "address", "delete", f"{VIP}/24", "dev", "eth0", check=False)
+        host.run("rm", "-f", "/run/keepalived.pid", "/run/vrrp.pid")
+        config, log = (self._directory / f"keepalived-{number}.{end}" for end in ("conf", "log"))
+        values = {"priority": 100 - number, "advert_seconds": self._advert_seconds, "vip": VIP}
+        config.write_text(KEEPALIVED.format(**values))
+        options = ("--dont-fork", "--log-console", "--vrrp", "--use-file", str(config))
+        self._pids[number] = host.keep("keepalived", *options, output=log)
+        at_leisure(lambda: "BACKUP STATE" in log.read_text(), "keepalived runs")
+
+
+SYSTEMS: dict[str, Callable[[Path], Gateways]] = {
+    "nefia": Nefia,
+    "keepalived": Keepalived,
+    "nefia-fast": partial(Nefia, raft=FAST_PROFILE),
+    "keepalived-fast": partial(Keepalived, advert_seconds=0.1),
+}
+
+
+def measure(system: str, trials: int) -> list[str]:
+    """Return the system's row of the table."""
+    with tempfile.TemporaryDirectory() as directory, SYSTEMS[system](Path(directory)) as gateways:
+        found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in FAULTS}
+    silences = [summary([each.silence for each in found[fault]]) for fault in FAULTS]
+    overlaps = [summary([each.two_owners for each in found[fault]]) for fault in ("kill", "stop")]
+    return [system, *silences, *overlaps]
+
+
+def summary(seconds: list[float]) -> str:
+    return f"{statistics.median(seconds):.2f} / {max(seconds):.2f} s" if any(seconds) else "never"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("systems", metavar="SYSTEM", nargs="*", help=", ".join(SYSTEMS))
+    parser.add_argument("--trials", type=int, default=10)
+    options = parser.parse_args()
+    if unknown := set(options.systems) - SYSTEMS.keys():
+        parser.error(f"unknown system: {', '.join(unknown)}")
+    systems = options.systems or [*SYSTEMS]
+    print(f"{machine()}\n", flush=True)
+    with ProcessPoolExecutor(len(systems)) as pool:
+        rows = list(pool.map(partial(measure, trials=options.trials), systems))
+    headers = ["median / worst", *FAULTS.values(), "two owners after a kill", "after a stop"]
+    print(table(headers, rows))
+    print(f"Two owners are watched for at most {LIMIT_SECONDS:g} s after the fault.")
+
+
+if __name__ == "__main__":
+    main()
