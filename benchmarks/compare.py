@@ -1,6 +1,6 @@
 """Compare nefia's write throughput with etcd's and PySyncObj's, interleaved round by round.
 
-    python -m benchmarks.compare [--rounds 3] [--only nefia,etcd] [--directory DIRECTORY]
+python -m benchmarks.compare [--rounds 3] [--only nefia,etcd] [--directory DIRECTORY]
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Measure how a change's cost scales with nodes, payload, concurrency, log and state size.
 
-    python -m benchmarks.growth [--only nodes,payload,in-flight,log,state] [--rounds 3] [--quick]
+python -m benchmarks.growth [--only nodes,payload,in-flight,log,state] [--rounds 3] [--quick]
 """
 
 from __future__ import annotations

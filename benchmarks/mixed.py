@@ -1,6 +1,6 @@
 """Measure the latency of status requests and reads while the cluster is busy with writes.
 
-    python -m benchmarks.mixed [--rounds 3] [--seconds 5]
+python -m benchmarks.mixed [--rounds 3] [--seconds 5]
 """
 
 from __future__ import annotations

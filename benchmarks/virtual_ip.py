@@ -41,8 +41,9 @@ FAULTS = {"kill": "`kill -9`", "vanish": "the machine vanishes", "stop": "planne
 SAMPLE_SECONDS = 0.02
 LIMIT_SECONDS = 6.0
 """A trial ends after this long even if two gateways still hold the address."""
-SETTLE_SECONDS = (1.0, 2.0)
-"""The random pause before a fault, which keeps it out of step with the heartbeats."""
+SETTLE_SECONDS = (4.0, 5.0)
+"""The pause before a fault. It outlasts the start-up timer of a restarted keepalived, and is random
+so that faults keep no step with the heartbeats."""
 FAST_PROFILE = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
 
 SERVER = """
@@ -133,7 +134,6 @@ class Gateways(Opened):
         silence = self._longest_silence(began)
         if fault == "vanish":
             self._switch.set_port(self._ports[old], "up")
-            time.sleep(2)  # for the old owner to rejoin
         else:
             self.restart(old)
         return Outcome(silence, two_owners)

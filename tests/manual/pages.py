@@ -1,9 +1,12 @@
-"""README.md and docs/: their fenced blocks, and what is written there of nefia's command line.
+"""Parse the manual's pages: their code blocks, and the nefia commands in them.
 
-What a block is says the word behind its fence: `sh` is commands, `console` commands with a `$ ` and
-what they print, `text` right behind commands is what the last of them prints, and any other `text`
-nothing that could be run. `yaml` is nefia.yaml or a part of it; `python` and `sh` with a first line
-that names a file are programs, and `conf` is a file of another program, which its first line names.
+The word after a block's fence gives its kind:
+
+* `sh` is one command a line. A `text` block right after it is the output of the last command.
+* `console` is commands after `$ `, each with its output.
+* `yaml` is nefia.yaml, or a part of it.
+* `python`, `conf`, and `sh` with `#!` are files. Their first comment gives the file's name.
+* Any other `text` is a diagram.
 """
 
 from __future__ import annotations
@@ -20,58 +23,48 @@ from nefia.cli.framework import commands_of
 from nefia.cli.root import root
 from tests import ROOT
 
-FIRST = "docs/install.md"
-BEGINNING = (FIRST, "docs/tls.md")
-"""Others go on with the cluster and the certificates that are made here."""
-DOCUMENTS = (
-    *BEGINNING,
+PAGES = (
     "README.md",
     "SECURITY.md",
-    *sorted({str(path.relative_to(ROOT)) for path in (ROOT / "docs").glob("*.md")} - {*BEGINNING}),
+    "CHANGELOG.md",
+    *sorted(f"docs/{path.name}" for path in (ROOT / "docs").glob("*.md")),
 )
 
 _FENCED = re.compile(r"(?ms)^(?P<indent> *)```(?P<kind>\S*)\n(?P<text>.*?)^ *```$")
-_INLINE = re.compile(r"`(nefia [^`]+)`")
-_NAMED = {"python": '"""', "sh": "#!.*\n# ", "conf": "# "}
-"""What stands before the name of a file, by the kind of its block."""
+_INLINE = re.compile(r"`(nefia\s[^`]+)`")
+_BEFORE_FILE_NAME = {"python": '"""', "sh": "#!.*\n# ", "conf": "# "}
 _COMMAND_OF_OURS = re.compile(r"^\$ |^nefia (?!\d)|^\.venv/", re.MULTILINE)
 _ENDS = frozenset({"|", "||", "&&", ";"})
 
 
 @frozen
 class Block:
-    """`output` is what its last command prints, empty where the document does not show it.
-
-    `heading` is that of its section.
-    """
-
-    document: str
+    page: str
     line: int
     kind: str
     text: str
     output: str = ""
-    heading: str = ""
+    """What the last command prints, if the page shows it."""
 
     def __str__(self) -> str:
-        return f"{self.document}:{self.line}"
+        return f"{self.page}:{self.line}"
 
     @property
     def program(self) -> str:
-        """The file name in the first lines of a program or a `conf`, else empty."""
-        found = self.kind in _NAMED and re.match(rf"{_NAMED[self.kind]}([\w-]+\.\w+) ", self.text)
+        """The name of the file that this block is, or "" if it is none."""
+        before = _BEFORE_FILE_NAME.get(self.kind)
+        found = before and re.match(rf"{before}(\w+[.-][\w.-]+) ", self.text)
         return found[1] if found else ""
 
 
-def blocks(document: str) -> list[Block]:
-    """In their order; what stands right behind commands is their output and no block."""
-    whole = (ROOT / document).read_text(encoding="utf-8")
+def blocks(page: str) -> list[Block]:
+    """Return a page's blocks in order. Output is attached to the commands before it."""
+    whole = (ROOT / page).read_text(encoding="utf-8")
     found: list[tuple[Block, re.Match[str]]] = []
     for match in _FENCED.finditer(whole):
         line = whole.count("\n", 0, match.start()) + 1
         text = re.sub(f"^{match['indent']}", "", match["text"], flags=re.MULTILINE)
-        headings = re.findall(r"^## (.*)$", whole[: match.start()], re.MULTILINE)
-        heading = headings[-1] if headings else ""
-        found.append((Block(document, line, match["kind"], text, heading=heading), match))
+        found.append((Block(page, line, match["kind"], text), match))
     outputs = {
         behind.line: block.line
         for (block, one), (behind, other) in pairwise(found)
@@ -86,14 +79,14 @@ def blocks(document: str) -> list[Block]:
     ]
 
 
-def program(document: str, name: str) -> str:
-    """The text of the program whose first lines name it so."""
-    [text] = [block.text for block in blocks(document) if block.program == name]
+def program(page: str, name: str) -> str:
+    """Return the text of the file that a page shows under this name."""
+    [text] = [block.text for block in blocks(page) if block.program == name]
     return text
 
 
 def commands(block: Block) -> Iterator[tuple[str, str]]:
-    """(command, what it prints or empty), of an `sh` or `console` block; none of others."""
+    """Yield each command of a block, with its output if the page shows that."""
     if block.program or block.kind not in ("sh", "console"):
         return
     if block.kind == "console":
@@ -111,20 +104,24 @@ def commands(block: Block) -> Iterator[tuple[str, str]]:
 
 
 def hides_commands(block: Block) -> bool:
-    """Whether there are commands in a block that is said to have none."""
+    """Return whether a `text` block, which nothing runs, contains commands."""
     return block.kind == "text" and _COMMAND_OF_OURS.search(block.text) is not None
 
 
-def inline_commands(document: str) -> list[str]:
-    """What stands in the sentences as `nefia ...`."""
-    prose = _FENCED.sub("", (ROOT / document).read_text(encoding="utf-8"))
-    return [found.replace("\n", " ") for found in _INLINE.findall(prose)]
+def prose(page: str) -> str:
+    """Return a page without its code blocks."""
+    return _FENCED.sub("", (ROOT / page).read_text(encoding="utf-8"))
+
+
+def inline_commands(page: str) -> list[str]:
+    """Return the nefia commands that a page's sentences quote."""
+    return [" ".join(found.split()) for found in _INLINE.findall(prose(page))]
 
 
 def misuse(command: str) -> str:
-    """What nefia's command line would not take of the first call of nefia in `command`.
+    """Return why nefia would reject the first nefia command in `command`, or "" if it would not.
 
-    Empty if there is none. Values are not looked at: they may be placeholders.
+    Values are ignored, because they may be placeholders.
     """
     words = shlex.split(command.replace("[--", "--"), comments=True)
     words = words[words.index("--") :] if "--" in words else words  # another program's, then ours

@@ -1,4 +1,4 @@
-"""The workers of docs/worker.md, as they stand there, on a real daemon."""
+"""The workers and the timer of docs/queue.md, on real daemons."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from shutil import which
 
 import pytest
 
-from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
+from tests.end_to_end.cluster import Daemon, new_cluster
 from tests.hosts import TOOLS, needs
 from tests.trials.workers import at_work, finished, ticks, workers
 from tests.waiting import until
 
-
-@pytest.fixture
-def daemon(place: Path) -> Iterator[Daemon]:
-    with new_cluster(place, 1) as cluster:
-        yield cluster.form().wait_leader()
-
-
+pytestmark = pytest.mark.end_to_end
 needs_jq = pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
 
 
-@needs_jq
-def test_results_of_every_kind_through_a_crash(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
-        workers(cluster.form(), place, failovers=1, copies=1)
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
+    with new_cluster(tmp_path_factory.mktemp("queue"), 1) as cluster:
+        yield cluster.form().wait_leader()
 
 
 @needs_jq
-def test_failures_are_told_and_retried_in_bulk(daemon: Daemon, place: Path) -> None:
-    with at_work([daemon], place):
+def test_results_of_every_kind_through_a_crash(tmp_path: Path) -> None:
+    with new_cluster(tmp_path, 1) as cluster:
+        workers(cluster.form(), tmp_path, failovers=1, copies=1)
+
+
+@needs_jq
+def test_failures_are_reported_and_retried_in_bulk(daemon: Daemon, tmp_path: Path) -> None:
+    with at_work([daemon], tmp_path):
         for queue, work in (("python", "{}['x' * 100_000]"), ("shell", "exit 3")):
             payload = {"name": queue, "work": work}
             daemon.call("queue_push", queue=queue, payload=payload, max_attempts=1)
@@ -55,12 +55,12 @@ def test_failures_are_told_and_retried_in_bulk(daemon: Daemon, place: Path) -> N
 
 @pytest.mark.netns
 @needs(*TOOLS, "systemctl", "dbus-daemon")
-def test_one_task_a_tick(cluster: Cluster, place: Path) -> None:
-    ticks(cluster, place, count=1, seconds=4)
+def test_one_task_a_tick(tmp_path: Path) -> None:
+    with new_cluster(tmp_path) as cluster:
+        ticks(cluster.form(), tmp_path, count=1, seconds=4)
 
 
 def test_watching_from_the_command_line(daemon: Daemon) -> None:
-    """Not in the document, but a worker's operator does it."""
     argv = daemon.argv("watch", "-o", "json", "--event", "queue")
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as watch:
         assert watch.stdout is not None
@@ -72,3 +72,4 @@ def test_watching_from_the_command_line(daemon: Daemon) -> None:
         assert (pushed["change"], pushed["task"]["queue"]) == ("pushed", "mail")
         watch.send_signal(signal.SIGINT)
         assert watch.wait(10) == 130
+    daemon.call("queue_remove", ids=[pushed["task"]["id"]])

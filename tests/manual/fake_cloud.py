@@ -1,8 +1,9 @@
-"""As much of Hetzner Cloud as docs/services.md needs: who asks, and a floating address that moves.
+"""A mock of the two Hetzner Cloud services that docs/cloud-and-bgp.md uses, and of a webhook.
 
-    python -I -S fake_cloud.py FILE
+    python -I fake_cloud.py DIRECTORY
 
-FILE says which server has the address; a server's number is the last of its own address.
+DIRECTORY/holder has the id of the server that holds the floating IP. A server's id is the last
+number of its address. Webhook calls are appended to DIRECTORY/alerts.
 """
 
 from __future__ import annotations
@@ -12,28 +13,33 @@ import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-WHO_ASKS = "/hetzner/v1/metadata/instance-id"
+INSTANCE_ID = "/hetzner/v1/metadata/instance-id"
 ADDRESS = "/v1/floating_ips/4711"
+WEBHOOK = "/hooks/nefia"
 TOKEN = "secret"
 
 
 class Cloud(BaseHTTPRequestHandler):
-    holder = Path(sys.argv[-1])
+    holder, alerts = (Path(sys.argv[-1], name) for name in ("holder", "alerts"))
 
     def do_GET(self) -> None:
-        if self.path == WHO_ASKS:
+        if self.path == INSTANCE_ID:
             self._answer(200, self.client_address[0].rpartition(".")[2])
-        elif self._may(ADDRESS):
+        elif self._authorize(ADDRESS):
             server = int(self.holder.read_text())
             self._answer(200, json.dumps({"floating_ip": {"id": 4711, "server": server}}))
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        if self._may(f"{ADDRESS}/actions/assign"):
+        if self.path == WEBHOOK:
+            with self.alerts.open("ab") as alerts:
+                alerts.write(body + b"\n")
+            self._answer(200, "{}")
+        elif self._authorize(f"{ADDRESS}/actions/assign"):
             self.holder.write_text(str(json.loads(body)["server"]))
             self._answer(201, json.dumps({"action": {"status": "running"}}))
 
-    def _may(self, path: str) -> bool:
+    def _authorize(self, path: str) -> bool:
         if self.headers["Authorization"] != f"Bearer {TOKEN}":
             self._answer(401, "{}")
         elif self.path != path:

@@ -1,0 +1,45 @@
+"""Which examples test_examples.py leaves to other tests, and to which."""
+
+from __future__ import annotations
+
+from tests.manual.pages import Block, commands
+
+FILES = {
+    "worker.py": "tests/trials/workers.py",
+    "worker.sh": "tests/trials/workers.py",
+    "tick.sh": "tests/trials/workers.py",
+    "report.service": "tests/trials/workers.py",
+    "report.timer": "tests/trials/workers.py",
+    "beacon.py": "tests/end_to_end/test_reactor.py",
+    "signature.py": "tests/services/reactor/test_reactor_performing.py",
+    "counter.py": "tests/end_to_end/test_embedding.py",
+    "upgrade.sh": "tests/trials/machines.py",
+    "docs/systemd-units.md": "tests/manual/test_systemd_unit.py",
+}
+"""The module that reads and runs each of these files, or all blocks of a page."""
+
+DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/")
+"""These run the tests, or take minutes. test_pages.py checks that their targets exist."""
+
+SYSTEM_COMMANDS = (
+    "apt-get install ./nefia_",
+    "PIPX_BIN_DIR=",
+    "UV_TOOL_BIN_DIR=",
+    "cp packaging/",
+    'cp -rsf "$(dirname',
+)
+"""These need a package manager. `nox -s machines` installs the Debian package, and
+tests/test_packaging.py the wheel."""
+
+
+def runnable(block: Block) -> list[tuple[str, str]]:
+    """Return the block's commands that can run on a test machine, each with its output."""
+    others = DEVELOPER_COMMANDS + SYSTEM_COMMANDS
+    return [each for each in commands(block) if not each[0].startswith(others)]
+
+
+def is_run_here(block: Block) -> bool:
+    """Return whether test_examples.py has to run this block."""
+    if block.kind == "text" or block.program in FILES or block.page in FILES:
+        return False
+    return block.kind != "sh" or bool(block.program or runnable(block))

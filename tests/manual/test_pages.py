@@ -1,0 +1,174 @@
+"""The manual's links, commands, paths and names exist. These tests start no daemon."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from functools import cache
+
+import pytest
+
+from nefia.config.schema.keys import all_settings
+from nefia.config.schema.top_level import Config
+from tests import ROOT
+from tests.manual.exemptions import DEVELOPER_COMMANDS, FILES, SYSTEM_COMMANDS, is_run_here
+from tests.manual.pages import (
+    PAGES,
+    Block,
+    blocks,
+    commands,
+    hides_commands,
+    inline_commands,
+    misuse,
+    prose,
+)
+
+EVERY_PAGE = pytest.mark.parametrize("page", PAGES)
+TOP_LEVEL = ("nefia", "tests", "tools", "fixtures", "packaging", "scripts", "benchmarks", ".ci")
+PACKAGES = tuple(path.name for path in (ROOT / "nefia").iterdir() if path.is_dir())
+WITH_OTHER_NAMES = {
+    "CHANGELOG.md",  # of earlier versions
+    "docs/from-keepalived.md",
+    "docs/testing.md",
+    "docs/monitoring.md",  # tests/daemon/http/ compares its metrics with the real ones
+}
+
+
+def shown_commands(page):
+    return [command for block in blocks(page) for command, _ in commands(block)]
+
+
+def code_spans(page):
+    return [" ".join(span.split()) for span in re.findall(r"`([^`]+)`", prose(page))]
+
+
+def links(page):
+    """Return the page's local links as (path, anchor)."""
+    found = re.findall(r"\]\((?!https://)([^)#]*)#?([^)]*)\)", prose(page))
+    directory = (ROOT / page).parent
+    return [((directory / path).resolve() if path else ROOT / page, at) for path, at in found]
+
+
+@cache
+def anchors(path):
+    titles = re.findall(r"(?m)^#+ (.*)$", prose(str(path.relative_to(ROOT))))
+    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+@cache
+def source():
+    return "\n".join(path.read_text() for path in (ROOT / "nefia").rglob("*.py"))
+
+
+@EVERY_PAGE
+def test_links_and_anchors_resolve(page):
+    for path, anchor in links(page):
+        assert path.exists(), path
+        assert not anchor or anchor in anchors(path), f"{path.name}#{anchor}"
+
+
+def test_the_readme_links_to_every_page():
+    assert {ROOT / page for page in PAGES[1:]} <= {path for path, _ in links("README.md")}
+
+
+def test_pages_that_the_code_cites_exist():
+    directories = [ROOT / name for name in ("nefia", "packaging", "benchmarks")]
+    files = [path for each in directories for path in each.rglob("*") if path.suffix != ".pyc"]
+    cited = {
+        (page, str(path))
+        for path in files
+        if path.is_file()
+        for page in re.findall(r"docs/[\w-]+\.md", path.read_text())
+    }
+    assert {(page, path) for page, path in cited if page not in PAGES} == set()
+
+
+@EVERY_PAGE
+def test_commands_and_options_exist(page):
+    for command in (*shown_commands(page), *inline_commands(page)):
+        if not command.startswith(SYSTEM_COMMANDS):
+            assert misuse(command) == "", command
+    assert not any(map(hides_commands, blocks(page)))
+
+
+@EVERY_PAGE
+def test_paths_in_the_repository_exist(page):
+    words = [word for text in code_spans(page) + shown_commands(page) for word in text.split()]
+    for word in words:
+        first, slash, _ = word.partition("/")
+        if slash and first in TOP_LEVEL:
+            assert (ROOT / word).exists(), word
+        elif slash and first in PACKAGES:
+            assert (ROOT / "nefia" / word).exists(), word
+        elif re.fullmatch(r"(tests|tools|benchmarks)(\.\w+)+", word):
+            assert (ROOT / f"{word.replace('.', '/')}.py").exists(), word
+
+
+@EVERY_PAGE
+def test_developer_commands_name_real_sessions_and_options(page):
+    sessions = re.findall(r"(?m)^def (\w+)\(session", (ROOT / "noxfile.py").read_text())
+    named = re.findall(r"(?m)^\| `(\w+)` \|", prose(page).partition("| nox session |")[2])
+    for command in shown_commands(page) + code_spans(page):
+        if found := re.search(r"nox -s ([\w ]+)", command):
+            named += found[1].split()
+        if found := re.match(r"(?:\.venv/bin/python -m (\S+)|(scripts/\S+)) ", command):
+            text = (ROOT / (found[2] or f"{found[1].replace('.', '/')}.py")).read_text()
+            options = [word for word in shlex.split(command, comments=True) if word[:2] == "--"]
+            assert [option for option in options if option not in text] == [], command
+    assert set(named) <= set(sessions)
+
+
+@pytest.mark.parametrize("page", sorted({*PAGES} - WITH_OTHER_NAMES))
+def test_keys_codes_events_and_variables_exist(page):
+    """Every quoted name with an underscore occurs in the source."""
+    names = {span for span in code_spans(page) if re.fullmatch(r"[A-Za-z]+(_[A-Za-z0-9]+)+", span)}
+    known = {key.rpartition(".")[2] for key, _ in all_settings(Config)}
+    unknown = {name for name in names - known if name not in source()}
+    assert unknown <= {"nefia_ip_ADDRESS", "CAP_IPC_LOCK", "CAP_SYS_NICE", "HTTPS_PROXY"}
+
+
+def test_examples_that_are_left_to_other_tests_are_run_there():
+    shown = {name for page in PAGES for block in blocks(page) for name in (page, block.program)}
+    for name, module in FILES.items():
+        assert name in shown
+        assert f'"{name}"' in (ROOT / module).read_text(), f"{module} does not run {name}"
+    every_command = [command for page in PAGES for command in shown_commands(page)]
+    for start in DEVELOPER_COMMANDS + SYSTEM_COMMANDS:
+        assert any(command.startswith(start) for command in every_command), start
+
+
+@pytest.mark.parametrize("system", ["nefia", "keepalived"])
+def test_the_readme_repeats_the_medians_of_the_benchmark(system):
+    headline, measured = (
+        re.search(rf"(?m)^\| {system} \|(.*)", prose(page))[1]
+        for page in ("README.md", "docs/benchmarks.md")
+    )
+    assert re.findall(r"[\d.]+|never", headline) == re.findall(r"[\d.]+(?= /)|never", measured)
+
+
+class TestTheseTestsCanFail:
+    @pytest.mark.parametrize(
+        "command",
+        [
+            "nefia cluster stauts",
+            "nefia cluster status --chek",
+            "nefia queue push|clam",
+            "nefia cluster transfer-leader [--too ID]",
+            "claude mcp add nefia -- ssh root@node-1 nefia mcp serve --read-onyl",
+        ],
+    )
+    def test_an_unknown_command_or_option(self, command):
+        assert misuse(command) != ""
+
+    @pytest.mark.parametrize(
+        "text", ["nefia daemon\n", "$ systemctl start\n", "a\n.venv/bin/nox\n"]
+    )
+    def test_commands_in_a_text_block(self, text):
+        assert hides_commands(Block("README.md", 1, "text", text))
+
+    @pytest.mark.parametrize(
+        ("kind", "text"),
+        [("sh", "scripts/test\nls\n"), ("python", '"""new.py is new."""'), ("toml", ""), ("", "")],
+    )
+    def test_a_new_block_has_to_be_run(self, kind, text):
+        assert is_run_here(Block("README.md", 1, kind, text))
