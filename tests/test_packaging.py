@@ -1,4 +1,4 @@
-"""The wheel and the sdist: they build, install beside nothing of the source tree, and are whole."""
+"""The sdist and the wheel build, are complete, and work without the source tree."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ INSTALLED = {
         )
     },
 }
-"""Files in the environment, and what they are in packaging/."""
+"""The installed files, each with its source in packaging/."""
 COMPLETE = """
 source "$1"
 COMP_WORDS=(nefia cluster st) COMP_CWORD=2
@@ -59,7 +59,7 @@ def run(*argv: str | Path, cwd: Path | None = None, path: str = os.environ["PATH
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An environment with the wheel that the sdist's sources make. Only dependencies are ours."""
+    """An environment with the wheel built from the sdist. It borrows only our dependencies."""
     place = tmp_path_factory.mktemp("packaging")
     run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", place, cwd=ROOT)
     with tarfile.open(place / f"nefia-{__version__}.tar.gz") as sdist:
@@ -103,6 +103,13 @@ def test_a_file_for_others_is_there(installed: Path, name: str) -> None:
     assert (installed / name).read_bytes() == (PACKAGING / INSTALLED[name]).read_bytes()
 
 
+def test_the_manual_is_installed_with_working_links(installed: Path) -> None:
+    documents = installed / "share/doc/nefia"
+    assert files_in(documents / "docs") == files_in(ROOT / "docs")
+    for name in ("README.md", "SECURITY.md", "CHANGELOG.md", "LICENSE"):
+        assert (documents / name).read_bytes() == (ROOT / name).read_bytes()
+
+
 def test_completion_completes(installed: Path) -> None:
     path = f"{installed / 'bin'}:{os.environ['PATH']}"
     script = installed / "share/bash-completion/completions/nefia"
@@ -117,7 +124,7 @@ def test_the_manual_page_is_sound(installed: Path) -> None:
 
 
 def test_the_manual_page_is_of_these_commands() -> None:
-    """Written anew by `python -m tools.manual > packaging/nefia.1`."""
+    """Regenerate it with `python -m tools.manual > packaging/nefia.1`."""
     assert (PACKAGING / "nefia.1").read_text() == manual.render()
 
 
@@ -127,7 +134,7 @@ def test_the_manual_page_names_defaults() -> None:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_completion_is_what_the_command_prints(shell: str) -> None:
-    """But for what differs between versions of click: the names that both sides rely on."""
+    """Only the names that both sides rely on are compared. The rest varies with click."""
     written = (PACKAGING / "completions" / f"nefia.{shell}").read_text()
     for name in ("_nefia_completion", f"_NEFIA_COMPLETE={shell}_complete"):
         assert name in written
@@ -135,7 +142,7 @@ def test_the_completion_is_what_the_command_prints(shell: str) -> None:
 
 
 def test_the_debian_package_holds_all_that_nefia_needs() -> None:
-    """Written anew by `nox -s lock`, after a change of the dependencies."""
+    """Regenerate the lock file with `nox -s lock` after changing the dependencies."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     locked = dict(re.findall(r"^([a-z0-9-]+)==(\S+)", LOCK.read_text(), re.MULTILINE))
     for line in (*project["dependencies"], *project["optional-dependencies"]["mcp"]):

@@ -1,14 +1,14 @@
-# The configuration of nefia. With comments alone, as here, the daemon is a single node without a cluster.
+# The configuration of nefia. With only comments, the daemon runs as a single node without a cluster.
 #
-# A machine that joins a cluster: leave this file as it is. `nefia cluster invite ID`, on a member, prints
-# the line to run here. It writes this file.
+# To join a cluster, leave this file as it is. Run `nefia cluster invite ID` on a member, and the command
+# that it prints here. That command writes this file.
 #
-# The first machine: take the # off the lines below, put in its name and address, and run
+# On the first machine, uncomment the lines below, put in its name and address, and run
 #     nefia cluster init --tls
 # Then, on every machine:
 #     systemctl enable --now nefia
 #
-# All keys: https://github.com/nefia/nefia/blob/main/docs/configuration.md
+# All keys: /usr/share/doc/nefia/docs/configuration.md
 
 #cluster:
 #  enabled: true
@@ -16,7 +16,7 @@
 #  bind_addr: "0.0.0.0:9700"           # where it listens
 #  advertise_addr: "10.99.0.1:9700"    # what the others dial
 
-# What the leader runs, in this order. `join` brings it to the other machines, with the files it names.
+# What the leader runs, in this order. `join` copies this to the other machines, with the files that it names.
 #services:
 #  - name: office
 #    kind: address
@@ -25,4 +25,4 @@
 #  - name: wg0
 #    kind: wireguard
 #    config: /etc/wireguard/wg0.conf
-#    source: "10.99.0.10"              # the tunnel sends from the floating address
+#    source: "10.99.0.10"              # the tunnel sends from the virtual IP
