@@ -151,7 +151,7 @@ def lowest(session: nox.Session) -> None:
 
 @nox.session
 def benchmarks(session: nox.Session) -> None:
-    """The microbenchmarks; the arguments are pytest's. docs/performance.md has the others."""
+    """The microbenchmarks; the arguments are pytest's. docs/benchmarks.md has the others."""
     install(session, "bench")
     columns = "--benchmark-columns=min,median,max,rounds"
     session.run("pytest", "benchmarks/micro", columns, *session.posargs)
@@ -200,7 +200,7 @@ def machines(session: nox.Session) -> None:
 @nox.session
 def kernel(session: nox.Session) -> None:
     """The tunnel, address, lease and conntrack tests on Debian's own kernel, in qemu. As root, with
-    mmdebstrap; the arguments are pytest's, or `--shell COMMAND` (docs/kernel-tests.md)."""
+    mmdebstrap; the arguments are pytest's, or `--shell COMMAND` (docs/testing.md)."""
     session.install("-e", ".")
     session.run("python", "-m", "tests.kernel", *session.posargs)
 

@@ -15,7 +15,7 @@ import pytest
 
 import nefia
 from tests import ROOT
-from tests.end_to_end.documents import blocks, commands, misuse
+from tests.manual.pages import blocks, commands, misuse
 from tools import surface
 
 FIXTURES = ROOT / "fixtures" / "surface"

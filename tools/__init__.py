@@ -2,5 +2,5 @@
 
 python -m tools.manual > packaging/nefia.1
 python -m tools.admin_api > docs/admin-api.md
-python -m tools.configuration           prints the tables of docs/configuration.md
+python -m tools.configuration
 """

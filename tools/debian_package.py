@@ -24,7 +24,7 @@ BUILD = "cd /root/nefia && env -u TMPDIR PATH=/usr/sbin:/usr/bin DH_QUIET=1 debi
 CHANGELOG = """\
 nefia ({version}) {release}; urgency=medium
 
-  * What is new is in https://github.com/nefia/nefia/blob/main/CHANGELOG.md
+  * See /usr/share/doc/nefia/CHANGELOG.md.
 
  -- The nefia authors <nefia@localhost>  {date}
 """

@@ -21,7 +21,7 @@ from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
-from tests.end_to_end.documents import blocks
+from tests.manual.pages import blocks
 from tests.state.test_state_tunnels import key
 
 HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}

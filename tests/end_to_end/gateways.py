@@ -176,7 +176,7 @@ class Gateways(Opened):
 
 
 class NefiaGateways(Gateways):
-    """As docs/flows.md has them."""
+    """As docs/connection-tracking.md has them."""
 
     def __init__(
         self,

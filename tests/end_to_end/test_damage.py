@@ -102,7 +102,7 @@ def test_what_cannot_be_this_nodes_log_is_refused(place: Path) -> None:
             if code == 1:
                 assert "remove-peer" in refused.stderr, name
 
-        # As the message and docs/operations.md say: remove, empty, start, add.
+        # As the message and docs/members.md say: remove, empty, start, add.
         leader = cluster.wait_leader()
         removed = leader.cli("cluster", "remove-peer", "node-2", "--reason", "damaged disk")
         assert removed.returncode == 0, removed.stderr

@@ -12,8 +12,8 @@ import pytest
 
 from nefia.base.errors import NefiaError, Refused
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
-from tests.end_to_end.documents import program
 from tests.end_to_end.embedded import COUNTER
+from tests.manual.pages import program
 from tests.waiting import until
 
 

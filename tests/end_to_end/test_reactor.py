@@ -30,7 +30,7 @@ from tests.end_to_end.cluster import (
     new_cluster,
     paused,
 )
-from tests.end_to_end.documents import program
+from tests.manual.pages import program
 from tests.tls.certificates import Recipe
 from tests.trials.reactor_load import Beacons, check, go_through, with_reactors
 from tests.trials.webhooks import Receiver, assert_no_secret_is_kept, kill_leader

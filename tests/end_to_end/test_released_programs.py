@@ -15,7 +15,7 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
 from tests import ROOT
 from tests.end_to_end.cluster import PATIENT, Daemon, all_tasks, new_cluster
-from tests.end_to_end.documents import blocks, program
+from tests.manual.pages import blocks, program
 from tests.processes import free_ports
 from tests.trials.workers import install, running
 from tests.waiting import until

@@ -30,11 +30,11 @@ from nefia.admin import SOCKET_NAME
 from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Pusher, Watch, node_at
 from nefia.cli.node_client import NodeClient
-from tests.end_to_end.documents import blocks, program
 from tests.end_to_end.floating import on_one_host
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine, base_image
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
 from tests.hosts import Host, Switch
+from tests.manual.pages import blocks, program
 from tests.opened import Opened
 from tests.waiting import until
 from tools.debian_package import ROOT, build

@@ -1,6 +1,6 @@
 """Every kind of certificate and of failure, on both sides of a real daemon: what comes of it.
 
-python -m tests.trials.tls_matrix [--rewrite]   # the table in docs/tls.md
+python -m tests.trials.tls_matrix [--rewrite]   # fixtures/tls-matrix.md
 
 One daemon leads a cluster of its own. A stranger, whose TLS is the standard library's and not
 nefia's, comes to it with each certificate, or waits for it to be dialled. The stranger accepts
@@ -29,8 +29,7 @@ from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.tls.certificates import RECIPES, bake, write
 from tests.waiting import until
 
-DOCUMENT = ROOT / "docs/tls.md"
-BEGIN, END = "<!-- table: begins -->\n", "<!-- table: ends -->\n"
+DOCUMENT = ROOT / "fixtures/tls-matrix.md"
 SECONDS = 10.0
 CERTIFICATES = tuple(RECIPES)
 OTHERS = ("no certificate", "TLS 1.2", "plaintext")
@@ -210,15 +209,13 @@ def _cell(row: Row | None) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rewrite", action="store_true", help="put the table into docs/tls.md")
+    parser.add_argument("--rewrite", action="store_true", help="update fixtures/tls-matrix.md")
     asked = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="nefia-") as name:
         table = rendered(measure(Path(name)))
     print(table)
     if asked.rewrite:
-        before, _, rest = DOCUMENT.read_text().partition(BEGIN)
-        _, _, after = rest.partition(END)
-        DOCUMENT.write_text(before + BEGIN + table + END + after)
+        DOCUMENT.write_text(table)
 
 
 if __name__ == "__main__":

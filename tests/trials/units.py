@@ -30,10 +30,10 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
 from tests import ROOT
-from tests.end_to_end.documents import blocks
 from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.patched import Patch, planted
 from tests.hosts import Switch
+from tests.manual.pages import blocks
 from tests.opened import Opened
 from tests.waiting import at_leisure, until
 from tools.debian_system import system

@@ -1,4 +1,4 @@
-"""The programs of docs/worker.md, as they stand there, on real daemons whose leaders are killed.
+"""The programs of docs/queue.md, as they stand there, on real daemons whose leaders are killed.
 
     python -m tests.trials.workers [workers] [ticks]
 
@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
-from tests.end_to_end.documents import program
 from tests.end_to_end.systemd import Systemd
+from tests.manual.pages import program
 from tests.waiting import until
 
-DOCUMENT = "docs/worker.md"
+DOCUMENT = "docs/queue.md"
 SQUARE = '    return {"squared": payload["number"] ** 2}'
 EVALUATE = """\
     import json, os

@@ -156,7 +156,7 @@ def test_elections_are_counted() -> None:
     [
         "packaging/prometheus-alerts.yaml",
         "packaging/grafana-dashboard.json",
-        "docs/observability.md",
+        "docs/monitoring.md",
     ],
 )
 def test_what_is_shown_elsewhere_exists(file: str) -> None:

@@ -22,7 +22,7 @@ from nefia.config.schema.reactor import AlertConfig, ExecConfig, parse_template
 from nefia.services.reactor import actions
 from nefia.services.reactor.actions import ActionFailed, AlertSender, Commands, Secrets
 from nefia.services.reactor.events import parse_event
-from tests.end_to_end.documents import program
+from tests.manual.pages import program
 from tests.processes import lives
 from tests.services.reactor.driving import EVENT
 from tests.waiting import eventually
