@@ -1,22 +1,26 @@
-"""The guard: a small process of its own that alone starts and ends external services (SPEC 9).
+"""The guard: a small, separate process that enforces the lease on the leader's services.
 
-A daemon that is stopped, wedged, suspended or killed cannot stop anything; the guard can. It keeps
-its imports few, since it has to stay small and in memory.
+A daemon that is frozen, deadlocked, suspended or killed cannot stop its services. So only the guard
+starts and stops them, and it stops them by itself when the lease ends. It imports little, so that
+it stays small and in memory, and it never blocks. See docs/guarantees.md.
 
-`tenure` decides until when services may run, and `lives` what each of them does next: both are
-pure. What they ask for stands in `plan`, and `loop` does it, with `children` and `cgroups` for
-processes. What a service of nefia.yaml asks of them is a plan that `kinds` makes; `address` and
-`wireguard`, with its `kernel_lease`, are those that speak to the kernel, and `systemd` runs units.
-`ipc` is what the daemon says and hears.
+* `state_machine` decides until when services may run, `lifecycle` what each service does next, and
+  `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.
+* `loop` performs the effects, through the kernel interfaces in `linux`.
+* `kinds` turns each service of nefia.yaml into a `plan`.
+* `ipc` defines the messages to and from the daemon, and `connection` carries them.
+* `fence_notifier` sends the proof to the other members.
+* `commands` and `sandbox` give commands their environment and explain their failures.
+* `__main__` starts the process, and `logger` writes its log.
 """
 
 from __future__ import annotations
 
-# What every command of a service finds in its environment.
+# # The environment variables that every command of a service gets.
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
 FOLLOWER = "follower"
 
 LEFTOVERS_ENVIRONMENT = {CLUSTER_ID: "", TERM: "0", REASON: "an earlier guard has left it"}
-"""Nobody knows in which term they were begun, and a guard that starts knows no cluster yet. The
-node is in the guard's own environment, from whoever starts it."""
+"""The environment of commands that remove what an earlier guard left. Its term is unknown, and a
+new guard does not know the cluster yet. The node ID is inherited from the guard's environment."""

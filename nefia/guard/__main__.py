@@ -1,10 +1,10 @@
-"""How a guard begins: alone with its state directory, locked into memory, and after a clean-up.
+"""Start the guard: lock the state directory, remove what the last guard left, and run the loop.
 
     python -m nefia.guard --state-dir DIR [--connection FD] [--services FD]
 
-A daemon that starts its own guard gives it one end of a socket pair as `--connection`. Without
-that the guard listens at `<state-dir>/guard.sock`, as a unit of systemd's. `--services` has the
-services of nefia.yaml as JSON: their leftovers are removed before any daemon has come.
+A daemon that starts its own guard passes one end of a socket pair as `--connection`. Without that
+option the guard listens at `<state-dir>/guard.sock`, as it does under systemd. `--services` is a
+file with the services of nefia.yaml as JSON; their leftovers are removed before a daemon connects.
 """
 
 from __future__ import annotations
@@ -43,19 +43,19 @@ from nefia.guard.loop import GuardLoop
 
 POLL_SECONDS = 0.01
 EXIT_SECONDS = 2.0
-"""How long processes are awaited that exit, since they may be what an earlier guard has left."""
+"""How long to wait for exiting processes, which may be an earlier guard's but no longer show it."""
 MAX_DAEMONS_WAITING = 8
-"""Connections that are not accepted yet."""
+"""The backlog of the listening socket."""
 MAX_SERVICES_BYTES = 1024 * 1024
 _NOT_FOR_CHILDREN = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
 
 
 class PredecessorRemains(Exception):
-    """What an earlier guard has left does not go."""
+    """An earlier guard, or one of its processes, does not end."""
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code."""
+    """Run the guard, and return its exit code."""
     try:
         options, rest = getopt.getopt(
             list(arguments), "", ["state-dir=", "connection=", "services="]
@@ -93,7 +93,7 @@ def main(arguments: Sequence[str]) -> int:
 def _connection(fd: str | None) -> socket.socket | None:
     if fd is None:
         return None
-    # A service that holds it would keep the daemon from noticing that the guard has gone.
+    # # If a service inherited the socket, the daemon would not notice the guard's death.
     os.set_inheritable(int(fd), False)
     return socket.socket(fileno=int(fd))
 
@@ -107,7 +107,10 @@ def _services(fd: str | None) -> list[ServiceConfig]:
 
 
 def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -> int:
-    """Returns the lock, which is held for life. Raises NotAlone and OSError."""
+    """Wait until nothing is left of an earlier guard, and return the lock that is held for life.
+
+    Raises PredecessorRemains and OSError.
+    """
     for name in _NOT_FOR_CHILDREN:
         os.environ.pop(name, None)
     for number in (signal.SIGHUP, signal.SIGINT):
@@ -129,7 +132,7 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
         left = kill_leftovers(mark, group)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
-    # On a busy machine some process or other exits all the time: that is worth no warning.
+    # # On a busy machine some process is always exiting, so a short wait deserves no warning.
     problem = "processes that an earlier guard left do not end"
     _wait_until(leftovers_are_gone, problem, log, connection, quiet_seconds=EXIT_SECONDS)
     if group is not None:
@@ -139,7 +142,7 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
 
 
 def _children(mark: str, lock: int, log: GuardLog) -> tuple[Children, str]:
-    """With cgroups if it can have them; the text says why not. Raises OSError."""
+    """Return the process tracker, and the reason if it has no cgroups. Raises OSError."""
     os.ftruncate(lock, 0)
     try:
         groups = cgroups.ServiceGroups(mark)
@@ -159,7 +162,7 @@ def _wait_until(
     *,
     quiet_seconds: float = 0,
 ) -> None:
-    """Raises NotAlone if it takes too long, or if who waits for this guard has gone."""
+    """Poll `condition`. Raises PredecessorRemains on a timeout, or if the daemon has gone."""
     began, has_warned = time.monotonic(), False
     while not condition():
         waited = time.monotonic() - began
@@ -180,7 +183,7 @@ def _has_ended(connection: socket.socket) -> bool:
 
 
 def _listen(path: Path) -> socket.socket:
-    """Who holds the lock owns the path: what stands there is a dead guard's."""
+    """Listen at `path`. This guard holds the lock, so an existing socket is a dead guard's."""
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     before = os.umask(0o177)
@@ -194,7 +197,8 @@ def _listen(path: Path) -> socket.socket:
 
 
 def _make_responsive(log: GuardLog) -> None:
-    """What needs privileges: without them the guard works too, but not as surely."""
+    """Lock the memory and raise the priority. Without privileges the guard runs anyway, but may be
+    late."""
     gc.collect()
     gc.freeze()
     for what, act in (("memory_not_locked", lock_memory), ("not_urgent", raise_priority)):

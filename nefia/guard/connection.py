@@ -1,4 +1,4 @@
-"""Connection."""
+"""The guard's end of its connection to the daemon, and the daemon's process behind it."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from nefia.guard.ipc import (
 )
 
 MAX_RECEIVED_AT_ONCE = 32
-"""Messages taken before timers and processes have their turn."""
+"""The number of messages that are read before timers and processes get their turn."""
 MAX_WAITING = 1024
-"""Messages for a daemon that does not read them; it is cut off then."""
+"""A daemon that leaves this many messages unread is disconnected."""
 
 
 class DaemonGone(Exception):
-    """The daemon's end is closed, or does not read."""
+    """The daemon has closed the connection, or does not read from it."""
 
 
 class DaemonConnection:
-    """The guard's end of its connection to the daemon. Never waits."""
+    """A connected socket with a send queue. No method blocks."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -43,14 +43,14 @@ class DaemonConnection:
         return bool(self._waiting)
 
     def send(self, message: FromGuard) -> None:
-        """Raises PeerGone."""
+        """Send a message, or queue it. Raises DaemonGone."""
         if len(self._waiting) >= MAX_WAITING:
             raise DaemonGone("it does not read")
         self._waiting.append(encode(message))
         self.send_waiting()
 
     def send_waiting(self) -> None:
-        """As much as goes. Raises PeerGone."""
+        """Send as many queued messages as the socket takes. Raises DaemonGone."""
         try:
             while self._waiting:
                 self._socket.send(self._waiting[0], socket.MSG_NOSIGNAL)
@@ -61,9 +61,10 @@ class DaemonConnection:
             raise DaemonGone(str(error)) from error
 
     def receive(self) -> list[ToGuard]:
-        """What has come, in order. Raises PeerGone and GuardMessageMalformed.
+        """Return the messages that have arrived. Raises DaemonGone and GuardMessageMalformed.
 
-        What came before the end of the connection comes before PeerGone.
+        Messages that were sent before the connection closed are returned before DaemonGone is
+        raised.
         """
         messages: list[ToGuard] = []
         try:
@@ -84,8 +85,11 @@ class DaemonConnection:
 
 
 def pidfd_of_peer(connection: socket.socket) -> int | None:
-    """A pidfd of the process that has made the other end: readable once it has ended, with all its
-    threads. None if there is no telling; a number that is another's by now only ends later."""
+    """Return a pidfd for the process at the other end, or None if that process is unknown.
+
+    The pidfd becomes readable when all threads of the process have ended. If the PID has been
+    reused, it only becomes readable later than necessary, which is safe.
+    """
     try:
         return pidfd_open(pid_behind(connection))
     except OSError:

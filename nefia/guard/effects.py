@@ -1,4 +1,13 @@
-"""Effects."""
+"""The effects that the state machine asks `loop` to perform, in order.
+
+Three fields recur:
+
+* `run` identifies one run of a service: from its start, or from the removal of its leftovers, until
+  nothing of it is left.
+* `number` identifies one step. The loop passes it back to `TenureMachine.done`.
+* `not_after` is the time from which a step must not begin. It is compared with the clock once more,
+  as the last thing before the step.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +22,12 @@ from nefia.guard.plan import Do, Plan
 
 FIRST_CENSUS_PAUSE_SECONDS = 0.005
 MAX_CENSUS_PAUSE_SECONDS = 0.1
-"""How soon the next census follows one that still finds something; it doubles each time."""
+"""The pause after a census that still finds something doubles each time, between these limits."""
 
 
 @frozen(kw_only=True)
 class Spawn:
-    """Run a command. `is_main`: it is to stay; `TenureMachine.executed` says that it runs."""
+    """Run a command."""
 
     run: int
     number: int
@@ -27,12 +36,15 @@ class Spawn:
     environment: Mapping[str, str]
     not_after: float
     is_main: bool = False
+    """The command is the service's long-running process. `TenureMachine.executed` reports its
+    exec.
+    """
     account: Account | None = None
 
 
 @frozen
 class CallAction:
-    """Perform a step that is no command."""
+    """Perform a step that is a function call."""
 
     run: int
     number: int
@@ -42,33 +54,35 @@ class CallAction:
 
 @frozen
 class Terminate:
-    """SIGTERM to all processes of a run."""
+    """Send SIGTERM to all processes of a run."""
 
     run: int
 
 
 @frozen
 class Kill:
-    """SIGKILL to all processes of a run."""
+    """Send SIGKILL to all processes of a run."""
 
     run: int
 
 
 @frozen
 class KillAll:
-    """SIGKILL to all descendants, whatever they belong to."""
+    """Send SIGKILL to all descendants of the guard, whichever run they belong to."""
 
 
 @frozen
 class SetKillTimer:
-    """Have the kernel kill the guard at this time, unless it is set again. Infinity: never."""
+    """Have the kernel kill the guard at `when`, unless the timer is set again. Infinity disarms
+    it.
+    """
 
     when: float
 
 
 @frozen
 class FenceResources:
-    """End by force what is not a process."""
+    """Call `Plan.fence`, which removes the parts of a service that are not processes."""
 
     run: int
     plan: Plan
@@ -76,7 +90,7 @@ class FenceResources:
 
 @frozen
 class RenewLease:
-    """Tell the plan the end of the lease."""
+    """Call `Plan.renew` with the end of the lease."""
 
     run: int
     plan: Plan
@@ -85,28 +99,29 @@ class RenewLease:
 
 @frozen
 class TakeCensus:
-    """Take a `Census` and report it with `TenureMachine.seen`. `plans` are those to ask, by run."""
+    """Take a `Census`, and report it to `TenureMachine.seen`."""
 
     plans: Mapping[int, Plan]
+    """The plans whose `is_present` is to be asked, by run."""
 
 
 @frozen
 class SendProof:
-    """Give the secret of a tenure that is over to the other members."""
+    """Send the secret of a finished tenure to the other members."""
 
     secret: bytes
 
 
 @frozen
 class SendToDaemon:
-    """Send this to the daemon."""
+    """Send a message to the daemon."""
 
     message: FromGuard
 
 
 @frozen
 class LogEvent:
-    """For the log."""
+    """Write an event to the log."""
 
     event: str
     details: Mapping[str, object]
@@ -130,12 +145,14 @@ Effect: TypeAlias = (
 
 @frozen
 class Census:
-    """What is there. `running`: runs with a process that is not a zombie; `present`: runs of which
-    something else is left; `has_unattributed`: a descendant belongs to no run."""
+    """A snapshot of what is left of the services."""
 
     running: frozenset[int] = frozenset()
+    """The runs that have a process other than a zombie."""
     present: frozenset[int] = frozenset()
+    """The runs that have something else left, such as an interface or an address."""
     has_unattributed: bool = False
+    """The guard has a descendant that belongs to no known run."""
 
     @property
     def is_empty(self) -> bool:
@@ -147,14 +164,16 @@ class Census:
 
 @define(eq=False)
 class EffectQueue:
-    """What the machine and its services share: the present time, and what comes of the input.
-
-    `census_at`: when the next census is due. `connected`: whether there is a daemon to tell.
+    """The state that `TenureMachine` shares with `Lifecycles`: the time, and the pending
+    effects.
     """
 
     now: float
+    """The time of the latest input."""
     connected: bool = False
+    """A daemon is connected. Without one, messages are dropped."""
     census_at: float = math.inf
+    """The time at which the next census is due."""
     _census_pause: float = FIRST_CENSUS_PAUSE_SECONDS
     _effects: list[Effect] = field(factory=list)
 
@@ -170,7 +189,7 @@ class EffectQueue:
             self.add(SendToDaemon(message))
 
     def answer(self, seq: int | None, error: str = "") -> None:
-        """None: nobody has asked, or who has is gone."""
+        """Answer a request. `seq` is None if there was no request, or its daemon has gone."""
         if seq is not None:
             self.send(Answered(seq, error))
 

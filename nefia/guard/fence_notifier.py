@@ -1,4 +1,4 @@
-"""How the guard learns that its daemon's process has ended, and tells the other members."""
+"""Sends the proof that a tenure is over to the other members, by UDP."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ MAX_PEERS = 64
 
 
 class FenceNotifier:
-    """Datagrams without an answer. Sending never waits: what does not go is lost."""
+    """Sends datagrams that get no answer. It never blocks: a datagram that cannot be sent is
+    lost.
+    """
 
     def __init__(self, log: GuardLog) -> None:
         self._log = log
         self._peers: list[tuple[str, int]] = []
 
     def set_peers(self, peers: Sequence[tuple[str, int]]) -> None:
-        """IP addresses and ports; those that are told from now on."""
+        """Set the IP addresses and ports of the other members."""
         self._peers = list(peers[:MAX_PEERS])
 
     def send(self, secret: bytes) -> None:

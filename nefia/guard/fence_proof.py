@@ -1,9 +1,9 @@
-"""When the guard gives away the secret of a tenure, which proves that it is over (SPEC 9).
+"""Decides when the guard reveals a tenure's secret, which proves that the tenure is over.
 
-Only when both are certain: nothing of the tenure is left, clean-up included, and the process of
-its daemon has ended, which may have run services of its own until then. What it proves stays true
-for ever, so it may be sent again; after `PROOF_SECONDS` it is of no use, as successors no longer
-wait, and the guard may go.
+The secret is revealed only when two things are certain. Nothing of the tenure is left, including
+its clean-up. And the daemon's process has ended, since it may have run services of its own until
+then. Both stay true for ever, so the secret may be sent repeatedly. After `PROOF_SECONDS` no
+successor waits for it any more, and the guard may exit.
 """
 
 from __future__ import annotations
@@ -17,33 +17,37 @@ from nefia.base.commitment import pledge_of
 from nefia.guard.effects import SendProof
 
 PROOF_SECONDS = 0.5
-"""Counted from the end of the tenure: how long the daemon's end is awaited, and the secret sent."""
+"""How long after a tenure the guard waits for the daemon's exit and sends the secret."""
 FIRST_PAUSE_SECONDS = 0.02
-"""Until it is sent again; it doubles each time."""
+"""The pause before the secret is sent again. It doubles each time."""
 
 
 @define(eq=False)
 class TenureProof:
-    """Of the newest tenure. `_secret` is empty when there is nothing to prove, or not any more.
-
-    `due`: when `tick` is, infinity if nothing is. `new_secret` makes one that nobody can guess.
-    """
+    """The proof for the newest tenure."""
 
     new_secret: Callable[[], bytes]
+    """Returns a secret that nobody can guess."""
     due: float = math.inf
+    """The time at which `tick` is due, or infinity."""
     _secret: bytes = b""
+    """Empty when there is nothing to prove."""
     _is_over: bool = False
+    """Nothing of the tenure is left."""
     _has_daemon: bool = False
+    """The process of the last daemon has not ended yet."""
     _until: float = math.inf
+    """The time at which the secret is discarded."""
     _pause: float = FIRST_PAUSE_SECONDS
 
     def daemon_comes(self) -> None:
-        """Whatever the one before it had: of its end nothing will be heard any more."""
+        """Note a new daemon. The previous one's exit cannot be observed any more, so its proof is
+        dropped."""
         self.discard()
         self._has_daemon = True
 
     def tenure_begins(self) -> str:
-        """Returns the pledge for it. Each has its own, also one that follows in the same term."""
+        """Make a secret, and return its pledge. Each tenure has its own, even within one term."""
         self.discard()
         self._secret = self.new_secret()
         self._pause = FIRST_PAUSE_SECONDS
@@ -61,11 +65,11 @@ class TenureProof:
             self.due = now
 
     def discard(self) -> None:
-        """Prove nothing of this tenure."""
+        """Forget the secret, so that this tenure is never proven."""
         self._secret, self._is_over, self.due = b"", False, math.inf
 
     def tick(self, now: float) -> list[SendProof]:
-        """What is to be sent now."""
+        """Return the proofs to send now."""
         if self._has_daemon or now >= self._until:
             self.discard()
             return []

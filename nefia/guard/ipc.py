@@ -1,8 +1,8 @@
-"""What the daemon and its guard say to each other: one JSON object a message, over SOCK_SEQPACKET.
+"""The messages between the daemon and its guard: one JSON object each, over SOCK_SEQPACKET.
 
-Both ends are this program, but a guard may outlive the daemon that was updated: `GuardHello`
-carries the version. A request has a `seq`, which its `Answered` repeats. All instants are seconds
-on CLOCK_BOOTTIME, which is one for all processes of a machine.
+A guard may still be running after an upgrade, so `GuardHello` carries the version. A request has a
+`seq`, which its `Answered` repeats. All times are seconds on CLOCK_BOOTTIME, which all processes of
+a machine share.
 """
 
 from __future__ import annotations
@@ -15,23 +15,24 @@ from msgspec import Struct
 from nefia.base.errors import NefiaError
 
 VERSION = 7
+"""Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
 PATIENCE_SECONDS = 60.0
-"""How long a guard waits for the one before it to end, and for what that has left to be gone; only
-then it says hello."""
+"""How long a new guard waits for its predecessor and that one's processes to end. It says hello
+only afterwards."""
 MAX_MESSAGE_BYTES = 128 * 1024
-"""Below what a Unix socket takes at once by default (net.core.wmem_default), above any section of
-nefia.yaml, which has 64 KiB in all."""
+"""This is less than a Unix socket takes at once by default (net.core.wmem_default), and more than
+any service of nefia.yaml needs."""
 MAX_LEASE_SECONDS = 120.0
-"""A lease end further ahead than this is a mistake: `leader_lease` is at most a minute."""
+"""A lease that ends further ahead is a bug, since `leader_lease` is at most a minute."""
 
 Section: TypeAlias = dict[str, Any]
-"""One service of nefia.yaml as plain values (`nefia.guard.kinds.factory`)."""
+"""One service of nefia.yaml as plain values; see `kinds.factory`."""
 
 
 class GuardMessageMalformed(NefiaError):
-    """Bytes that no message of this version encodes to."""
+    """A message is too long, or is not one of this version."""
 
     code = "guard_message_malformed"
 
@@ -44,59 +45,59 @@ class _Message(Struct, frozen=True, tag_field="is", forbid_unknown_fields=True, 
 
 
 class Configure(_Message, frozen=True, tag="configure"):
-    """The services that may come: what an earlier guard left of them is removed, then `Over`.
+    """Remove an earlier guard's leftovers of these services, and then send `Over`.
 
-    Waits for a tenure that is still being ended. `unfinished` are the hooks that a guard has
-    started and died without demoting: this one runs their `on_demote`.
+    If a tenure is still ending, the guard waits for that first.
     """
 
     seq: int
     services: list[Section]
     unfinished: tuple[Start, ...] = ()
+    """The hooks that an earlier guard started before it died. This guard runs their `on_demote`."""
 
 
 class Begin(_Message, frozen=True, tag="begin"):
-    """A tenure. `stop_budget` in seconds: half of it after the end, what is left is fenced."""
+    """Begin a tenure."""
 
     seq: int
     term: int
     lease_end: float
     stop_budget: float
+    """In seconds. Half of it after the tenure's end, the remaining services are fenced."""
 
 
 class Recipients(_Message, frozen=True, tag="recipients"):
-    """Whom to show the secret of a tenure that is over (`base.commitment`): IP addresses and
-    ports."""
+    """Set the members to which the secret of a finished tenure is sent; see `base.commitment`."""
 
     addresses: list[tuple[str, int]]
+    """IP addresses and ports."""
 
 
 class Renew(_Message, frozen=True, tag="renew"):
-    """A later end of the lease; answered by `LeaseHeld`, unless the tenure is over."""
+    """Extend the lease. The guard answers with `LeaseHeld`, unless the tenure has ended."""
 
     lease_end: float
 
 
 class End(_Message, frozen=True, tag="end"):
-    """The tenure is over now. Followed by `Over`, at once if there is none."""
+    """End the tenure now. `Over` follows, at once if there is no tenure."""
 
     seq: int
     reason: str
 
 
 class HubFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What the guard has to know of a tunnel's file, which the daemon reads.
-
-    `script` creates the link and runs the hooks; `stages` are those of its parts that do anything.
-    """
+    """The parts of a tunnel's file that the guard needs. The daemon reads the file for it."""
 
     listen_port: int | None = None
     script: str = ""
+    """A shell script that creates the interface and runs the hooks."""
     stages: tuple[str, ...] = ()
+    """The stages of the script that do anything."""
 
 
 class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Whom a program of the operator's runs as. The daemon looks it up, which may take a while."""
+    """The user that a command runs as. The daemon looks it up, because that may block."""
 
     name: str
     uid: int
@@ -105,30 +106,30 @@ class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
 
 class Start(_Message, frozen=True, tag="start"):
-    """Answered when it is ready or has failed to start.
-
-    `hub` is there for a tunnel, and `account` for a `command` or `hook`. `triggers` are the socket,
-    path and timer units of a `systemd` service that have failed at its start gate: they start too.
-    """
+    """Start a service. The answer comes when it is ready or has failed to start."""
 
     seq: int
     service: Section
     environment: dict[str, str]
     hub: HubFacts | None = None
+    """Present for a tunnel."""
     account: Account | None = None
+    """Present for a `command` or `hook`."""
     triggers: tuple[str, ...] = ()
+    """The socket, path and timer units of a `systemd` service that have failed at its start gate.
+    They are started with it."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):
-    """The daemon has done its part of a service's start. Answered as `Start` is."""
+    """Continue a start after the daemon has done its part. It is answered as `Start` is."""
 
     seq: int
     name: str
 
 
 class Stop(_Message, frozen=True, tag="stop"):
-    """A planned stop, within the service's `stop_timeout`. Answered when nothing is left of it, at
-    once if nothing is there."""
+    """Stop a service gracefully, within its `stop_timeout`. The answer comes when nothing is left
+    of it."""
 
     seq: int
     name: str
@@ -136,13 +137,16 @@ class Stop(_Message, frozen=True, tag="stop"):
 
 
 class Fence(_Message, frozen=True, tag="fence"):
+    """End a service by force. There is no answer."""
+
     name: str
 
 
 class Ask(_Message, frozen=True, tag="ask"):
-    """For the status of the services that run: of the one with this name, or of all."""
+    """Ask for the `Statuses` of the running services."""
 
     name: str = ""
+    """Empty for all services."""
 
 
 ToGuard: TypeAlias = (
@@ -154,28 +158,30 @@ ToGuard: TypeAlias = (
 
 
 class GuardHello(_Message, frozen=True, tag="hello"):
-    """The first message; `refused` is why it will be the last, empty if it is not."""
+    """The guard's first message."""
 
     version: int
     pid: int
     refused: str
+    """The reason why the guard closes the connection; empty if it accepts the daemon."""
 
 
 class Answered(_Message, frozen=True, tag="answered"):
-    """`error` is a sentence; empty when all went well."""
+    """The answer to the request with the same `seq`."""
 
     seq: int
     error: str
+    """Empty on success."""
 
 
 class Pledged(_Message, frozen=True, tag="pledged"):
-    """The pledge for the tenure that begins; comes before the answer to `Begin`."""
+    """The pledge for the new tenure. It precedes the answer to `Begin`."""
 
     pledge: str
 
 
 class LeaseHeld(_Message, frozen=True, tag="lease"):
-    """The guard will act on this lease end, and on no earlier one."""
+    """The guard has accepted this end of the lease, and will not act on an earlier one."""
 
     lease_end: float
 
@@ -188,36 +194,38 @@ class Failed(_Message, frozen=True, tag="failed"):
 
 
 class Ending(_Message, frozen=True, tag="ending"):
-    """The tenure has ended: all services are being stopped. `leaving`: the guard ends too."""
+    """The tenure has ended, and all services are being stopped."""
 
     reason: str
     leaving: bool
+    """The guard is going to exit."""
 
 
 class Fenced(_Message, frozen=True, tag="fenced"):
-    """Its services are gone, or force has been used on them. What follows is clean-up."""
+    """The tenure's services are gone, or have been fenced. Only the clean-up remains."""
 
 
 class Over(_Message, frozen=True, tag="over"):
-    """Nothing external runs any more. `seq` is that of the last `Configure`, `Begin` or `End` that
-    the guard had heard then."""
+    """The guard runs nothing any more."""
 
     seq: int
+    """The `seq` of the last `Configure`, `Begin` or `End` that the guard had received."""
 
 
 class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """What a guard has on this machine to end processes with."""
+    """The mechanisms that this machine gives the guard to end processes."""
 
     no_cgroup: str = ""
-    """Why its services have no cgroups; empty if they have."""
+    """The reason why services have no cgroups; empty if they have."""
     unit: str = ""
-    """The unit of systemd whose main process it is; empty if there is none."""
+    """The systemd unit whose main process the guard is; empty if there is none."""
 
 
 class Statuses(_Message, frozen=True, tag="statuses"):
-    """By service, what its kind has to show."""
+    """The answer to `Ask`."""
 
     services: dict[str, Section]
+    """The result of `Plan.status`, by service."""
     means: FencingSupport = FencingSupport()
 
 
@@ -231,7 +239,7 @@ _from_guard: msgspec.json.Decoder[FromGuard] = msgspec.json.Decoder(FromGuard)
 
 
 def encode(message: ToGuard | FromGuard) -> bytes:
-    """Raises GuardMessageMalformed for what no message may be as long as."""
+    """Encode a message. Raises GuardMessageMalformed if it is too long."""
     data = _encoder.encode(message)
     if len(data) > MAX_MESSAGE_BYTES:
         raise GuardMessageMalformed(f"a message of {len(data)} bytes is too long for the guard")

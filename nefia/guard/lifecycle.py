@@ -1,4 +1,4 @@
-"""The services of the guard's machine that are not gone, each in its phase.
+"""The phases that each service goes through in the guard. Like `state_machine`, this is pure.
 
     STARTING ── ready ──> RUNNING ── a planned stop, the tenure's end ──> STOPPING
         │ fails, times out    │ ends by itself                               │ gone, or time is over
@@ -6,7 +6,7 @@
                                                  │ nothing is left
                                                  └──> CLEANING ── nothing is left ──> forgotten
 
-The removal of leftovers begins in CLEANING.
+The removal of an earlier guard's leftovers begins in CLEANING.
 """
 
 from __future__ import annotations
@@ -35,54 +35,57 @@ from nefia.guard.ipc import Failed
 from nefia.guard.plan import Plan, Run, Step
 
 MAX_STOPS_WAITING = 4
-"""Requests that may wait for the end of one service."""
+"""The number of `Stop` requests that may wait for one service."""
 
 
 class Phase(Enum):
     STARTING = "starting"
     RUNNING = "running"
     STOPPING = "stopping"
-    """In good order: the plan's `stop`, then SIGTERM."""
+    """A graceful stop: the plan's `stop` steps, and then SIGTERM."""
     FENCED = "fenced"
-    """Ended by force, again and again until nothing is left."""
+    """The service is killed and fenced repeatedly, until nothing is left of it."""
     CLEANING = "cleaning"
-    """The plan's `after`. Nothing of the service itself runs any more."""
+    """The plan's `after` steps run. Nothing of the service itself runs any more."""
 
 
 @frozen
 class ServiceSpec:
-    """To start a service. `environment` is what its commands get besides `Children.begin`'s.
-
-    Timeouts in seconds.
-    """
+    """Everything that the guard needs to run one service."""
 
     name: str
     plan: Plan
     environment: Mapping[str, str]
+    """Variables for its commands, in addition to those that `Children.begin` sets."""
     start_timeout: float
+    """In seconds, as is `stop_timeout`."""
     stop_timeout: float
 
 
 @define(eq=False)
 class Lifecycle:
-    """`run` is its number. `steps` are those still to come, `step` the number of the present one.
-
-    `main` is the number of the main process.
-    `deadline`: when the present phase has lasted too long. `..._seq`: requests to be answered.
-    """
+    """The state of one run of a service."""
 
     run: int
+    """Identifies the run in effects."""
     spec: ServiceSpec
     phase: Phase
     environment: dict[str, str]
     steps: deque[Step] = field(factory=deque)
+    """The steps of this phase that have not begun yet."""
     current_step: Step | None = None
     step: int | None = None
+    """The number of the step in progress."""
     main: int | None = None
+    """The number of the main process."""
     deadline: float = math.inf
+    """The time at which the current phase times out."""
     is_terminated: bool = False
+    """SIGTERM has been sent."""
     start_seq: int | None = None
+    """The request to answer when the start succeeds or fails."""
     stop_seqs: list[int] = field(factory=list)
+    """The requests to answer when nothing is left."""
 
     @property
     def name(self) -> str:
@@ -94,12 +97,12 @@ class Lifecycle:
 
     @property
     def needs_lease(self) -> bool:
-        """Whether it may still do what only a lease allows."""
+        """True while the service may still do things that need the lease."""
         return self.phase in (Phase.STARTING, Phase.RUNNING, Phase.STOPPING)
 
     @property
     def awaits_census(self) -> bool:
-        """Whether it goes on once processes have ended, which only a census shows."""
+        """True if the service advances only when a census shows that it is gone."""
         match self.phase:
             case Phase.FENCED:
                 return True
@@ -119,14 +122,13 @@ class Lifecycle:
 
 
 class Lifecycles:
-    """`lease_end`: until when something may be started; -infinity if nothing may.
-
-    `cleaning_waits`: no clean-up begins, since services are being ended all together.
-    """
+    """The services that are not gone yet."""
 
     def __init__(self, out: EffectQueue) -> None:
         self.lease_end = -math.inf
+        """Nothing may be started from this time on. It is -infinity outside a tenure."""
         self.cleaning_waits = False
+        """No clean-up may begin, because all services are being ended together."""
         self._services: dict[str, Lifecycle] = {}
         self._out = out
         self._numbers = count(1)
@@ -158,7 +160,7 @@ class Lifecycles:
         return all(service.phase is Phase.FENCED for service in self._services.values())
 
     def waiting(self) -> dict[int, Plan]:
-        """By run, those that go on once a census has shown that nothing is left of them."""
+        """Return the plans of the services that await a census, by run."""
         services = self._services.values()
         return {service.run: service.plan for service in services if service.awaits_census}
 
@@ -176,7 +178,7 @@ class Lifecycles:
         self._begin(service, seq, (*spec.plan.leftovers, *spec.plan.start))
 
     def finish(self, seq: int, name: str) -> None:
-        """The rest of a start. Until that is done, the service is starting again."""
+        """Run the plan's `finish` steps. Meanwhile the service counts as starting again."""
         service = self._services.get(name)
         if service is None or service.phase is not Phase.RUNNING:
             self._out.answer(seq, f"{name} does not run")
@@ -221,14 +223,14 @@ class Lifecycles:
         else:
             self._step_done(service, failed, detail)
 
-    # Inputs for all of them.
+    # # Inputs for all services.
 
     def renew(self) -> None:
         for service in self._services.values():
             self._renew(service)
 
     def clean(self, plans: Mapping[str, Plan], seconds: float) -> None:
-        """Remove what an earlier guard left of these."""
+        """Remove an earlier guard's leftovers of these services, each within `seconds`."""
         assert not self._services
         for name, plan in plans.items():
             spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, seconds, seconds)
@@ -236,13 +238,16 @@ class Lifecycles:
             self._clean_up(service, plan.leftovers)
 
     def stop_all(self, deadline: float, reason: str) -> None:
-        """All at once. Clean-up then waits for `clean_up_all`."""
+        """Stop all services at the same time. Their clean-up waits for `clean_up_all`."""
         self.cleaning_waits = True
         for service in list(self._services.values()):
             self._stop(service, deadline, reason)
 
     def fence_all(self) -> list[str]:
-        """Those that had to be ended by force. A clean-up that is cut so begins again."""
+        """Fence all services, and return the names of those that were not fenced yet.
+
+        A clean-up that this interrupts begins again later.
+        """
         services = list(self._services.values())
         left = [service.name for service in services if service.phase is not Phase.FENCED]
         for service in services:
@@ -287,7 +292,7 @@ class Lifecycles:
         return service
 
     def _advance(self, service: Lifecycle) -> None:
-        """To the next step of the phase, or to what follows the last."""
+        """Perform the next step of the phase, or whatever follows its last step."""
         if service.steps:
             self._perform(service, service.steps.popleft())
             return
@@ -360,7 +365,7 @@ class Lifecycles:
             self._out.add(RenewLease(service.run, service.plan, self.lease_end))
 
     def _stop(self, service: Lifecycle, deadline: float, reason: str) -> None:
-        """In good order until `deadline`. A start that is broken off has nothing to be orderly."""
+        """Stop gracefully until `deadline`. An aborted start skips the plan's `stop` steps."""
         match service.phase:
             case Phase.STARTING:
                 self._out.answer(service.start_seq, f"its start was broken off: {reason}")
@@ -380,11 +385,11 @@ class Lifecycles:
         self._advance(service)
 
     def _fail(self, service: Lifecycle, detail: str) -> None:
-        """It has failed, or takes too long: what is left of it has no time any more."""
+        """Report that the service has failed, and fence it without a grace period."""
         self._out.log(
             "service_failed", service=service.name, phase=service.phase.value, detail=detail
         )
-        service.environment[REASON] = detail.replace("\0", "")  # which no variable can hold
+        service.environment[REASON] = detail.replace("\0", "")  # # A variable cannot hold NUL.
         if service.phase is Phase.RUNNING:
             self._out.send(Failed(service.name, detail))
         self._out.answer(service.start_seq, detail)
@@ -392,7 +397,7 @@ class Lifecycles:
         self._fence(service)
 
     def _time_out(self, service: Lifecycle) -> None:
-        """The phase has lasted too long."""
+        """Handle a phase that has passed its deadline."""
         service.deadline = math.inf
         match service.phase:
             case Phase.STARTING:
@@ -428,10 +433,10 @@ class Lifecycles:
         self._advance(service)
 
     def _after_census(self, service: Lifecycle, census: Census) -> None:
-        """Now that it has been looked whether anything is left of it."""
+        """Advance a service according to what the census has found of it."""
         match service.phase:
             case Phase.STOPPING if service.run not in census.running:
-                self._fence(service)  # the orderly stop may have left what is no process
+                self._fence(service)  # # A graceful stop may leave more than processes.
             case Phase.FENCED | Phase.CLEANING if census.has(service.run):
                 self._out.add(Kill(service.run), FenceResources(service.run, service.plan))
             case Phase.FENCED if not self.cleaning_waits:

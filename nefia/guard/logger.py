@@ -1,7 +1,8 @@
-"""The guard's log: it never waits.
+"""The guard's log, which never blocks.
 
-A terminal, a journal or a file on a hung disk may hold up whoever writes. So a process of its own
-writes, from a pipe that takes lines as long as it has room; what finds none is counted and lost.
+A terminal, the journal or a file on a hung disk can block a writer. So the guard writes into a
+non-blocking pipe, and a separate process copies from there. Lines that do not fit into the pipe are
+counted and dropped.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _STDERR = 2
 
 
 class GuardLog:
-    """Lines as the daemon's."""
+    """Writes lines in the same format as the daemon's log."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._form = log_form(environ)
@@ -46,7 +47,7 @@ class GuardLog:
         if self._dropped:
             fields["lines_lost_before"] = self._dropped
         try:
-            # Up to PIPE_BUF a pipe takes all or nothing.
+            # # A write of up to PIPE_BUF bytes is atomic.
             os.write(
                 self._pipe,
                 self._line(fields).encode(errors="replace")[: MAX_LINE_BYTES - 1] + b"\n",
@@ -83,14 +84,17 @@ def _quoted(text: str) -> str:
 
 
 def _start_writer() -> int:
-    """The pipe's end to write to. The writer ends with the last process that holds it."""
+    """Start the copying process, and return the pipe's write end.
+
+    The process ends when the last copy of that end is closed.
+    """
     read_end, write_end = os.pipe()
     child = os.fork()
     if child == 0:
-        # Else it would hold up who waits for the end of a connection.
+        # # An inherited connection would stay open, and its peer would not see the guard's death.
         os.closerange(_STDERR + 1, read_end)
         os.closerange(read_end + 1, os.sysconf("SC_OPEN_MAX"))
-        # Forked twice: it is nobody's child, so that the guard's children are all its services'.
+        # # The double fork detaches the writer, so that all of the guard's children are services.
         if os.fork() == 0:
             _copy_to_stderr(read_end)
         os._exit(0)
@@ -108,7 +112,7 @@ def _copy_to_stderr(read_end: int) -> None:
             while data:
                 data = data[os.write(_STDERR, data) :]
     except OSError:
-        pass  # nobody reads what it writes: the guard goes on without a log
+        pass  # # Nobody reads stderr, so the guard goes on without a log.
     finally:
         sys.stderr = None
         os._exit(0)

@@ -1,7 +1,7 @@
-"""The guard's process: one thread, one loop, which performs what the machine decides.
+"""The guard's event loop: it feeds events to the state machine, and performs the effects.
 
-Nothing here waits, but the loop for its next event: not for the daemon, a command, the log, a disk.
-Whatever goes wrong that nobody has thought of, all services are ended by force before it exits.
+The loop blocks only in epoll, never on the daemon, a command, the log or a disk. After an
+unexpected exception it fences all services before the guard exits.
 """
 
 from __future__ import annotations
@@ -67,18 +67,21 @@ from nefia.guard.plan import Plan
 from nefia.guard.state_machine import TenureMachine
 
 MAX_ROUNDS = 64
-"""Inputs that may follow from effects before other events have their turn."""
+"""The rounds of effects that are performed before other events get their turn."""
 MAX_EFFECTS_SECONDS = 0.02
-"""The same limit in time: adding a thousand addresses must not keep a renewal waiting."""
+"""The same limit in time: adding a thousand addresses must not delay a renewal."""
 MAX_SIGNALS_AT_ONCE = 4096
 MAX_LINES_AT_ONCE = 50
-"""Of a command's output that are logged, the last of what has come; to log takes time."""
+"""Only the last lines of each read from a command are logged, because logging takes time."""
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 
 class GuardLoop:
-    """`listener` is where daemons come to; without one, `connection` is the only daemon that ever
-    comes, and the guard goes once it has gone and all is clean."""
+    """Runs the guard.
+
+    Daemons connect to `listener`. Without a listener, `connection` is the only daemon that there
+    will be, and the guard exits once that daemon has gone and everything is cleaned up.
+    """
 
     def __init__(
         self,
@@ -97,7 +100,7 @@ class GuardLoop:
         self._notifier = FenceNotifier(log)
         self._daemon: DaemonConnection | None = None
         self._daemon_pidfd: int | None = None
-        """A pidfd of the daemon that came last, until it has ended."""
+        """A pidfd for the daemon that connected last, until its process has ended."""
         self._listener = listener
         self._epoll = select.epoll()
         self._handlers: dict[int, Callable[[], None]] = {}
@@ -110,16 +113,17 @@ class GuardLoop:
         self._first_connection = connection
 
     def clean(self, services: Sequence[ServiceConfig]) -> None:
-        """Before anything else: remove what an earlier guard left."""
+        """Remove an earlier guard's leftovers. Call this before `run`."""
         self._clean(0, services)
 
     def run(self) -> None:
-        """Until it is told to end, or its only daemon has gone, and nothing is left."""
+        """Run until SIGTERM or the loss of the only daemon, and then until nothing is left."""
         try:
             if self._first_connection is not None:
                 self._attach(self._first_connection)
             while True:
-                # Once a turn: a slow census is due again when it is done, and would starve events.
+                # # Tick only once a turn: a slow census is due again at once, and would starve
+                # events.
                 if (now := boottime()) >= self._machine.deadline:
                     self._machine.tick(now)
                 is_done = self._perform_effects()
@@ -127,7 +131,7 @@ class GuardLoop:
                     return
                 self._timer.set(self._machine.deadline)
                 for fd, _ in self._epoll.poll(None if is_done else 0):
-                    # A handler may have closed what another event is about.
+                    # # An earlier handler may have closed this descriptor.
                     if handler := self._handlers.get(fd):
                         handler()
         except BaseException:
@@ -161,7 +165,7 @@ class GuardLoop:
     def _accept(self) -> None:
         assert self._listener is not None
         if self._daemon is not None:
-            self._receive()  # the end of the one before, if it has come
+            self._receive()  # # The previous daemon may just have disconnected.
         try:
             connection, _ = self._listener.accept()
         except OSError as error:
@@ -189,10 +193,10 @@ class GuardLoop:
     def _daemon_ended(self) -> None:
         assert self._daemon_pidfd is not None
         if not has_ended(self._daemon_pidfd):
-            return  # the event was of the daemon before, whose pidfd had this number
+            return  # # The event was for the previous daemon, whose pidfd had this number.
         self._close_daemon_pidfd()
         if self._daemon is not None:
-            self._receive()  # what it has said last, and the end of its connection
+            self._receive()  # # Read its last messages, and the end of its connection.
         self._machine.daemon_ended(boottime())
 
     def _close_daemon_pidfd(self) -> None:
@@ -205,7 +209,7 @@ class GuardLoop:
         try:
             self._daemon.send_waiting()
             for message in self._daemon.receive():
-                if self._daemon is not None:  # cut off by an answer that did not go
+                if self._daemon is not None:  # # A failed reply disconnects it.
                     self._handle(message)
         except (DaemonGone, GuardMessageMalformed) as error:
             self._disconnect(str(error))
@@ -290,21 +294,21 @@ class GuardLoop:
             try:
                 plans[config.name] = with_env(removal_of(config), config)
             except OSError as error:
-                # It cannot be started either, and says why when it is to be.
+                # # The service cannot start either, and reports the reason then.
                 self._log.warning("no_plan", service=config.name, reason=str(error))
         for name, plan in map(demotion_of, unfinished):
-            # Another kind of service may have the name by now.
+            # # A service of another kind may have taken the name.
             plans[f"{name}+" if plans.get(name, Plan()).leftovers else name] = plan
         self._machine.clean(boottime(), seq, plans)
 
     # Effects.
 
     def _perform_effects(self) -> bool:
-        """Whether nothing is left to be done."""
+        """Perform pending effects within the limits above. Return True if none remain."""
         until = boottime() + MAX_EFFECTS_SECONDS
         for _ in range(MAX_ROUNDS):
             if boottime() >= self._machine.lease_end:
-                self._reap()  # else force spends its time on those who died while it stood still
+                self._reap()  # # Do not waste time on processes that died during a freeze.
             effects = self._machine.take()
             if not effects:
                 return True
@@ -376,7 +380,7 @@ class GuardLoop:
 
     def _ended(self, child: Child, code: int) -> None:
         if child.output != CLOSED:
-            self._read(child)  # of what holds the pipe open beyond its end, nothing is heard
+            self._read(child)  # # Later output of its background processes is lost.
             self._close(child.output)
         self._close(child.execed)
         detail = describe_exit(code, child.tail)
@@ -403,7 +407,7 @@ class GuardLoop:
     def _fence(self, plan: Plan) -> None:
         try:
             plan.fence()
-        except Exception as error:  # whatever it is, the other services have to be fenced too
+        except Exception as error:  # # The other services must be fenced whatever happens.
             self._log.warning("fence_failed", reason=repr(error))
 
     def _is_present(self, plan: Plan) -> bool:
@@ -438,7 +442,7 @@ class GuardLoop:
 
 
 def _signal_pipe() -> int:
-    """An end to read the numbers of signals from; they do nothing else."""
+    """Return a pipe that receives the number of each signal. The signals have no other effect."""
     read_end, write_end = os.pipe()
     os.set_blocking(read_end, False)
     os.set_blocking(write_end, False)

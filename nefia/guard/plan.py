@@ -1,7 +1,7 @@
-"""What is to be done: a service's plan, and what of it the guard's machine wants done now.
+"""A plan describes how to start, stop and fence one service.
 
-A plan is data: what to run, what to do, and how to end it by force. The guard performs it, one
-plan's steps in order, and knows nothing of kinds.
+`kinds` makes the plans. The rest of the guard performs their steps in order, and knows nothing
+about the kinds of service.
 """
 
 from __future__ import annotations
@@ -16,26 +16,24 @@ from nefia.guard.ipc import Account
 
 @frozen
 class Run:
-    """A command; an exit code other than 0 fails the plan, unless it `may_fail`.
-
-    `what` names it in messages, if not its words do.
-    """
+    """A step that runs a command. An exit code other than 0 fails it."""
 
     argv: tuple[str, ...]
     may_fail: bool = False
+    """A failure is ignored."""
     what: str = ""
+    """The step's name in messages. By default they show `argv`."""
 
 
 @frozen
 class Do:
-    """A few system calls that take no longer than a millisecond or so; OSError fails the plan.
-
-    `what` names it in messages, such as "remove the link wg0".
-    """
+    """A step that calls a function, for about a millisecond at most. An OSError fails it."""
 
     what: str
+    """The step's name in messages, such as "remove the link wg0"."""
     action: Callable[[], None]
     may_fail: bool = False
+    """A failure is ignored."""
 
 
 Step: TypeAlias = Run | Do
@@ -59,35 +57,41 @@ def _no_status() -> dict[str, Any]:
 
 @frozen(kw_only=True)
 class Plan:
-    """Of one service in one tenure.
-
-    `leftovers` run before anything else, and when a guard starts: they remove what an earlier
-    guard may have left. `start` come next, in order; then `main`, a child that is to stay (its end
-    is the service's failure). `finish` are steps of the start that wait for the daemon's word.
-
-    A planned stop runs `stop`, then ends `main` (SIGTERM, and SIGKILL when its time is over).
-    `fence` ends by force what is not a process, such as a link: no exec, no allocation to speak
-    of, no disk, and right whatever has been started; all processes are killed besides. It is
-    repeated until nothing `is_present`, and called once after a planned stop too. `after` are
-    clean-up steps, in both cases the last; those that the tenure's end cuts off begin again.
-
-    `is_present`: whether something of it other than a process is still there.
-    `renew` is told the end of the lease after each step of the start, and each later end, for what
-    the kernel can enforce by itself.
-    `status` and `is_present` are asked from the guard's only thread: neither may wait.
-    `account`: whom its commands run as, in an environment of their own; None: as the guard.
-    `environment`: variables that all of its commands get in addition.
-    """
+    """The plan of one service in one tenure. Its functions run in the guard's only thread, and must
+    not block."""
 
     leftovers: Iterable[Step] = ()
+    """Steps that remove what an earlier guard may have left. They run before `start`, and also when
+    a guard starts."""
     start: tuple[Step, ...] = ()
+    """Steps that start the service."""
     main: tuple[str, ...] = ()
+    """A long-running command that follows `start`. If it ends, the service has failed."""
     finish: tuple[Step, ...] = ()
+    """Steps of the start that wait for the daemon's `Finish`."""
     stop: tuple[Step, ...] = ()
+    """Steps of a graceful stop. Afterwards all processes get SIGTERM, and SIGKILL at the
+    deadline.
+    """
     fence: Callable[[], None] = _nothing
+    """Removes by force the parts that are not processes, such as an interface; processes are killed
+    separately.
+
+    It must work however far the start has come, without an exec, a disk access or a large
+    allocation. It is called after a graceful stop too, and is repeated while `is_present` is true.
+    """
     after: tuple[Step, ...] = ()
+    """Clean-up steps, which always come last. If the tenure's end interrupts them, they begin
+    again."""
     is_present: Callable[[], bool] = _never
+    """Returns True while something other than a process is left."""
     renew: Callable[[float], None] = _no_lease
+    """Gets the end of the lease after each step of the start and at each renewal, so that the
+    kernel can enforce it."""
     status: Callable[[], dict[str, Any]] = _no_status
+    """Returns the details for `nefia service list`."""
     account: Account | None = None
+    """The user that the commands run as, with a minimal environment. None means the guard's user
+    and environment."""
     environment: Mapping[str, str] = field(factory=dict)
+    """Additional variables for all commands."""

@@ -1,10 +1,11 @@
-"""Says so when a command's failure looks like the work of the sandbox of the guard's unit."""
+"""Recognizes failures of commands that the sandbox of nefia-guard.service has probably caused."""
 
 from __future__ import annotations
 
 import re
 
-# Each pattern is an error as libc words it, with the settings that cause it: systemd.exec(5).
+# # Each pattern matches an error text of libc, and maps to the settings that cause it:
+# systemd.exec(5).
 _SIGNS = {
     r"Read-only file system": "ProtectSystem=strict; add ReadWritePaths=",
     r"Address family not supported": "RestrictAddressFamilies=",
@@ -16,7 +17,9 @@ _SIGNS = {
 
 
 def hint(output: str, unit: str) -> str:
-    """A clause to append to the error; empty if there is no sign, or no `unit`."""
+    """Return a clause to append to the error; empty if `output` has no sign or there is no
+    `unit`.
+    """
     for sign, settings in _SIGNS.items() if unit else ():
         if re.search(sign, output, re.MULTILINE):
             return (

@@ -1,15 +1,15 @@
-"""The guard's decisions: a pure machine, without a clock, a process or a file (SPEC 9).
+"""The guard's decisions about a tenure: a pure state machine without a clock, processes or files.
 
-The driver calls an input with the present time, then `take()`s the effects and performs them in
-their order; `deadline` says when `tick` is due. What must hold, whatever the order of events:
+The loop calls an input method with the current time, then calls `take` and performs the effects in
+order. `deadline` says when `tick` is due. These rules hold for any order of events:
 
-* A step that starts something begins only before the end of the lease.
-* A daemon never begins a term again, nor an older one.
-* At half of the stop budget after the tenure's end, whatever is left is ended by force. The end is
-  that of the lease, or an earlier word of the daemon, or the end of its connection.
-* Until that is done a timer is set, by which the kernel kills a guard that is too late for it.
+* A step that starts something begins only before the lease ends.
+* A daemon cannot begin the same term twice, nor an older term.
+* Half of the stop budget after the tenure's end, all that is left is fenced. The tenure ends with
+  the lease, or earlier if the daemon says so or disconnects.
+* Until that fence is done a kill timer is armed, so the kernel kills a guard that is too late.
 * The tenure is over, and another may begin, only when a census finds nothing.
-* Its secret goes out only then, and only once the daemon's process has ended (`guard.proof`).
+* Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`).
 """
 
 from __future__ import annotations
@@ -26,23 +26,27 @@ from nefia.guard.lifecycle import Lifecycles, ServiceSpec
 from nefia.guard.plan import Plan
 
 FENCE_AT = 0.5
-"""Which part of the stop budget is for a service's own manners."""
+"""The fraction of the stop budget in which services may stop gracefully."""
 FENCE_TAKES = 0.25
-"""Which part of the stop budget a guard has for its force. The rest is for its death to act in."""
+"""The fraction of the stop budget that the guard gets for fencing. In the remainder, the death of a
+frozen guard has to take effect."""
 LEFTOVERS_SECONDS = 10.0
-"""How long the steps that remove one service's leftovers may take."""
+"""The time limit for removing one service's leftovers."""
 
 
 @define(eq=False)
 class _Tenure:
-    """`fence_at` is when force is due, infinity before the end."""
+    """The current tenure, from `begin` until nothing of it is left."""
 
     term: int
     lease_end: float
     stop_budget: float
     fence_at: float = math.inf
+    """The time at which services are fenced. It is infinity until the tenure ends."""
     is_fenced: bool = False
+    """The services have been fenced, or were gone before."""
     is_cleaning: bool = False
+    """The services are gone, and their clean-up has begun."""
 
     @property
     def has_ended(self) -> bool:
@@ -56,8 +60,11 @@ class _Tenure:
 
     @property
     def kill_timer(self) -> SetKillTimer:
-        """A guard that has not noticed the end when force is due is frozen. One that has noticed it
-        gets the time to use that force."""
+        """The time at which the kernel is to kill the guard.
+
+        A guard that has not noticed the lease's end when the fence is due is frozen. A guard that
+        has noticed it gets the time to fence.
+        """
         if self.is_fenced:
             return SetKillTimer(math.inf)
         part = FENCE_AT + FENCE_TAKES if self.has_ended else FENCE_AT
@@ -65,32 +72,33 @@ class _Tenure:
 
 
 class TenureMachine:
-    """`newest_term` is the newest that this daemon has begun. `leaving`: the guard is to end.
-
-    `new_secret`: see `TenureProof`.
-    """
+    """The guard's state machine. For `new_secret`, see `TenureProof`."""
 
     def __init__(self, now: float, new_secret: Callable[[], bytes]) -> None:
         self.newest_term = -1
+        """The newest term that the connected daemon has begun."""
         self.leaving = False
+        """The guard has been told to exit."""
         self._out = EffectQueue(now)
         self._services = Lifecycles(self._out)
         self._tenure: _Tenure | None = None
         self._proof = TenureProof(new_secret)
         self._pending_removal: Mapping[str, Plan] | None = None
+        """Leftovers to remove once nothing runs."""
         self._last_seq = 0
+        """The `seq` that the next `Over` carries."""
 
-    # What the driver asks.
+    # # Queries.
 
     @property
     def deadline(self) -> float:
-        """When `tick` is due next; infinity if nothing is."""
+        """The time at which `tick` is due, or infinity."""
         tenure = self._tenure.due if self._tenure else math.inf
         return min(tenure, self._services.due, self._out.census_at, self._proof.due)
 
     @property
     def lease_end(self) -> float:
-        """Until when something may be started; -infinity if nothing may."""
+        """The time until which something may be started; -infinity outside a tenure."""
         return self._services.lease_end
 
     @property
@@ -100,7 +108,7 @@ class TenureMachine:
 
     @property
     def plans(self) -> list[Plan]:
-        """Of all services that are not gone."""
+        """The plans of all services that are not gone."""
         return self._services.plans
 
     @property
@@ -109,17 +117,19 @@ class TenureMachine:
 
     @property
     def may_exit(self) -> bool:
-        """The guard was told to end, nothing is left, and nobody has to be told so any more."""
+        """True once the guard was told to exit, nothing is left, and no proof remains to be
+        sent.
+        """
         return self.leaving and self.is_idle and self._proof.due == math.inf
 
     def take(self) -> list[Effect]:
-        """What is to be done since the last call."""
+        """Return the effects since the last call."""
         return self._out.take()
 
-    # Inputs: the daemon.
+    # # Inputs from the daemon.
 
     def connect(self, now: float) -> str:
-        """A daemon has come; why it is refused, or nothing."""
+        """Accept a new daemon, or return the reason for refusing it."""
         self._advance_time(now)
         if self.leaving:
             return "the guard is ending"
@@ -127,19 +137,20 @@ class TenureMachine:
             return "another daemon has this guard"
         self._out.connected = True
         self._last_seq = 0
-        self.newest_term = -1  # its data directory may be another cluster's by now
+        self.newest_term = -1  # # Its data directory may belong to another cluster by now.
         self._proof.daemon_comes()
         return ""
 
     def disconnect(self, now: float) -> None:
-        """The daemon has gone: nothing renews the lease any more."""
+        """End the tenure, since nothing renews the lease without a daemon."""
         self._advance_time(now)
         self._out.connected = False
         self._services.forget_requests()
         self._end("the daemon has gone")
 
     def daemon_ended(self, now: float) -> None:
-        """The process of the daemon that came last: it runs nothing of its own any more either."""
+        """Note that the last daemon's process has ended, and with it the services that ran inside
+        it."""
         self._advance_time(now)
         self._proof.daemon_ended(now)
 
@@ -172,7 +183,7 @@ class TenureMachine:
     def end(self, now: float, seq: int, reason: str) -> None:
         self._advance_time(now)
         self._last_seq = seq
-        self._proof.discard()  # who can say so can have `released` committed
+        self._proof.discard()  # # A daemon that can say this can also commit `released`.
         self._end(reason)
         if self.is_idle:
             self._out.send(Over(seq))
@@ -186,7 +197,7 @@ class TenureMachine:
         self._services.finish(seq, name)
 
     def stop(self, now: float, seq: int, name: str, reason: str) -> None:
-        """A planned stop of one service."""
+        """Stop one service gracefully."""
         self._advance_time(now)
         self._services.stop(seq, name, reason)
 
@@ -195,9 +206,9 @@ class TenureMachine:
         self._services.fence(name)
 
     def clean(self, now: float, seq: int, plans: Mapping[str, Plan]) -> None:
-        """Remove what an earlier guard left of these.
+        """Remove an earlier guard's leftovers of these services.
 
-        Waits while a tenure is there. A later call replaces one that waits.
+        The removal waits until no tenure is left. A later call replaces one that still waits.
         """
         self._advance_time(now)
         self._last_seq = seq
@@ -206,31 +217,31 @@ class TenureMachine:
             self._clean()
 
     def shut_down(self, now: float, reason: str) -> None:
-        """End whatever runs. The guard may go once it `is_idle`."""
+        """End all services; see `may_exit`."""
         self._advance_time(now)
         self.leaving = True
         self._end(reason)
 
-    # Inputs: what was asked for.
+    # # Results of effects.
 
     def executed(self, now: float, number: int) -> None:
-        """The main process of that number runs its program."""
+        """Note that the main process with this number has executed its program."""
         self._advance_time(now)
         self._services.executed(number)
 
     def done(self, now: float, number: int, *, failed: bool, detail: str) -> None:
-        """A step or process has ended. `detail` says how, in a clause."""
+        """Note that a step or a process has ended. `detail` says how."""
         self._advance_time(now)
         self._out.census_soon()
         self._services.done(number, failed=failed, detail=detail)
 
     def reaped(self, now: float) -> None:
-        """A process has ended that was not asked for by number."""
+        """Note that an indirect descendant, which has no number, has ended."""
         self._advance_time(now)
         self._out.census_soon()
 
     def seen(self, now: float, census: Census) -> None:
-        """The answer to `TakeCensus`."""
+        """Take the result of `TakeCensus`."""
         self._advance_time(now)
         was_idle = self.is_idle
         self._services.seen(census)
@@ -239,7 +250,7 @@ class TenureMachine:
             self._clean()
 
     def tick(self, now: float) -> None:
-        """Time has passed."""
+        """Do whatever is due."""
         self._advance_time(now)
         self._services.tick()
         if now >= self._out.census_at:
@@ -247,7 +258,7 @@ class TenureMachine:
         if now >= self._proof.due:
             self._out.add(*self._proof.tick(now))
 
-    # Time, before anything else.
+    # # Every input first lets the passing of time take effect.
 
     def _advance_time(self, now: float) -> None:
         assert now >= self._out.now, "time never goes back"
@@ -277,7 +288,7 @@ class TenureMachine:
         return ""
 
     def _end(self, reason: str) -> None:
-        """All services stop at once, and what is left at `fence_at` is ended by force."""
+        """End the tenure: stop all services together, and set the time of the fence."""
         tenure = self._tenure
         if tenure is None or tenure.has_ended:
             return
@@ -300,7 +311,9 @@ class TenureMachine:
             self._out.log("fenced", term=tenure.term, services=left)
 
     def _close_tenure(self, census: Census) -> None:
-        """Clean-up follows once all services are gone, and the tenure is over after that."""
+        """Begin the clean-up once all services are gone, and close the tenure after the
+        clean-up.
+        """
         tenure = self._tenure
         if tenure is None or not tenure.has_ended:
             return
@@ -316,10 +329,12 @@ class TenureMachine:
             self._proof.tenure_over(self._out.now)
             self._tenure = None
         elif tenure.is_fenced and not (tenure.is_cleaning and self._services):
-            self._out.add(KillAll())  # strangers too, such as what a clean-up has left behind
+            self._out.add(KillAll())  # # A clean-up may have left unattributed processes.
 
     def _clean(self) -> None:
-        """Now that nothing runs: remove leftovers, if that is wanted, or say so."""
+        """Begin the pending removal of leftovers. Without one, tell the daemon that nothing
+        runs.
+        """
         assert self.is_idle
         plans, self._pending_removal = self._pending_removal, None
         if plans:
@@ -328,7 +343,7 @@ class TenureMachine:
             self._out.send(Over(self._last_seq))
 
     def _request_census(self) -> None:
-        """If anything waits for what a census would show."""
+        """Ask for a census if anything waits for one."""
         waiting = self._services.waiting()
         if waiting or (self._tenure and self._tenure.has_ended):
             self._out.census_later()

@@ -1,1 +1,5 @@
-"""How each kind of service is started, stopped and fenced."""
+"""The plans by which each kind of service is started, stopped and fenced.
+
+`factory` chooses the plan, and makes those of `command` and `hook` itself. The others are in
+`virtual_ip`, `systemd` and `wireguard`, which keeps its lease in `wireguard_lease`.
+"""

@@ -1,4 +1,4 @@
-"""From a service's section to what it is to the guard: one plan for each external kind."""
+"""Makes the plan for a service of nefia.yaml, and converts its configuration for `ipc`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nefia.guard.plan import Plan, Run
 
 
 def to_section(config: ServiceConfig) -> Section:
-    """Without the keys that have their defaults, so that all services fit into one message."""
+    """Convert to plain values. Defaults are left out, so that all services fit into one message."""
     section: Section = msgspec.to_builtins(config, enc_hook=str)
     for each in fields(type(config)):
         if each.name != "kind" and getattr(config, each.name) == each.default:
@@ -30,7 +30,7 @@ def to_section(config: ServiceConfig) -> Section:
 
 
 def from_section(section: Section) -> ServiceConfig:
-    """Raises GuardMessageMalformed."""
+    """Convert the result of `to_section` back. Raises GuardMessageMalformed."""
     try:
         config: ServiceConfig = msgspec.convert(
             section, type=KINDS[section["kind"]], dec_hook=_decoded
@@ -41,7 +41,7 @@ def from_section(section: Section) -> ServiceConfig:
 
 
 def _decoded(kind: type, value: Any) -> Any:
-    """What JSON has no word for is a path."""
+    """Decode a path, the only type in a service's configuration that JSON lacks."""
     return kind(value)
 
 
@@ -53,9 +53,9 @@ def plan_of(
     environment: Mapping[str, str] | None = None,
     triggers: Sequence[str] = (),
 ) -> Plan:
-    """For the arguments see `Start`. Reads no file: the guard never waits for a disk.
+    """Return the plan of a service. For the arguments, see `Start`.
 
-    Raises OSError where the plan cannot be made.
+    It reads no file, since the guard never waits for a disk. Raises OSError.
     """
     match config:
         case CommandConfig():
@@ -74,7 +74,7 @@ def plan_of(
 
 
 def removal_of(config: ServiceConfig) -> Plan:
-    """As `plan_of`, but for its leftovers alone, for which nothing else has to be known."""
+    """Return a plan that only removes leftovers, and so needs nothing but the configuration."""
     if isinstance(config, AddressConfig):
         return virtual_ip.removal_of(config)
     if isinstance(config, WireguardConfig):
@@ -85,12 +85,12 @@ def removal_of(config: ServiceConfig) -> Plan:
 
 
 def with_env(plan: Plan, config: ServiceConfig) -> Plan:
-    """The plan with the service's `env`. A unit gets that itself, not its systemctl."""
+    """Add the service's `env` to the plan. A unit gets it directly, and its systemctl does not."""
     return plan if isinstance(config, SystemdConfig) else evolve(plan, environment=dict(config.env))
 
 
 def demotion_of(start: Start) -> tuple[str, Plan]:
-    """The name of a hook that a dead guard has started, and its clean-up as leftovers.
+    """Return the name of a hook that a dead guard started, and a plan that runs its `on_demote`.
 
     Raises GuardMessageMalformed.
     """

@@ -1,13 +1,13 @@
-"""A service unit of systemd, tied to the lease.
+"""The plan of a systemd unit, which ties it to the lease.
 
-The unit's processes belong to systemd, so three things tie them to the guard:
+The unit's processes belong to systemd, so three mechanisms tie them to the guard:
 
 * The **start gate**. The guard holds a lock on `/run/nefia-units/UNIT` while the unit may run. A
   drop-in (`services.systemd_units`) tests that lock before every start, whoever asks for the start.
 * `cgroup.kill` on the unit's cgroup, by which the guard ends it without the help of systemd.
-* The **fence unit**, a transient unit that waits for the same lock. However it ends, systemd then
-  stops and kills the unit. So the guard's death kills the unit, and so does a start that passed the
-  gate just before it closed.
+* The **fence unit**, a transient unit that waits for the same lock and then kills the unit's
+  cgroup. However the fence unit ends, systemd also stops and kills the unit. This ends the unit
+  when the guard dies, and ends a start that passed the gate just before it closed.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from nefia.guard.linux import cgroups
 from nefia.guard.plan import Do, Plan, Run
 
 GATES = Path("/run/nefia-units")
-"""The start gates of systemd's units (`systemd`). Only root may enter it: anybody who could lock a
-file there could start the unit."""
+"""The directory of the start gates. Only root may enter it: anybody who could lock a file there
+could start the unit."""
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
-"""For the commands that nefia has systemd run."""
+"""The PATH of the commands that systemd runs for nefia."""
 
 
 def own_unit() -> str:
-    """The unit whose main process this is; empty if there is none."""
+    """Return the unit whose main process this is; empty if there is none."""
     if os.environ.get("SYSTEMD_EXEC_PID") == str(os.getpid()):  # systemd.exec(5)
         with suppress(OSError):
             parts = reversed(cgroups.path_of(os.getpid()).parts)
@@ -41,7 +41,9 @@ def own_unit() -> str:
 
 
 def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Sequence[str]) -> Plan:
-    """`environment` is for the unit's processes. `triggers`: see `Start`."""
+    """Return the plan of a unit. `environment` is for its processes; for `triggers`, see
+    `Start`.
+    """
     unit = _Unit(config.unit)
     return Plan(
         start=(
@@ -77,7 +79,9 @@ def removal_of(config: SystemdConfig) -> Plan:
 
 
 def _removal(unit: _Unit) -> tuple[Run, Do]:
-    """systemctl returns when both units are inactive, so that no job is pending."""
+    """Stop both units. systemctl returns when they are inactive, so no job is pending
+    afterwards.
+    """
     return (
         _systemctl("stop", unit.fence_unit, unit.name, may_fail=True),
         Do(f"remove the files of {unit.name}", unit.remove_files),
@@ -92,16 +96,16 @@ def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
 
 
 def _fence_unit(unit: _Unit) -> Run:
-    """ExecStopPost= runs in new processes, so it works even if the waiting process was stopped."""
+    """Start the fence unit. Its ExecStopPost= works even if its waiting process is frozen."""
     name = unit.name.replace("\\", "\\\\")
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
-        "DefaultDependencies=no",  # At a shutdown the leader hands over first.
+        "DefaultDependencies=no",  # # At a shutdown, the switchover comes first.
         "KillSignal=SIGKILL",
         "Nice=-20",
         "StandardOutput=null",
         f"Environment=PATH={SYSTEM_PATH}",
-        # The short way first: on a busy machine each systemctl takes a large part of the budget.
+        # # The script comes first: on a busy machine each systemctl takes much of the stop budget.
         f"ExecStopPost=-sh {GATES}/{name}.kill",
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
@@ -129,6 +133,8 @@ def _kill_script(unit: _Unit) -> str:
 
 
 class _Unit:
+    """The files in `GATES` and the cgroup of one unit."""
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.fence_unit = f"nefia-fence-{name.replace('@', ':')}"
@@ -144,14 +150,15 @@ class _Unit:
         lines = (f'{name}="{_escaped(value)}"\n' for name, value in environment.items())
         self._environment_file.write_text("".join(lines), encoding="utf-8")
         self.kill_script.write_text(_kill_script(self))
-        # The file gets its name once it is locked: a test of the gate locks it for a moment too.
+        # # The file is locked before it gets its name, since a test of the gate briefly locks it
+        # too.
         unnamed = GATES / f"{self.name}.new"
         self._lock = os.open(unnamed, os.O_RDONLY | os.O_CREAT, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         unnamed.replace(self.gate)
 
     def close_gate(self) -> None:
-        """The lock stays, so that the fence unit leaves time for a graceful stop."""
+        """Refuse new starts. The lock stays, so that the fence unit allows a graceful stop."""
         with suppress(FileNotFoundError):
             self.gate.replace(self._closed_gate)
 
@@ -182,7 +189,8 @@ class _Unit:
             path.unlink(missing_ok=True)
 
     def _find_cgroup(self) -> Path | None:
-        """None while systemd has made none. Without cgroup v2 only the fence unit kills it."""
+        """Return the unit's cgroup, or None if it has none. Without cgroup v2 only systemd kills
+        it."""
         if self._cgroup is None:
             with suppress(OSError):
                 self._cgroup = _find_below(cgroups.directory_of(1).parent, self.name)
@@ -190,7 +198,9 @@ class _Unit:
 
 
 def _find_below(slice_: Path, unit: str) -> Path | None:
-    """systemd puts "_" before a name that could be taken for a file of the kernel's."""
+    """Search the slices. systemd prefixes "_" to a name that could clash with a file of the
+    kernel.
+    """
     with suppress(FileNotFoundError):
         for name in os.listdir(slice_):
             if name in (unit, f"_{unit}"):
@@ -201,5 +211,5 @@ def _find_below(slice_: Path, unit: str) -> Path | None:
 
 
 def _escaped(value: str) -> str:
-    """For double quotes in an EnvironmentFile=: systemd.exec(5)."""
+    """Escape a value for double quotes in an EnvironmentFile=: systemd.exec(5)."""
     return re.sub(r'([\\"`$])', r"\\\1", value)

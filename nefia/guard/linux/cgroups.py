@@ -18,7 +18,7 @@ _GONE = (errno.ENOENT, errno.ENODEV)
 
 
 def path_of(pid: int) -> PurePosixPath:
-    """The cgroup of a process, relative to the cgroup namespace. Raises OSError."""
+    """Return the cgroup of a process, relative to the cgroup namespace. Raises OSError."""
     with open(f"/proc/{pid}/cgroup", "rb") as file:
         for line in file:
             if line.startswith(b"0::"):
@@ -27,7 +27,7 @@ def path_of(pid: int) -> PurePosixPath:
 
 
 def directory_of(pid: int) -> Path:
-    """The directory of a process's cgroup. Raises OSError."""
+    """Return the directory of a process's cgroup. Raises OSError."""
     path = path_of(pid)
     with open("/proc/self/mountinfo", errors="surrogateescape") as mounts:
         for line in mounts:
@@ -54,7 +54,10 @@ def kill(group: Path) -> None:
 
 
 def is_populated(group: Path) -> bool:
-    """A process counts until it has closed its files; a zombie does not. Raises OSError."""
+    """Return True if the cgroup has a process. Raises OSError.
+
+    An exiting process counts until it has closed its files; a zombie does not count.
+    """
     try:
         return b"populated 1" in (group / "cgroup.events").read_bytes()
     except OSError as error:
@@ -64,7 +67,7 @@ def is_populated(group: Path) -> bool:
 
 
 def members(group: Path) -> list[int]:
-    """The processes in and below a cgroup."""
+    """Return the processes in and below a cgroup."""
     pids: list[int] = []
     for directory, _, _ in os.walk(group):
         with suppress(OSError):
@@ -81,7 +84,7 @@ def remove(group: Path) -> None:
 
 
 def join(group: Path) -> None:
-    """Move this process. Raises OSError."""
+    """Move this process into a cgroup. Raises OSError."""
     _write(group / "cgroup.procs", b"0")
 
 
@@ -94,7 +97,7 @@ def _write(path: Path, value: bytes) -> None:
 
 
 def name_for(mark: str) -> str:
-    """The name of the cgroup that holds the services of the guards with this mark."""
+    """Return the name of the cgroup that holds the services of the guards with this mark."""
     return f"nefia-{mark}"
 
 
@@ -107,7 +110,7 @@ class ServiceGroups:
     def __init__(self, mark: str) -> None:
         own = directory_of(os.getpid())
         self.directory = own / name_for(mark)
-        """The parent of all of them, below the guard's own cgroup."""
+        """The parent of the services' cgroups, below the guard's own."""
         self._path = path_of(os.getpid()) / name_for(mark)
         self._by_run: dict[int, Path] = {}
         if not os.access(own / "cgroup.procs", os.W_OK):
@@ -122,7 +125,7 @@ class ServiceGroups:
             remove(self.directory)
 
     def make(self, run: int, service: str) -> Path:
-        """Raises OSError."""
+        """Create the cgroup of a run. Raises OSError."""
         group = self.directory / f"{service}-{run}"
         group.mkdir(parents=True, exist_ok=True)
         self._by_run[run] = group
@@ -138,7 +141,7 @@ class ServiceGroups:
         return members(self._by_run[run]) if run in self._by_run else []
 
     def kill(self, run: int) -> None:
-        """If it fails, the next census finds the run again."""
+        """Kill the processes of a run. After an error, the next census finds the run again."""
         if run in self._by_run:
             with suppress(OSError):
                 kill(self._by_run[run])
@@ -148,8 +151,10 @@ class ServiceGroups:
             kill(self.directory)
 
     def populated(self, *, keep: set[int]) -> set[int]:
-        """The runs that have a process. The cgroups of the others are removed, except for the runs
-        in `keep`, whose commands may be about to join."""
+        """Return the runs that have a process, and remove the cgroups of the others.
+
+        The cgroups of the runs in `keep` stay, because their commands may be about to join.
+        """
         try:
             runs = {run for run, group in self._by_run.items() if is_populated(group)}
         except OSError:

@@ -1,7 +1,7 @@
-"""Netlink messages that are made beforehand and sent when it matters (rtnetlink(7)).
+"""A minimal netlink client, with the messages for interfaces, addresses and routes (rtnetlink(7)).
 
-A library would do more than is wanted in a process that has to stay small, and would allocate at
-the one moment when nothing may. All of it is a socket, a header and attributes.
+A library would make the guard large, and would allocate memory while it fences. Here messages are
+plain bytes, which can be built in advance.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ LINK_EVENTS = 1
 """RTMGRP_LINK: a socket that binds to this group hears of each change of an interface."""
 
 MAX_ANSWER_BYTES = 32 * 1024
-"""The kernel sends a dump in pieces of at most so many."""
+"""The kernel sends a dump in datagrams of at most this size."""
 MAX_ANSWER_DATAGRAMS = 1000
-"""Of one dump; a machine with more addresses than that fill is not one that nefia runs on."""
+"""The limit for one dump, far above what a machine's addresses fill."""
 
 ROUTE_PROTOCOL = 110
 """Marks nefia's routes, so that it removes no others. No routing daemon uses this number."""
 MAX_NAME_BYTES = 15
-"""Of an interface's main name. An altname may be longer."""
+"""The limit for an interface's main name. An altname may be longer."""
 IPV4_BYTES = 4
 
 _ERROR, _DONE = 2, 3
@@ -45,7 +45,8 @@ _INET_SETTINGS, _PROMOTE_SECONDARIES = 1, 20
 _ADDRESS, _LOCAL, _LIFETIMES, _ADDRESS_FLAGS = 1, 2, 6, 8
 _SECONDARY, _NO_PREFIX_ROUTE = 0x01, 0x200
 _NO_DAD = 0x02
-"""An IPv6 address is used at once. Its last holder is gone by then, whatever others find."""
+"""Skip duplicate address detection, so an IPv6 address is usable at once. Its last holder is gone
+by then."""
 _DESTINATION, _OUTGOING_LINK, _GATEWAY, _METRIC, _SOURCE, _TABLE = 1, 4, 5, 6, 7, 15
 _UNICAST, _SCOPE_UNIVERSE, _SCOPE_LINK = 1, 0, 253
 _NESTED = 0x8000
@@ -65,19 +66,19 @@ _ALIGNMENT = 4
 
 
 class Address(NamedTuple):
-    """An address on the interface with the index `link`.
-
-    `ip` is packed, since a thousand objects of `ipaddress` would slow a failover down. `lifetime`
-    is in seconds, and 2**32 - 1 for a permanent address. An IPv4 address `is_secondary` if the
-    interface had another one in the same network before. A renewal does not change `created`.
-    """
+    """An IP address on an interface."""
 
     ip: bytes
+    """Packed, since a thousand `ipaddress` objects would slow a failover down."""
     prefix: int
     link: int
+    """The interface index."""
     lifetime: int = 0
+    """In seconds; 2**32 - 1 for a permanent address."""
     is_secondary: bool = False
+    """The interface already had an IPv4 address in the same network."""
     created: int = 0
+    """The kernel's timestamp of its creation. A renewal does not change it."""
 
     def __str__(self) -> str:
         return f"{unpacked(self.ip)}/{self.prefix}"
@@ -88,7 +89,7 @@ class Address(NamedTuple):
         return (int.from_bytes(self.ip) >> host_bits << host_bits).to_bytes(len(self.ip))
 
     def covers(self, ip: bytes) -> bool:
-        """Whether `ip` is in this address's network."""
+        """Return True if `ip` is in this address's network."""
         differing = int.from_bytes(ip) ^ int.from_bytes(self.ip)
         return len(ip) == len(self.ip) and not differing >> (8 * len(ip) - self.prefix)
 
@@ -107,7 +108,7 @@ class Link(NamedTuple):
 
 
 class Route(NamedTuple):
-    """Addresses are packed, and empty where not given. With `link` 0, the kernel chooses one."""
+    """A route. Its addresses are packed, and empty if not given."""
 
     to: bytes
     prefix: int
@@ -116,6 +117,7 @@ class Route(NamedTuple):
     via: bytes = b""
     source: bytes = b""
     link: int = 0
+    """The interface index; with 0, the kernel chooses."""
 
     def __str__(self) -> str:
         via = f" via {unpacked(self.via)}" if self.via else ""
@@ -136,7 +138,7 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 
 def attributes_in(content: bytes) -> dict[int, bytes]:
-    """The values of attributes that follow each other, by their kind."""
+    """Parse a sequence of attributes into their values by type."""
     return dict(_each_attribute(content))
 
 
@@ -149,7 +151,7 @@ def _each_attribute(content: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _link_names(attributes: bytes) -> list[str]:
-    """The main name and then the altnames, from the attributes of a link's message."""
+    """Return the main name and then the altnames, from the attributes of a link message."""
     values = attributes_in(attributes)
     properties = _each_attribute(values.get(_PROPERTIES | _NESTED, b""))
     names = [values.get(_LINK_NAME, b""), *(name for kind, name in properties if kind == _ALTNAME)]
@@ -189,7 +191,7 @@ def dump_links() -> bytes:
 
 
 def delete_link(name: str) -> bytes:
-    """RTM_DELLINK by name, so that it holds for a link that is only made later."""
+    """Build an RTM_DELLINK by name, so that it can be built before the interface exists."""
     body = _LINK.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
     return message(_DELETE_LINK, ACK, body, attribute(_LINK_NAME, name.encode() + b"\0"))
 
@@ -201,7 +203,7 @@ def add_altname(link: int, name: str) -> bytes:
 
 
 def promote_secondaries(link: int) -> bytes:
-    """Without this setting, the kernel removes the secondary addresses along with their primary."""
+    """Turn on promote_secondaries, without which secondary addresses vanish with their primary."""
     setting = attribute(_INET_SETTINGS, attribute(_PROMOTE_SECONDARIES, _NUMBER.pack(1)))
     body = _LINK.pack(socket.AF_UNSPEC, 0, link, 0, 0)
     return message(_SET_LINK, ACK, body, attribute(_BY_FAMILY, attribute(socket.AF_INET, setting)))
@@ -221,7 +223,9 @@ def add_address(address: Address, *, prefix_route: bool) -> bytes:
 
 
 def delete_address(address: Address, *, exact: bool = False) -> bytes:
-    """Unless `exact`, an IPv4 address matches with any prefix, and with a peer."""
+    """Delete an address. Unless `exact`, an IPv4 address matches with any prefix, and with a
+    peer.
+    """
     prefix = attribute(_ADDRESS, address.ip) if exact else b""
     return message(_DELETE_ADDRESS, ACK, _address_body(address), prefix)
 
@@ -232,14 +236,16 @@ def _address_body(address: Address) -> bytes:
 
 
 def add_route(route: Route) -> bytes:
-    """The route goes before others of the same metric, and replaces none. EEXIST if it is there."""
+    """Add a route before others of the same metric, replacing none. Fails with EEXIST if it
+    exists.
+    """
     source = attribute(_SOURCE, route.source) if route.source else b""
     link = attribute(_OUTGOING_LINK, _NUMBER.pack(route.link))
     return message(_NEW_ROUTE, ACK | CREATE, _route_body(route), source, link)
 
 
 def delete_route(route: Route) -> bytes:
-    """Matches only a route with `ROUTE_PROTOCOL`, on whichever interface."""
+    """Delete a route that has `ROUTE_PROTOCOL`, on any interface."""
     return message(_DELETE_ROUTE, ACK, _route_body(route))
 
 
@@ -274,7 +280,7 @@ class Netlink:
         self._socket.close()
 
     def __del__(self) -> None:
-        # A plan is data that is dropped, and holds one of these.
+        # # Plans hold these sockets, and are dropped without being closed.
         self.close()
 
     def request(self, content: bytes | bytearray) -> None:
@@ -292,7 +298,7 @@ class Netlink:
             raise OSError(first_error, os.strerror(first_error))
 
     def request_gone(self, content: bytes | bytearray) -> None:
-        """`request` for a deletion: what is not there is as good as deleted."""
+        """Send a deletion. It is no error if the object does not exist."""
         try:
             self.request(content)
         except OSError as error:
@@ -300,7 +306,7 @@ class Netlink:
                 raise
 
     def find_link(self, name: str) -> int | None:
-        """The index of the interface with that name or altname, or None. Raises OSError."""
+        """Return the index of the interface with that name or altname, or None. Raises OSError."""
         if len(name.encode()) > MAX_NAME_BYTES:
             return self._find_by_altname(name)  # The ioctl would cut the name off.
         asked = bytearray(_IFREQ.pack(name.encode(), 0))
@@ -323,11 +329,13 @@ class Netlink:
         return index
 
     def addresses(self) -> list[tuple[int, Interface]]:
-        """All of this machine, each behind the index of its interface. Raises OSError."""
+        """Return all addresses of this machine, each with its interface index. Raises OSError."""
         return [(each.link, ip_interface((each.ip, each.prefix))) for each in self.dump_addresses()]
 
     def dump_addresses(self) -> list[Address]:
-        """All of this machine, with a primary address before its secondaries. Raises OSError."""
+        """Return all addresses of this machine, primaries before their secondaries. Raises
+        OSError.
+        """
         header = _ADDRESS_HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
         self._socket.send(message(_GET_ADDRESS, DUMP, header))
         found = []
@@ -335,7 +343,7 @@ class Netlink:
             if kind == _NEW_ADDRESS and self._answer[start] in (socket.AF_INET, socket.AF_INET6):
                 _, prefix, flags, _, link = _ADDRESS_HEADER.unpack_from(self._answer, start)
                 values = attributes_in(bytes(self._answer[start + _ADDRESS_HEADER.size : end]))
-                # Where there are both, the second may be the other end's.
+                # # If both are present, IFA_ADDRESS may be the peer's address.
                 ip = values.get(_LOCAL) or values[_ADDRESS]
                 _, lifetime, created = _LIFETIME.unpack(values[_LIFETIMES])
                 is_secondary = len(ip) == IPV4_BYTES and bool(flags & _SECONDARY)
@@ -343,7 +351,7 @@ class Netlink:
         return found
 
     def _answers(self) -> Iterator[tuple[int, int, int]]:
-        """Of all that has been answered, the kind of each message and where its body is."""
+        """Read all pending answers into the buffer, and yield them as `_each_message` does."""
         for _ in range(MAX_ANSWER_DATAGRAMS):
             try:
                 size = self._socket.recv_into(self._answer)

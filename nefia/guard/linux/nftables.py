@@ -41,7 +41,7 @@ META_INCOMING_LINK, META_OUTGOING_LINK, META_FAMILY, META_PROTOCOL = 4, 5, 15, 1
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 REGISTER = 1
 TIMEOUT = struct.Struct(">Q")
-"""The last bytes of an `element`, in milliseconds."""
+"""The last bytes of the message from `Table.add_element`, in milliseconds."""
 
 _SUBSYSTEM = 10
 _BATCH_BEGIN, _BATCH_END = 16, 17
@@ -57,7 +57,7 @@ _EQUAL = 0
 _GENERIC = struct.Struct(">BBH")
 _NESTED = 0x8000
 _ELEMENTS = 1000
-"""In one message, since an attribute has at most 64 KiB."""
+"""The most elements in one message, since an attribute has at most 64 KiB."""
 
 
 class Table:
@@ -76,7 +76,10 @@ class Table:
         return self._message(_DELETE_TABLE, 0)
 
     def exists(self, netlink: Netlink) -> bool:
-        """Raises OSError. Asking takes microseconds; a batch that fails waits for RCU."""
+        """Ask if the table exists. Raises OSError.
+
+        Asking takes microseconds, whereas a batch that fails waits for RCU.
+        """
         try:
             netlink.request(self._message(_GET_TABLE, 0))
         except FileNotFoundError:
@@ -84,7 +87,7 @@ class Table:
         return True
 
     def add_set(self, name: str, key_type: int, key_bytes: int, set_id: int = 1) -> bytes:
-        """A set whose elements time out. `set_id` is unique within the batch."""
+        """Add a set whose elements time out. `set_id` must be unique within the batch."""
         key = number(4, key_type) + number(5, key_bytes)
         details = number(3, _TIMEOUT_FLAG) + key + number(10, set_id)
         return self._message(_NEW_SET, CREATE, attribute(2, _text(name)), details)
@@ -92,7 +95,7 @@ class Table:
     def add_fixed_set(
         self, name: str, key_type: int, key_bytes: int, keys: Iterable[bytes], set_id: int
     ) -> bytes:
-        """A set with these elements, which stay."""
+        """Add a set with these permanent elements."""
         named = attribute(2, _text(name))
         key = number(4, key_type) + number(5, key_bytes)
         elements = [nest(1, nest(1, attribute(1, each))) for each in keys]
@@ -106,7 +109,7 @@ class Table:
         return self._message(_DELETE_ELEMENT, 0, attribute(2, _text(name)))
 
     def add_element(self, name: str, key: bytes) -> bytes:
-        """The message ends with the element's `TIMEOUT`, which the caller fills in."""
+        """Add an element. The message ends with its `TIMEOUT`, which the caller fills in."""
         element = nest(1, nest(1, attribute(1, key)), attribute(4, TIMEOUT.pack(0)))
         return self._message(_NEW_ELEMENT, CREATE, attribute(2, _text(name)), nest(3, element))
 
@@ -116,7 +119,7 @@ class Table:
         return self._message(_NEW_CHAIN, CREATE, attribute(3, _text(name)), details)
 
     def delete_chain(self, name: str) -> bytes:
-        """The kernel deletes its rules with it."""
+        """Delete a chain with its rules."""
         return self._message(_DELETE_CHAIN, 0, attribute(3, _text(name)))
 
     def add_rule(self, chain: str, *expressions: bytes) -> bytes:
@@ -129,7 +132,7 @@ class Table:
 
 
 def table_name(subject: str) -> str:
-    """nft allows fewer characters in a name than an interface may have."""
+    """Return a table's name, without the characters that an interface may have but nft refuses."""
     return "nefia_" + re.sub(r"[^A-Za-z0-9_.-]", "_", subject)
 
 
@@ -139,7 +142,7 @@ BATCH_BEGIN, BATCH_END = (
 
 
 def batch(*messages: bytes) -> bytes:
-    """The kernel performs a batch as a whole or not at all."""
+    """Combine messages into a batch, which the kernel performs atomically."""
     return BATCH_BEGIN + b"".join(messages) + BATCH_END
 
 
@@ -148,7 +151,7 @@ def delete_table(table: Table) -> None:
     try:
         netlink = Netlink(NETLINK_NETFILTER)
     except OSError:
-        return  # a kernel without netfilter has no tables
+        return  # # A kernel without netfilter has no tables.
     with closing(netlink):
         if table.exists(netlink):
             netlink.request_gone(batch(table.delete()))
@@ -205,7 +208,7 @@ def _text(name: str) -> bytes:
 
 
 class Batches(Protocol):
-    """What a `Lease` sends. All are built beforehand, so that fencing allocates nothing."""
+    """The batches that a `Lease` sends. They are built in advance, so fencing allocates nothing."""
 
     make: bytes
     remove: bytes
@@ -216,7 +219,7 @@ class Batches(Protocol):
 
 @cache
 def _shared_socket() -> Netlink:
-    """One for all leases: closing a socket waits until the kernel has freed the deleted tables."""
+    """Return the socket of all leases. Closing one would block until deleted tables are freed."""
     return Netlink(NETLINK_NETFILTER)
 
 
@@ -253,7 +256,7 @@ class Lease:
         self._netlink.request_gone(self.messages.remove)
 
     def renew(self, end: float) -> None:
-        """Let the service speak until `end`. Before `make`, the end is only remembered."""
+        """Let packets pass until `end`. Before `make`, the end is only remembered."""
         self._end = end
         if self.is_wanted:
             self._apply()

@@ -1,13 +1,13 @@
-"""The guard's descendants: begun, found however they detached, and ended.
+"""Starts the commands of services, finds their descendants however they detach, and kills them.
 
-Each service runs in a cgroup of its own (`cgroups`). /proc is searched for the processes that are
-in none: all of them where the guard can have no cgroups, otherwise those that have moved
-themselves out, as `su` does through pam_systemd.
+Each service runs in its own cgroup (`cgroups`). /proc is searched for the processes that are in
+none of these: all of them if the guard has no cgroups, and otherwise those that have moved out, as
+`su` does through pam_systemd.
 
-The guard is child subreaper: what outlives its parent becomes the guard's own child, so all that
-its services ever begin stays below it. In /proc, which service a process belongs to shows by its
-parent, by its session, or by what it was found to be before; for an orphan that was never seen, by
-a variable in its environment.
+The guard is a child subreaper. An orphan becomes its child, so every process that a service starts
+stays below the guard. In /proc, a process is attributed to a service by its parent, by its session,
+or by an earlier scan. An orphan that no scan has seen is attributed by a variable in its
+environment.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from nefia.guard.linux.procfs import Process
 from nefia.guard.linux.syscalls import GroupDeathSignal, boottime, die_with
 
 MARK = "NEFIA_SERVICE_RUN"
-"""In the environment of every command: `<guard>/<run>`, `<guard>` as of `guard_mark`."""
+"""Every command has this variable, with the value `<guard_mark>/<run>`."""
 MAX_KILL_PASSES = 8
-"""Who forks faster than it is killed is met again at the next census."""
+"""Processes that fork faster than they are killed are found again by the next census."""
 MAX_READ_BYTES = 64 * 1024
 MAX_SESSIONS = 1024
-"""Remembered before it is looked which of them still have a process."""
+"""With more sessions than this, a scan drops those that have no process."""
 CLOSED = -1
-"""In place of a descriptor, whose number is soon another's."""
+"""Replaces a closed descriptor, whose number will soon be reused."""
 EXIT_TOO_LATE = 75
 EXIT_NOT_RUN = 127
 
@@ -46,30 +46,32 @@ _RESET_SIGNALS = (signal.SIGPIPE, signal.SIGINT, signal.SIGHUP, signal.SIGTERM, 
 
 @define(eq=False)
 class Child:
-    """A command. `output` and `execed` are pipes: what it prints, and one that ends when its
-    program runs; or `CLOSED`. `tail` is the last of what it has printed."""
+    """A command that the guard has started."""
 
     pid: int
     spawn: Spawn
     output: int
+    """The pipe from its stdout and stderr, or `CLOSED`."""
     execed: int
+    """A pipe that its exec closes, or `CLOSED`."""
     tail: bytearray = field(factory=bytearray)
+    """The end of its output."""
 
     def read_output(self) -> bytes | None:
-        """What is there now; None if nothing is, empty at its end."""
+        """Return the available output: None if there is none yet, and empty at the end."""
         data = _read(self.output, MAX_READ_BYTES)
         self.tail += data or b""
         del self.tail[:-MAX_OUTPUT_BYTES]
         return data
 
     def has_executed(self) -> bool | None:
-        """Whether its program runs; None while that is open."""
+        """Return True if the exec has succeeded, False if it has failed, and None before either."""
         data = _read(self.execed, 1)
         return None if data is None else not data
 
 
 class Children:
-    """`mark` is this guard's, from `guard_mark`. `groups` is None if it can have no cgroups."""
+    """The guard's descendants. `mark` is from `guard_mark`; `groups` is None without cgroups."""
 
     def __init__(self, mark: str, groups: ServiceGroups | None = None) -> None:
         self._mark = mark
@@ -77,16 +79,17 @@ class Children:
         self._pid = os.getpid()
         self.by_pid: dict[int, Child] = {}
         self._known: dict[tuple[int, int], int] = {}
-        """The run of each process found so far, by its number and start."""
+        """The run of each process in the last scan, by PID and start time."""
         self._sessions: dict[int, int] = {}
-        """The run of each command begun, by its session, which has its number."""
+        """The run of each started command, by its session ID, which is its PID."""
         self._death_signals: dict[int, GroupDeathSignal] = {}
-        """Of each command begun, by its group, until the first `begin` that finds that empty."""
+        """By process group. `begin` drops those whose group is empty."""
         self._targets: dict[Process, int | None] | None = None
-        """Whom `send` and `kill` find, and their runs; None if they have to look."""
+        """The cached scan for `send` and `kill`: each process with its run."""
 
     def begin(self, spawn: Spawn) -> Child:
-        """Fork, and execute unless it is too late. Raises OSError without a process."""
+        """Fork and execute a command, unless `not_after` has passed. Raises OSError if it cannot
+        fork."""
         for group in self._death_signals.keys() - self.by_pid.keys():
             if _is_empty(group):
                 self._death_signals.pop(group).close()
@@ -95,7 +98,7 @@ class Children:
         exec_read, exec_write = os.pipe()
         death_signal = GroupDeathSignal()
         environment = {
-            # A tunnel's script has no account, and may be told something in nefia's environment.
+            # # Commands without an account, such as a tunnel's script, inherit everything.
             **(environment_for(spawn.account) if spawn.account else os.environ),
             **spawn.environment,
             MARK: f"{self._mark}/{spawn.run}",
@@ -135,7 +138,10 @@ class Children:
         return child
 
     def reap(self) -> Iterator[tuple[Child | None, int]]:
-        """Children that have ended, and their codes as `os.waitstatus_to_exitcode` has them."""
+        """Yield each child that has ended, with its code from `os.waitstatus_to_exitcode`.
+
+        An adopted orphan is yielded as None.
+        """
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
@@ -146,12 +152,15 @@ class Children:
             yield self.by_pid.pop(pid, None), os.waitstatus_to_exitcode(status)
 
     def invalidate_scan(self) -> None:
-        """Before each burst of signals. They share one look: one for each service would take
-        longer than the stop budget."""
+        """Drop the cached scan. Call this before each burst of signals.
+
+        The signals of a burst share one scan, since a scan for each service would exceed the stop
+        budget.
+        """
         self._targets = None
 
     def send(self, number: signal.Signals, run: int) -> None:
-        """To all processes of a run, once."""
+        """Send a signal once to each process of a run."""
         outside = {process.pid for process in self._of_run(run)}
         for pid in outside.union(self._groups.members(run) if self._groups else ()):
             _signal(pid, number)
@@ -164,7 +173,7 @@ class Children:
             self._groups.kill(run)
 
     def kill_all(self) -> None:
-        # What they belong to does not matter here, and to find it out might take long.
+        # # Attributing processes to runs is needless here, and might take long.
         killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
         for pid in killed:
             _signal(pid, signal.SIGKILL)
@@ -180,11 +189,11 @@ class Children:
         self._targets = {}
 
     def census(self) -> tuple[frozenset[int], bool]:
-        """The runs that have a process, and whether there is one of none."""
+        """Return the runs that have a process, and whether any process belongs to no run."""
         runs = set(self._attributed().values())
         if self._groups:
             runs |= self._groups.populated(keep={each.spawn.run for each in self.by_pid.values()})
-        # /proc misses who is forked while it is read: that nobody is left, only the kernel knows.
+        # # A scan misses a process that is forked meanwhile. Only waitid can say that none is left.
         has_unattributed = None in runs if runs else procfs.has_children()
         return frozenset(run for run in runs if run is not None), has_unattributed
 
@@ -194,13 +203,14 @@ class Children:
         return [process for process, of in self._targets.items() if of == run]
 
     def _descendants(self) -> Iterator[Process]:
-        """All that live outside of the services' cgroups, parents before their children."""
+        """Yield the descendants outside the services' cgroups, parents before their children."""
         children_of = procfs.children_finder()
         seen = {self._pid}
-        parents = [self._pid, self._pid]  # at the end again, for who was orphaned meanwhile
+        parents = [self._pid, self._pid]  # # The second visit finds orphans adopted meanwhile.
         while parents:
             for process in children_of(parents.pop()):
-                # Reaped since it was listed, it has no parent and no group, or is a stranger.
+                # # A process that was reaped since the listing has no parent, or its PID was
+                # reused.
                 if process.parent in seen and process.pid not in seen:
                     seen.add(process.pid)
                     if self._groups and self._groups.holds(process.pid):
@@ -210,7 +220,7 @@ class Children:
                     yield process
 
     def _attributed(self) -> dict[Process, int | None]:
-        """The run of every descendant that lives."""
+        """Return the run of each living descendant outside the services' cgroups."""
         found: dict[Process, int | None] = {}
         runs: dict[int, int | None] = {}
         for process in self._descendants():
@@ -235,28 +245,31 @@ class Children:
         return self._run_in_environment(process) if known is None else known
 
     def _run_in_environment(self, process: Process) -> int | None:
-        # To read it waits for the lock of its memory, which a process that hangs may hold.
+        # # Reading the environment takes the process's memory lock, which a hung process may hold.
         guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
         return int(run) if guard == self._mark and run.isdecimal() else None
 
 
 def guard_mark(state_dir: Path) -> str:
-    """Names the state directory, whatever its path is: processes of other guards are theirs."""
+    """Return an ID of the state directory, whatever its path. It tells apart the guards of a
+    machine."""
     status = state_dir.stat()
     return f"{status.st_dev:x}:{status.st_ino:x}"
 
 
 def recorded_cgroup(state_dir: Path) -> Path | None:
-    """The cgroup of the last guard's services, which it has written into the lock file. The next
-    guard may run in another cgroup. None if it had none. Raises OSError."""
+    """Return the cgroup of the last guard's services, or None if it had none. Raises OSError.
+
+    A guard writes it into the lock file, because the next guard may run in another cgroup.
+    """
     group = Path(os.fsdecode((state_dir / LOCK_NAME).read_bytes()))
     return group if group.name == cgroups.name_for(guard_mark(state_dir)) else None
 
 
 def marked(mark: str, *, skips_hung: bool = False) -> list[int]:
-    """Processes that a guard of this mark has left, wherever they are now.
+    """Return the processes that a guard with this mark has left, wherever they are.
 
-    To read the environment of a process that hangs in the kernel may take for ever.
+    Reading the environment of a process that hangs in the kernel may block for ever.
     """
     pids = (p.pid for p in procfs.all_processes() if not (p.has_ended or (skips_hung and p.hangs)))
     own = os.getpid()
@@ -289,9 +302,12 @@ def _read(fd: int, count: int) -> bytes | None:
 
 
 def _with_groups(processes: Collection[Process]) -> set[int]:
-    """Their numbers and their groups' as kill(2) takes them, which ends a group with whatever it is
-    forking. Not the guard's own, which a child has until `setsid`."""
-    # To kill(2), 0 and -1 are no groups: they are the guard itself, and the whole machine.
+    """Return the PIDs and process groups of these processes, as kill(2) takes them.
+
+    Killing a group also kills a process that is just being forked. The guard's own group, which a
+    child has until `setsid`, is left out.
+    """
+    # # To kill(2), 0 means the guard's own group, and -1 every process of the machine.
     groups = {process.group for process in processes if process.group > 1} - {os.getpgrp()}
     return {process.pid for process in processes} | {-group for group in groups}
 
@@ -310,7 +326,7 @@ def _signal(pid: int, number: signal.Signals) -> None:
 
 
 def _become(account: Account) -> None:
-    """For good, as it is a child's. Only root can be another; others are whom they should be."""
+    """Switch a child to the account irreversibly. Without root, it keeps the guard's user."""
     if os.geteuid() == 0:
         os.setgroups(())
         os.setresgid(account.gid, account.gid, account.gid)
@@ -327,7 +343,7 @@ def _execute(
     output: int,
     execed: int,
 ) -> NoReturn:
-    """In the child. What cannot be run says so where its output would be."""
+    """Prepare the forked child and execute the command. A failure is written to its output."""
     try:
         os.setsid()
         death_signal.arm()
@@ -335,9 +351,9 @@ def _execute(
             with suppress(OSError):  # Then it is found in /proc.
                 cgroups.join(cgroup)
         if spawn.account is not None:
-            os.fchown(output, spawn.account.uid, -1)  # so that it may open /dev/stdout
+            os.fchown(output, spawn.account.uid, -1)  # # It may want to open /dev/stdout.
             _become(spawn.account)
-        die_with(parent)  # which a change of the user would undo
+        die_with(parent)  # # A change of user would reset this.
         for number in _RESET_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())

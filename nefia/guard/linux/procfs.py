@@ -1,4 +1,4 @@
-"""Procfs."""
+"""Reads the machine's processes from /proc (proc(5))."""
 
 from __future__ import annotations
 
@@ -17,35 +17,38 @@ _PF_EXITING = 0x4  # linux/sched.h
 
 @frozen
 class Process:
-    """As /proc/PID/stat has it. `started` tells two processes of one number apart.
-
-    `has_ended`: only its parent has not noticed yet. `hangs`: it waits where no signal reaches it.
-    `exits`: it runs nothing of its own any more, but may still hold what it had open.
-    """
+    """A process as /proc/PID/stat describes it."""
 
     pid: int
     parent: int
     group: int
     session: int
     started: int
+    """The start time, which tells apart two processes with the same PID."""
     has_ended: bool
+    """It is a zombie."""
     hangs: bool
+    """It is in uninterruptible sleep, where no signal reaches it."""
     exits: bool
+    """It is exiting: it runs none of its own code any more, but may still hold its files."""
 
 
 def still_runs(pid: int) -> bool:
-    """Not so from before it closes its files."""
+    """Return True if the process exists and is not exiting. This turns false before its files
+    close."""
     return any(not process.exits for process in _read_processes([str(pid)]))
 
 
 def exiting() -> list[int]:
-    """Processes of whoever on their way out: they have lost their environment, and so their mark,
-    but not yet their files and locks."""
+    """Return all exiting processes of the machine.
+
+    They have lost their environment, and with it a guard's mark, but not yet their files and locks.
+    """
     return [process.pid for process in all_processes() if process.exits and not process.has_ended]
 
 
 def variable(pid: int, name: str) -> str:
-    """Empty."""
+    """Return a variable of a process's environment; empty if it is unset or unreadable."""
     try:
         environment = (_PROC / str(pid) / "environ").read_bytes()
     except OSError:
@@ -63,7 +66,9 @@ def children_finder() -> Callable[[int], Iterable[Process]]:
 
 
 def has_children() -> bool:
-    """Without any child, a subreaper has no descendants at all."""
+    """Return True if this process has a child. A subreaper without one has no descendants at
+    all.
+    """
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     except ChildProcessError:
@@ -72,7 +77,8 @@ def has_children() -> bool:
 
 
 def _children_of(pid: int) -> Iterable[Process]:
-    """Of all its threads. While it reaps one, the next may be missed (proc_tid_children(5))."""
+    """List the children of all threads. One may be missed while another is reaped
+    (proc_tid_children(5))."""
     names = []
     with suppress(OSError):
         for thread in os.listdir(f"{_PROC}/{pid}/task"):
@@ -82,7 +88,9 @@ def _children_of(pid: int) -> Iterable[Process]:
 
 
 def _children_by_scan() -> Callable[[int], Iterable[Process]]:
-    """It takes some 30 ms of the stop budget for each thousand processes of the machine."""
+    """Index all processes by parent. Each thousand processes cost about 30 ms of the stop
+    budget.
+    """
     below: dict[int, list[Process]] = {}
     for process in all_processes() if has_children() else ():
         below.setdefault(process.parent, []).append(process)
@@ -107,7 +115,7 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                     group=int(fields[2]),
                     session=int(fields[3]),
                     started=int(fields[19]),
-                    # A first thread that has ended is a zombie too, while others may go on.
+                    # # An ended main thread shows as a zombie while other threads still run.
                     has_ended=state in b"ZX" and threads <= 1,
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
@@ -115,7 +123,9 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
 
 
 def _stat_of(pid: str) -> bytes:
-    """Without pathlib and file objects, which cost more than the kernel does. Raises OSError."""
+    """Read /proc/PID/stat. Raises OSError. File objects would cost more than the system calls
+    do.
+    """
     fd = os.open(f"{_PROC}/{pid}/stat", os.O_RDONLY)
     try:
         return os.read(fd, _MAX_STAT_BYTES)

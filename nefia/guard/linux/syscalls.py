@@ -1,4 +1,4 @@
-"""What Linux gives and Python 3.11 does not: timers on CLOCK_BOOTTIME, prctl, locked memory."""
+"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, prctl and memory locking."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NICENESS = -20
 NANOSECONDS = 1_000_000_000
 TEST_DELAY_SECONDS = 0.001
 TEST_TIMEOUT_SECONDS = 2.0
-"""A timer that has not fired so long after its time never will."""
+"""A timer that is this late will never fire."""
 
 _SIGEVENT_HEAD, _SIGEVENT_BYTES = struct.Struct("Pii"), 64
 
@@ -44,36 +44,36 @@ else:
 
 
 def boottime() -> float:
-    """Seconds on CLOCK_BOOTTIME, which goes on during suspend."""
+    """Return the seconds on CLOCK_BOOTTIME, which keeps running during suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class BootTimer:
-    """`fd` is readable from the time set on; also right after a suspend that it ran out in."""
+    """A timerfd. `fd` is readable from the set time on, even if that passed during a suspend."""
 
     def __init__(self) -> None:
         self.fd = checked(_libc.timerfd_create(time.CLOCK_BOOTTIME, _TFD_FLAGS))
         self._set_to = math.inf
 
     def set(self, when: float) -> None:
-        """Infinity: never."""
+        """Set the time at which the timer fires. Infinity disarms it."""
         if when == self._set_to:
             return
         self._set_to = when
         checked(_timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
 
     def clear(self) -> None:
-        """To be called once `fd` was readable."""
+        """Reset the timer after `fd` has become readable."""
         self._set_to = math.inf
         with suppress(BlockingIOError):
             os.read(self.fd, 8)
 
 
 class KillTimer:
-    """The kernel ends this process by SIGKILL at the time set on, whatever its threads do then:
-    one that is stopped, or that holds the interpreter's lock, dies too.
+    """A timer at which the kernel sends SIGKILL to this process.
 
-    Raises OSError. It is no child's.
+    It works even if the process is stopped, or a thread holds the interpreter's lock. Children do
+    not inherit it. Raises OSError.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class KillTimer:
         checked(_libc.timer_create(time.CLOCK_BOOTTIME, event, ctypes.byref(self._timer)))
 
     def set(self, when: float) -> None:
-        """Infinity: never."""
+        """Set the time at which the timer fires. Infinity disarms it."""
         checked(_timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
 
     def close(self) -> None:
@@ -90,13 +90,13 @@ class KillTimer:
 
 
 def _once_at(when: float) -> bytes:
-    # 0 would mean never.
+    # # A time of 0 disarms the timer.
     at = 0 if when == math.inf else math.ceil(max(when * NANOSECONDS, 1))
     return _ITIMERSPEC.pack(0, 0, *divmod(at, NANOSECONDS))
 
 
 def verify_timers() -> None:
-    """Prove that both kinds of timer fire, since every promise rests on them. Raises OSError."""
+    """Verify that both kinds of timer fire, since every guarantee rests on them. Raises OSError."""
     timer = BootTimer()
     try:
         timer.set(boottime() + TEST_DELAY_SECONDS)
@@ -118,52 +118,53 @@ def verify_timers() -> None:
 
 
 def become_subreaper() -> None:
-    """Orphaned descendants become children of this process and not of init."""
+    """Make orphaned descendants children of this process instead of init."""
     checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 
 
 def die_with(parent: int) -> None:
-    """In a child: be killed when the parent dies, however it dies."""
+    """Have the kernel kill this child when its parent dies, however it dies."""
     checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
     if os.getppid() != parent:
-        os._exit(1)  # it died before the kernel knew
+        os._exit(1)  # # The parent died before the prctl.
 
 
 class GroupDeathSignal:
-    """As `die_with`, for a whole process group. The parent makes it before it forks.
+    """Kills a whole process group when its parent dies. The parent creates it before the fork.
 
-    It is a pipe of which only the parent keeps the ends. When one closes, the kernel signals the
-    owner of the other: fcntl(2), F_SETSIG. That is the group itself, not its number.
+    It is a pipe whose ends only the parent keeps. When one end closes, the kernel signals the owner
+    of the other (fcntl(2), F_SETSIG). The owner is the group itself, so a reused group ID is not
+    hit.
     """
 
     def __init__(self) -> None:
         self._ends = os.pipe()
 
     def arm(self) -> None:
-        """In a child that leads a group, before it gives up the right to signal all of that."""
+        """Call this in the child once it leads a group, and before it drops its privileges."""
         for end in self._ends:
             fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
             fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
 
     def close(self) -> None:
-        """Kills whoever is still in the group."""
+        """Close the pipe, which kills all processes that are still in the group."""
         for end in self._ends:
             os.close(end)
 
 
 def lock_memory() -> None:
-    """A page on a hung disk must not keep the guard from acting. Raises OSError."""
+    """Lock all memory, so that paging from a hung disk cannot block the guard. Raises OSError."""
     checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
 
 
 def raise_priority() -> None:
-    """First in line for the processor; children are ordinary again. Raises OSError."""
+    """Give this process, but not its children, the highest ordinary priority. Raises OSError."""
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
-    # Where sessions share the CPU evenly, that counts only within its own, and each service has
-    # another: sched(7), "The autogroup feature".
+    # # With autogroups, niceness counts only within a session, and each service has its own
+    # session: sched(7), "The autogroup feature".
     if os.getsid(0) == os.getpid():
         with suppress(OSError), open("/proc/self/autogroup", "wb") as session:
             session.write(b"%d" % NICENESS)

@@ -18,7 +18,7 @@ from nefia.guard.linux.netlink import (
 
 
 def is_leased(address: Address) -> bool:
-    """Whether the address expires as soon as one that nefia has added."""
+    """Return True if the address has a lifetime as short as nefia gives to its own."""
     return address.lifetime <= MAX_LEASE_SECONDS
 
 
@@ -27,26 +27,27 @@ def is_link_local(ip: bytes) -> bool:
 
 
 def configured(config: AddressConfig) -> list[Address]:
-    """The virtual IPs of a service, on no interface yet."""
+    """Return the virtual IPs of a service, without an interface."""
     prefixes = (int(each.rpartition("/")[2]) for each in config.all_addresses)
     return [Address(packed(ip), prefix, 0) for ip, prefix in zip(config.ips, prefixes, strict=True)]
 
 
 class AddressTable:
-    """The addresses as of one moment. `own` are those that nefia has not added."""
+    """A snapshot of this machine's addresses."""
 
     def __init__(self, addresses: Sequence[Address]) -> None:
         self.own = [each for each in addresses if not is_leased(each)]
+        """The addresses that nefia has not added."""
         self._all = addresses
         self._by_ip: dict[bytes, list[Address]] = {}
         for each in addresses:
             self._by_ip.setdefault(each.ip, []).append(each)
 
     def copies(self, ips: Iterable[bytes], link: int | None) -> Iterator[Address]:
-        """Every copy of these addresses, with any prefix, on an interface of any name.
+        """Yield every copy of these addresses, with any prefix and on any interface.
 
-        A link-local address counts only on `link`, since each link may have its own. If that link
-        has lost its name, the copies count that nefia has added.
+        A link-local address counts only on `link`, since each link may have its own. If `link` is
+        unknown, as after a rename, the copies that nefia has added count.
         """
         for ip in ips:
             for each in self._by_ip.get(ip, ()):
@@ -54,7 +55,8 @@ class AddressTable:
                     yield each
 
     def link_for(self, address: Address) -> int:
-        """The index of the interface in the address's network. Raises OSError unless one is."""
+        """Return the index of the interface in the address's network. Raises OSError unless there
+        is exactly one."""
         ranks: dict[int, int] = {}
         # An address from DHCP or SLAAC may be about to expire, and so look like one of nefia's.
         for own in _neighbours(address, self.own) or _neighbours(address, self._expiring):
@@ -68,11 +70,11 @@ class AddressTable:
 
     @cached_property
     def _expiring(self) -> list[Address]:
-        """One of the addresses that are not `own` for each network of each interface."""
+        """One address that is not `own` for each network of each interface."""
         return [*{(e.link, e.network, e.prefix): e for e in self._all if is_leased(e)}.values()]
 
     def remove(self, netlink: Netlink, addresses: Iterable[Address]) -> None:
-        """Remove these and no others. Raises OSError."""
+        """Remove these addresses and no others. Raises OSError."""
         # Secondaries go first, or the kernel would promote each of them in turn.
         doomed = sorted(addresses, key=lambda each: not each.is_secondary)
         with_secondaries = {each.link for each in self._all if each.is_secondary}

@@ -67,7 +67,7 @@ def probe(link: int, ips: Sequence[bytes], ipv6_source: bytes | None) -> None:
 
 
 def arp_frames(ip: bytes, mac: bytes) -> tuple[bytes, ...]:
-    """The address announced as a request and as a reply: some devices heed only one of them."""
+    """Return a gratuitous ARP request and reply, since some devices accept only one of them."""
     return _arp(_REQUEST, ip, ip, mac), _arp(_REPLY, ip, ip, mac)
 
 
@@ -97,7 +97,7 @@ def _icmpv6(kind: int, source: bytes, group: bytes, body: bytes, mac: bytes) -> 
 
 
 def _checksum(content: bytes) -> int:
-    """RFC 1071; `content` has an even length."""
+    """Return the checksum of RFC 1071. `content` has an even length."""
     total: int = sum(struct.unpack(f"!{len(content) // 2}H", content))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
@@ -105,7 +105,7 @@ def _checksum(content: bytes) -> int:
 
 
 def _forwards_ipv6(interface: str) -> bool:
-    """The kernel sets the Router flag of its own advertisements by the same setting."""
+    """Read the setting by which the kernel sets the Router flag of its own advertisements."""
     with suppress(OSError), open(f"/proc/sys/net/ipv6/conf/{interface}/forwarding", "rb") as file:
         return int(file.read()) != 0
     return False
@@ -128,6 +128,8 @@ def _send(
 
 @cache
 def _packet_socket() -> socket.socket:
-    """One for the life of the process, which receives nothing: to close one waits 10 ms and more
-    for the kernel, and the next service with it. Raises OSError."""
+    """Return the process's socket for sending frames. Raises OSError.
+
+    It stays open, because closing one blocks for 10 ms or more and would delay the next service.
+    """
     return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK)

@@ -26,6 +26,7 @@ words, without the lines for IPv6:
 
 The lease is one element for each protocol, so a renewal costs the same for any number of addresses.
 IPv6 needs no second table: a neighbour advertisement has the virtual IP as its source.
+Link-local addresses have a set and rules for each interface, since other links may use them too.
 
 Tables for each service would stall `nft list`, which starts over if a renewal comes while it reads.
 """
@@ -47,12 +48,12 @@ from nefia.guard.linux.nftables import Lease, Table, batch
 _LEASE = "lease"
 _PROTOCOL_TYPE, _ETHER_TYPE = 2, 10
 _AFTER_SOURCE_NAT = 500
-"""A priority, so that packets that are translated to a virtual IP are dropped too."""
+"""This priority also drops packets whose source is translated to a virtual IP."""
 _ARP_FOR_IPV4, _ARP_PROTOCOL_AT, _ARP_SENDER_AT = b"\x08\x00", 2, 14
 
 
 class _Version(NamedTuple):
-    """Of IP: its set in the table, and the offset of the source address in its header."""
+    """An IP version, with the set that holds its virtual IPs."""
 
     set_name: str
     set_id: int
@@ -60,6 +61,7 @@ class _Version(NamedTuple):
     key_type: int
     size: int
     source_at: int
+    """The offset of the source address in the IP header."""
 
 
 _IPV4 = _Version("ipv4", 2, bytes([socket.AF_INET]), 7, 4, 12)
@@ -79,7 +81,7 @@ def _tables(key: str) -> tuple[Table, Table]:
 
 
 class AddressLease(Lease):
-    """The lease of all of this guard's addresses, which are packed. `key` names its tables."""
+    """The lease of all virtual IPs of this guard. `key` names its tables."""
 
     _current: ClassVar[AddressLease | None] = None
 
@@ -91,19 +93,19 @@ class AddressLease(Lease):
 
     @classmethod
     def shared(cls, key: str) -> AddressLease:
-        """The one that other services have joined, or else a new one. Raises OSError."""
+        """Return the lease that other services have joined, or else a new one. Raises OSError."""
         if cls._current is None or not cls._current._addresses:
             cls._current = cls(key)
         return cls._current
 
     def join(self, service: str, addresses: Sequence[Address], end: float) -> None:
-        """Raises OSError; the service has to `leave` even then."""
+        """Add a service's addresses. Raises OSError; the service has to `leave` even then."""
         self._addresses[service] = addresses
         self._end = max(self._end, end)
         self._rebuild()
 
     def leave(self, service: str) -> None:
-        """Raises OSError."""
+        """Remove a service's addresses, and with the last service the tables. Raises OSError."""
         self._addresses.pop(service, None)
         if self._addresses:
             self._rebuild()

@@ -37,10 +37,10 @@ class Record:
         self._fd: int | None = None
 
     def write(self, config: AddressConfig, lease_key: str) -> None:
-        """`lease_key` names the tables of nftables. Raises OSError."""
+        """Write and lock the record. `lease_key` names the nftables tables. Raises OSError."""
         self.delete()
         DIRECTORY.mkdir(mode=0o700, exist_ok=True)
-        # It gets its name only when it is locked and whole.
+        # # The file gets its name only when it is locked and complete.
         draft = DIRECTORY / f"new-{self._path.name}"
         self._fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -63,7 +63,7 @@ class Record:
 
 
 def abandoned() -> Iterator[tuple[AddressConfig, str]]:
-    """What dead guards have written. A record is deleted when the next one is asked for."""
+    """Yield the records of dead guards. Each is deleted when the caller asks for the next."""
     with suppress(OSError):  # Without the directory, or the right to read it, there are none.
         for path in list(DIRECTORY.glob(f"{_prefix()}*")):
             with suppress(BlockingIOError, FileNotFoundError), path.open("rb") as file:
@@ -78,7 +78,7 @@ def abandoned() -> Iterator[tuple[AddressConfig, str]]:
 
 
 def in_use() -> set[str]:
-    """The IPs and lease keys of living guards, which may be other nodes' on this machine."""
+    """Return the IPs and lease keys of living guards, which may be other nodes' on this machine."""
     found: set[str] = set()
     with suppress(OSError):
         for path in DIRECTORY.glob(f"{_prefix()}*"):
@@ -93,5 +93,5 @@ def in_use() -> set[str]:
 
 
 def _prefix() -> str:
-    """The format's version, and the network namespace, since several may share one /run."""
+    """Return the format's version and the network namespace, since several may share one /run."""
     return f"v1-{os.stat('/proc/self/ns/net').st_ino}-"

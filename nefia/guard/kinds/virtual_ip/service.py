@@ -1,9 +1,9 @@
-"""An address service: virtual IPs and their routes, which the kernel takes back by itself.
+"""The plan of an address service: virtual IPs and their routes.
 
-Three mechanisms end them, each for when the one before fails:
+Three mechanisms end them, each in case the one before fails:
 
 1. The guard removes them, whatever their interface is called by then.
-2. nftables drops their packets at the end of the lease (`address_lease`).
+2. nftables drops their packets at the end of the lease (`lease`).
 3. They expire a few seconds later, even if a firewall reload has flushed that table.
 
 While the lease holds, the guard renews their lifetime, and puts back what others have removed.
@@ -48,25 +48,26 @@ from nefia.guard.linux.syscalls import boottime
 from nefia.guard.plan import Do, Plan
 
 ANNOUNCED_AFTER_SECONDS = (0.1, 0.3, 0.6, 1.0, 2.0, 5.0, 10.0)
-"""Since the start, besides the first announcement, which is part of it: a frame may be lost, and a
+"""The times after the start at which the first announcement is repeated: a frame may be lost, and a
 switch may not forward yet. Each goes out with the lease's next renewal."""
 REFRESH_SECONDS = 1.0
 """How often lifetimes are renewed, and missing routes put back."""
 IPV6_PER_REFRESH = 200
-"""With more, a round of renewals takes longer: for each one, the kernel goes through them all."""
+"""With more IPv6 addresses, a round of renewals is spread over more time, because the kernel walks
+through all addresses for each one."""
 ADDRESSES_PER_STEP = 100
-"""Addresses that are added or removed in one step, so that the guard hears of its lease between."""
+"""The most addresses that one step adds or removes, so that lease renewals are read in between."""
 SCAN_SECONDS = 0.25
 """How often the guard looks for missing addresses."""
 FAIL_AFTER_SECONDS = 2.0
-"""An address or route that cannot be put back for so long is a failure of the service."""
+"""If an address or route cannot be put back for this long, the service has failed."""
 
 _ON_LINK_METRICS = range(1025, 65536)
-"""Behind the metrics that the kernel gives to a node's own IPv6 routes."""
+"""These are higher than the metrics that the kernel gives to a node's own IPv6 routes."""
 
 
 def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
-    """Raises OSError without a netlink socket. `now` is in seconds."""
+    """Return the plan of an address service. Raises OSError without a netlink socket."""
     service = _Service(config, now)
     what = _named(config)
     parts = range(0, len(config.all_addresses), ADDRESSES_PER_STEP)
@@ -91,7 +92,8 @@ def plan_of(config: AddressConfig, now: Callable[[], float] = boottime) -> Plan:
 
 
 def removal_of(config: AddressConfig) -> Plan:
-    """Removes what an earlier guard has added. Raises OSError without a netlink socket.
+    """Return a plan that removes what an earlier guard added. Raises OSError without a netlink
+    socket.
 
     A copy that somebody else has added is left to the daemon, which also reports it.
     """
@@ -123,7 +125,7 @@ def _named(config: AddressConfig) -> str:
 
 
 class _Resources:
-    """What a service of this configuration adds to the kernel, and how to remove it."""
+    """The addresses and routes that a configuration adds to the kernel, and their removal."""
 
     def __init__(self, config: AddressConfig) -> None:
         self._config = config
@@ -154,7 +156,8 @@ class _Resources:
         return bool(self._present(self._table())) and not self._has_guard()
 
     def _has_guard(self) -> bool:
-        """Whether a living guard has it: that of a leader on the same machine as this standby."""
+        """Return True if a living guard has them, as a leader on the same machine as this standby
+        does."""
         return not in_use().isdisjoint((self._key, *self._config.ips))
 
     def _table(self) -> AddressTable:
@@ -200,7 +203,7 @@ class _Service(_Resources):
     """One address service in one tenure."""
 
     _seen: ClassVar[tuple[float, AddressTable] | None] = None
-    """The last look at the machine's addresses, which all services share."""
+    """The last snapshot of the machine's addresses, with its time. All services share it."""
 
     def __init__(self, config: AddressConfig, now: Callable[[], float]) -> None:
         super().__init__(config)
@@ -211,18 +214,22 @@ class _Service(_Resources):
         self._is_up = False
         self._has_routes = False
         self._in_kernel: list[Address] = []
+        """The addresses that may have been added and have not been removed since."""
         self._without_route: set[bytes] = set()
+        """The addresses for whose network the kernel is to add no route."""
         ipv6_count = sum(len(ip) != IPV4_BYTES for ip in self._ips)
         self._period = max(math.ceil(ipv6_count / IPV6_PER_REFRESH), 1) * REFRESH_SECONDS
+        """The seconds in which each address is renewed once."""
         self._longest_lease = 0.0
         self._rotation: Iterator[Address] = iter(())
         self._refreshed_until = math.inf
-        """The addresses take turns at being renewed, at an even pace. This far they have come."""
+        """The addresses are renewed in rotation at an even pace. All turns up to this time are
+        done."""
         self._routes_at = self._scanned_at = -math.inf
         self._announce_at: list[float] = []
-        """The next one is last."""
+        """The times of the coming announcements, with the next one last."""
         self._failure: tuple[float, str] | None = None
-        """Since when putting something back fails, and why it failed last."""
+        """The time since which putting something back has failed, and the last error."""
 
     # Starting.
 
@@ -301,7 +308,8 @@ class _Service(_Resources):
 
     @property
     def _lifetime(self) -> int:
-        """An address outlives the lease by a second, even just before its next renewal.
+        """The lifetime in seconds: an address outlives the lease by a second, even just before its
+        renewal.
 
         With a lifetime beyond the longest lease, `is_leased` would take it for the node's own.
         """
@@ -332,7 +340,7 @@ class _Service(_Resources):
         return _Service._seen[1]
 
     def _missing(self, table: AddressTable) -> list[Address]:
-        """The addresses that are gone, or had to be removed so that they can be added again.
+        """Return the addresses that are gone, or had to be removed so that they can be added again.
 
         When a network manager reconfigures the interface, the node's own IPv4 address may come back
         last. A virtual IP is the primary then, and the source of the node's connections.
@@ -397,14 +405,15 @@ class _Service(_Resources):
         return self._has_routes or bool(self._in_kernel)
 
     def release(self) -> None:
-        """Only once the addresses are gone: until then, the lease may be what keeps them silent."""
+        """Drop the lease and the record once the addresses are gone. Until then the lease silences
+        them."""
         if not self.is_present():
             if self._lease is not None:
                 self._lease.leave(self._key)
             self._record.delete()
 
     def _present(self, table: AddressTable) -> list[Address]:
-        """Every copy counts here, since somebody may have made one of ours permanent."""
+        """Return every copy, since somebody may have made one of nefia's permanent."""
         return self._copies(table)
 
 
@@ -417,7 +426,7 @@ def _share_network(one: Address, other: Address) -> bool:
 
 
 def _needs_no_route(address: Address, table: AddressTable) -> bool:
-    """Whether the kernel is to add no route for the address's network.
+    """Return True if the kernel is to add no route for the address's network.
 
     For IPv6, `_routes` has one instead. Within a larger network of the node's own, an IPv4 route
     would make the virtual IP the source of the node's connections.
