@@ -172,4 +172,4 @@ def test_a_file_that_a_hook_tests_or_writes_is_no_program(tmp_path, hook, paths)
     ],
 )
 def test_the_files_that_hooks_read_are_found(hook, paths):
-    assert files_read_by_hooks(parse_tunnel_file(f"{OWN}PostUp = {hook}\n"), "wg0") == paths
+    assert files_read_by_hooks([hook], "wg0") == paths

@@ -16,10 +16,10 @@ _FILE_ARGUMENT = re.compile(
 _VOLATILE = ("/dev/", "/proc/", "/run/", "/sys/", "/tmp/")
 
 
-def files_read_by_hooks(file: TunnelFile, interface: str) -> set[str]:
+def files_read_by_hooks(hooks: Iterable[str], interface: str) -> set[str]:
     """Return the files, such as keys, that the hooks visibly read and that every node needs."""
-    hooks = (hook.replace("%i", interface) for hook in file.hooks)
-    paths = ("".join(forms) for hook in hooks for forms in _FILE_ARGUMENT.findall(hook))
+    lines = (hook.replace("%i", interface) for hook in hooks)
+    paths = ("".join(forms) for line in lines for forms in _FILE_ARGUMENT.findall(line))
     return {path for path in paths if not path.startswith(_VOLATILE)}
 
 
