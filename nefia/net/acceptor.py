@@ -24,7 +24,7 @@ from nefia.net.channel import (
     Frame,
     FrameKind,
     header,
-    run_until_cut,
+    run_until_disconnected,
 )
 from nefia.net.handshake import (
     ASK,
@@ -33,16 +33,16 @@ from nefia.net.handshake import (
     SNAPSHOT,
     WAIT,
     Hello,
-    OtherVersion,
     Rejection,
+    VersionMismatch,
     Welcome,
+    check_hello,
     decode,
     differ,
     encode,
-    judge,
     welcome_for,
 )
-from nefia.net.interfaces import Level, MeshSetting
+from nefia.net.interfaces import Level, MeshContext
 from nefia.net.link import TICKS_PER_PING, Link
 from nefia.net.transfer import receive_snapshot
 from nefia.net.trust import Trust
@@ -59,14 +59,14 @@ MAX_ASKS_PER_PEER = 16
 MAX_WAITS_PER_PEER = 1024
 """Requests that wait for something to happen. They have room of their own, which costs little: who
 waits must not keep anybody from having something changed."""
-MOST_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
-MOST_FRAME_BYTES = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
+MAX_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
+FRAME_LIMITS = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
 ANSWERS = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
 """Connections of nodes that are no members. Those of members are bounded per member."""
 MAX_UNFINISHED_BYTES = 16 << 20
 """Of all frames together that strangers have begun. Beyond it the one with most of it is cut."""
-MAX_HASTY_BYTES = 4 * 1024
+MAX_INLINE_BYTES = 4 * 1024
 """Of a member's messages that are decoded as they come. Who brings more at once waits for a turn,
 so that all else goes on between two of them."""
 ROUND_BYTES = 16 * 1024
@@ -104,23 +104,23 @@ class _Refused(Exception):
 class Acceptor:
     """`links` are those of the present peers; `Mesh` owns and changes it."""
 
-    def __init__(self, setting: MeshSetting, links: Mapping[str, Link]) -> None:
+    def __init__(self, context: MeshContext, links: Mapping[str, Link]) -> None:
         self.leaving = False
         self.garbage = BadFrameCounter()
-        self._setting = setting
+        self._context = context
         self._links = links
-        self._doorway = HandshakeLimiter()
+        self._handshakes = HandshakeLimiter()
         self._turns = trio.Semaphore(1)
-        self._strangers_say = YieldBudget(ROUND_BYTES)
-        self._members_ask = YieldBudget(ROUND_BYTES)
+        self._stranger_budget = YieldBudget(ROUND_BYTES)
+        self._request_budget = YieldBudget(ROUND_BYTES)
         self._inbound: list[Inbound] = []
         self._purposes = {
-            RAFT: self._hear,
+            RAFT: self._serve_lane,
             ASK: self._answer,
-            WAIT: self._answer_while_there,
-            SNAPSHOT: self._take_in,
+            WAIT: self._answer_while_connected,
+            SNAPSHOT: self._receive_snapshot,
         }
-        self._news = LogThrottle(setting.clock)
+        self._log_throttle = LogThrottle(context.clock)
 
     async def run(self, listeners: Sequence[Listener[Stream]]) -> None:
         if listeners:
@@ -136,7 +136,7 @@ class Acceptor:
         """Those of all lanes that others have dialled."""
         return [i.channel for i in self._inbound if i.hello.purpose == RAFT]
 
-    def cut(self, trust: Trust) -> None:
+    def disconnect_untrusted(self, trust: Trust) -> None:
         """End the connections of whom `trust` refuses by now."""
         for inbound in self._inbound:
             if trust.refuse(inbound.peer, inbound.channel.certificate):
@@ -144,10 +144,10 @@ class Acceptor:
 
     async def _handle(self, stream: Stream) -> None:
         """One connection from its beginning to its end. No fault of the other side escapes."""
-        clock = self._setting.clock
+        clock = self._context.clock
         remote = remote_name(stream)
         channel = Channel(stream, clock, MAX_HELLO_BYTES)
-        deadline = clock.now() + self._setting.transport_timeout_seconds
+        deadline = clock.now() + self._context.transport_timeout_seconds
         try:
             with clock.deadline_scope(deadline) as scope:
                 inbound = await self._admit(channel, scope)
@@ -171,33 +171,33 @@ class Acceptor:
             await channel.close()
 
     def _report(self, level: Level, event: str, remote: str, reason: str) -> None:
-        if self._news.worth_telling(reason):
-            self._setting.events.report(level, event, remote=remote, reason=reason)
+        if self._log_throttle.worth_telling(reason):
+            self._context.events.report(level, event, remote=remote, reason=reason)
 
     # Admission.
 
     async def _admit(self, channel: Channel, scope: trio.CancelScope) -> Inbound | None:
         """The handshake. None for an answered probe."""
-        with self._doorway.entering(scope):
-            hello = await self._introduce(channel)
-        channel.set_limit(MOST_FRAME_BYTES.get(hello.purpose, MAX_FRAME_BYTES))
+        with self._handshakes.entering(scope):
+            hello = await self._handshake(channel)
+        channel.set_limit(FRAME_LIMITS.get(hello.purpose, MAX_FRAME_BYTES))
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
-    async def _introduce(self, channel: Channel) -> Hello:
+    async def _handshake(self, channel: Channel) -> Hello:
         """Hear the hello and answer it. Raises `_Refused` when the other side has been told so."""
-        frame, trust = await channel.receive_one(), self._setting.trust()
+        frame, trust = await channel.receive_one(), self._context.trust()
         if locked := trust.refuse_key(channel.certificate):
             await self._refuse(channel, locked)  # whatever it has said
         try:
             hello = decode(frame.body)
-        except OtherVersion as error:
+        except VersionMismatch as error:
             await self._refuse(channel, Rejection("newer_format", str(error)))
         if not isinstance(hello, Hello):
             raise Malformed("a handshake that begins with an answer")
         if nameless := trust.refuse_name(hello.node_id, channel.certificate):
             await self._refuse(channel, nameless)
-        if hello.cluster_id not in ("", self._setting.local().cluster_id) and hello.address:
-            self._setting.events.neighbour_met(hello.node_id, hello.address)
+        if hello.cluster_id not in ("", self._context.local().cluster_id) and hello.address:
+            self._context.events.on_other_cluster(hello.node_id, hello.address)
         if refusal := self._refusal(hello):
             await self._refuse(channel, refusal)
         try:
@@ -214,18 +214,18 @@ class Acceptor:
     def _refusal(self, hello: Hello) -> Rejection | None:
         """Whether the handshake's rules or our own bounds forbid it."""
         link = self._links.get(hello.node_id)
-        refusal = judge(hello, self._setting.local(), link.target.instance if link else "")
+        refusal = check_hello(hello, self._context.local(), link.target.instance if link else "")
         if refusal is not None or hello.purpose in ONLY_WELCOME:
             return refusal
-        me = self._setting.local().node_id
+        me = self._context.local().node_id
         if self.leaving:
             return Rejection("leaving", f"{me} is shutting down")
-        alike = sum(
+        open_count = sum(
             i.hello.purpose == hello.purpose and i.peer == hello.node_id for i in self._inbound
         )
-        if alike >= MOST_PER_PEER.get(hello.purpose, math.inf):
+        if open_count >= MAX_PER_PEER.get(hello.purpose, math.inf):
             return Rejection(
-                "busy", f"{me} is answering {alike} requests of {hello.node_id} already"
+                "busy", f"{me} is answering {open_count} requests of {hello.node_id} already"
             )
         strangers = len(self._strangers()) if self._is_stranger(hello.node_id) else 0
         if strangers >= MAX_STRANGERS:
@@ -242,17 +242,17 @@ class Acceptor:
 
     async def _welcome(self, hello: Hello) -> Welcome:
         """Raises NefiaError if this node has no cluster and does not want that of the peer."""
-        if hello.purpose == RAFT and not self._setting.local().cluster_id:
-            await self._setting.events.adopt(hello.cluster_id, hello.lineage)
-        view = self._setting.events.view() if hello.purpose in ONLY_WELCOME else None
-        return welcome_for(hello, self._setting.local(), view)
+        if hello.purpose == RAFT and not self._context.local().cluster_id:
+            await self._context.events.adopt(hello.cluster_id, hello.lineage)
+        view = self._context.events.view() if hello.purpose in ONLY_WELCOME else None
+        return welcome_for(hello, self._context.local(), view)
 
     # What comes after.
 
     async def _serve(self, inbound: Inbound) -> None:
         self._inbound.append(inbound)
         # `cut` did not see it while it introduced itself.
-        if late := self._setting.trust().refuse(inbound.peer, inbound.channel.certificate):
+        if late := self._context.trust().refuse(inbound.peer, inbound.channel.certificate):
             self._inbound.remove(inbound)
             raise Disconnected(late.message)
         if self._is_stranger(inbound.peer):
@@ -263,7 +263,7 @@ class Acceptor:
         finally:
             self._inbound.remove(inbound)
 
-    async def _take_in(self, inbound: Inbound) -> None:
+    async def _receive_snapshot(self, inbound: Inbound) -> None:
         """A snapshot. There is one leader, so a new one ends an old one.
 
         But who is no peer, such as a removed node, does not end a peer's. Should it be a leader
@@ -274,34 +274,34 @@ class Acceptor:
             raise Disconnected("a peer brings a snapshot already")
         for other in others:
             other.scope.cancel()
-        accept = partial(self._setting.events.incoming, inbound.peer)
-        await receive_snapshot(self._setting, inbound.channel, accept)
+        accept = partial(self._context.events.accept_snapshot, inbound.peer)
+        await receive_snapshot(self._context, inbound.channel, accept)
 
     async def _answer(self, inbound: Inbound) -> None:
         request = await self._request(inbound)
-        answer = await self._setting.events.answer(inbound.peer, request)
+        answer = await self._context.events.answer(inbound.peer, request)
         await inbound.channel.send(FrameKind.ANSWER, answer)
 
-    async def _answer_while_there(self, inbound: Inbound) -> None:
+    async def _answer_while_connected(self, inbound: Inbound) -> None:
         """Who has gone is given nothing: a task leased to it would be out of reach for long."""
         request = await self._request(inbound)
 
         async def answer() -> None:
-            answer = await self._setting.events.answer(inbound.peer, request)
+            answer = await self._context.events.answer(inbound.peer, request)
             await inbound.channel.send(FrameKind.ANSWER, answer)
             raise Disconnected("answered")
 
-        async def heed_its_end() -> None:
+        async def watch_for_close() -> None:
             frame = await inbound.channel.receive_one()
             raise Malformed(f"a {frame.kind.name} frame behind a request")
 
-        end = await run_until_cut(answer, heed_its_end)
+        end = await run_until_disconnected(answer, watch_for_close)
         if isinstance(end, Malformed):
             raise Malformed(str(end))  # `end` and this frame would hold each other
 
     async def _request(self, inbound: Inbound) -> bytes:
-        clock = self._setting.clock
-        deadline = clock.now() + self._setting.transport_timeout_seconds
+        clock = self._context.clock
+        deadline = clock.now() + self._context.transport_timeout_seconds
         with clock.deadline_scope(deadline) as scope:
             frame = await inbound.channel.receive_one()
         if scope.cancelled_caught:
@@ -309,10 +309,10 @@ class Acceptor:
         if frame.kind is not FrameKind.REQUEST:
             raise Malformed(f"a {frame.kind.name} frame in place of a request")
         if not self._is_stranger(inbound.peer):  # whose request nobody looks at
-            await self._members_ask.spend(FRAME_COST_BYTES + len(frame.body))
+            await self._request_budget.spend(FRAME_COST_BYTES + len(frame.body))
         return frame.body
 
-    async def _hear(self, inbound: Inbound) -> None:
+    async def _serve_lane(self, inbound: Inbound) -> None:
         """A lane, until it ends. The peer has one connection a lane: a new one ends the old."""
         for other in self.lanes_of(inbound.peer):
             if other is not inbound and other.hello.lane == inbound.hello.lane:
@@ -322,9 +322,9 @@ class Acceptor:
             link.announced = inbound.hello.address
             link.kick()
         else:
-            self._setting.events.stranger_met(inbound.peer, inbound.hello.address)
+            self._context.events.on_stranger(inbound.peer, inbound.hello.address)
         try:
-            end = await run_until_cut(
+            end = await run_until_disconnected(
                 inbound.channel.write_loop,
                 partial(self._read, inbound),
                 partial(self._watch, inbound),
@@ -336,14 +336,14 @@ class Acceptor:
             raise Malformed(str(end))  # `end` and this frame would hold each other
 
     async def _read(self, inbound: Inbound) -> None:
-        me = self._setting.local().node_id
+        me = self._context.local().node_id
         while True:
             frames = await inbound.channel.receive()
             inbound.busy = True
             size_bytes = sum([len(frame.body) for frame in frames])
             if self._is_stranger(inbound.peer):
-                await self._strangers_say.spend(size_bytes + FRAME_COST_BYTES * len(frames))
-            elif size_bytes > MAX_HASTY_BYTES:
+                await self._stranger_budget.spend(size_bytes + FRAME_COST_BYTES * len(frames))
+            elif size_bytes > MAX_INLINE_BYTES:
                 await turn(self._turns)
             messages = [
                 _message(f, inbound.peer, me) for f in frames if f.kind is FrameKind.MESSAGE
@@ -352,8 +352,8 @@ class Acceptor:
                 messages = [m for m in messages if not isinstance(m, ANSWERS)]
             if messages:
                 if inbound.peer not in self._links:  # given up, perhaps, while this lane lasted
-                    self._setting.events.stranger_met(inbound.peer, inbound.hello.address)
-                await self._setting.events.receive(messages)
+                    self._context.events.on_stranger(inbound.peer, inbound.hello.address)
+                await self._context.events.receive(messages)
             inbound.busy = False
             for frame in frames:
                 match frame.kind:
@@ -361,7 +361,7 @@ class Acceptor:
                         pass
                     case FrameKind.GOODBYE:
                         if link := self._links.get(inbound.peer):
-                            link.presence.goodbye(inbound)
+                            link.liveness.goodbye(inbound)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
             del frames, frame, messages  # or a lane that falls silent would hold them
@@ -390,14 +390,14 @@ class Acceptor:
         While a batch is being handled nothing is read, which is no fault of the peer's: it is
         told that all is well, so that it does not dial anew because of a slow disk here.
         """
-        clock, channel = self._setting.clock, inbound.channel
+        clock, channel = self._context.clock, inbound.channel
         alive_at = clock.now()
         while True:
-            await sleep(clock, self._setting.ping_seconds / TICKS_PER_PING)
+            await sleep(clock, self._context.ping_seconds / TICKS_PER_PING)
             if inbound.busy or channel.heard_at >= alive_at:
                 alive_at = clock.now()
                 channel.post(FrameKind.PONG)
-            elif clock.now() - alive_at > self._setting.transport_timeout_seconds:
+            elif clock.now() - alive_at > self._context.transport_timeout_seconds:
                 raise Disconnected("nothing heard within the transport timeout")
 
 

@@ -270,7 +270,7 @@ def _forget_tracebacks(error: BaseException | None) -> None:
         error = error.__cause__ or error.__context__
 
 
-async def run_until_cut(*parts: Callable[[], Awaitable[None]]) -> Disconnected | Malformed:
+async def run_until_disconnected(*parts: Callable[[], Awaitable[None]]) -> Disconnected | Malformed:
     """Run the tasks of one connection until the first is cut; cancel the others; return why.
 
     Tracebacks stay behind: they would keep what was heard last until Python looks for cycles.

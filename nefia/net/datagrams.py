@@ -20,7 +20,9 @@ PAUSE_SECONDS = 0.005
 """Between two looks, each at `MAX_AT_ONCE` at most."""
 
 
-async def hear(bind_addr: str, clock: NodeClock, take: Callable[[bytes], None], most: int) -> None:
+async def receive_datagrams(
+    bind_addr: str, clock: NodeClock, take: Callable[[bytes], None], max_bytes: int
+) -> None:
     """Until cancelled. `most`: bytes of the longest datagram that is wanted.
 
     Raises OSError if a socket cannot be had.
@@ -35,7 +37,7 @@ async def hear(bind_addr: str, clock: NodeClock, take: Callable[[bytes], None], 
         ]
         async with trio.open_nursery() as nursery:
             for listener in listeners:
-                nursery.start_soon(_listen, listener, clock, take, most)
+                nursery.start_soon(_listen, listener, clock, take, max_bytes)
 
 
 def _open(family: int, address: tuple[object, ...]) -> socket.socket:
@@ -52,20 +54,20 @@ def _open(family: int, address: tuple[object, ...]) -> socket.socket:
 
 
 async def _listen(
-    listener: socket.socket, clock: NodeClock, take: Callable[[bytes], None], most: int
+    listener: socket.socket, clock: NodeClock, take: Callable[[bytes], None], max_bytes: int
 ) -> None:
     while True:
         await trio.lowlevel.wait_readable(listener)
-        for data in _waiting(listener, most):
+        for data in _waiting(listener, max_bytes):
             take(data)
         await sleep(clock, PAUSE_SECONDS)
 
 
-def _waiting(listener: socket.socket, most: int) -> Iterator[bytes]:
+def _waiting(listener: socket.socket, max_bytes: int) -> Iterator[bytes]:
     for _ in range(MAX_AT_ONCE):
         try:
-            data = listener.recv(most + 1)
+            data = listener.recv(max_bytes + 1)
         except OSError:  # nothing more, or an error that an earlier datagram has met
             return
-        if len(data) <= most:
+        if len(data) <= max_bytes:
             yield data

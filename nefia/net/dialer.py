@@ -24,21 +24,21 @@ from nefia.net.handshake import (
     PROBE,
     RAFT,
     WAIT,
-    Claim,
+    ClusterClaim,
+    ClusterView,
     Hello,
     LocalIdentity,
-    OtherVersion,
     PlaintextRejection,
     Rejection,
-    Unproved,
-    View,
+    UnverifiedClaim,
+    VersionMismatch,
     Welcome,
-    check,
+    check_welcome,
     decode,
     encode,
     error_of,
 )
-from nefia.net.interfaces import DialSetting, MeshSetting, PeerTarget
+from nefia.net.interfaces import DialContext, MeshContext, PeerTarget
 from nefia.state.codec import Malformed
 
 MAX_REQUEST_BYTES = MAX_ASK_BYTES - 1
@@ -66,37 +66,37 @@ def hello_to(
 
 
 async def reach(
-    setting: DialSetting, address: str, hello: Hello, deadline: float
+    context: DialContext, address: str, hello: Hello, deadline: float
 ) -> tuple[Channel, Welcome]:
     """A connection on which both sides have introduced themselves; the caller closes it.
 
     Raises PeerUnreachable (PeerRefused if nothing listens there), OtherNode, OtherCluster,
     NewerFormat and TLSFailed, each with a sentence that names `address`.
     """
-    began = setting.clock.now()
-    with setting.clock.deadline_scope(deadline):
+    began = context.clock.now()
+    with context.clock.deadline_scope(deadline):
         try:
-            stream = await setting.network.dial(address)
+            stream = await context.network.dial(address)
         except ConnectionRefusedError as error:
             raise PeerRefused(f"{address}: nothing listens there") from error
         except OSError as error:
             raise PeerUnreachable(f"{address}: {error.strerror or error}") from error
-        most_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES
-        channel = Channel(stream, setting.clock, most_bytes)
+        max_bytes = MAX_WELCOME_BYTES if hello.purpose in ONLY_WELCOME else MAX_HELLO_BYTES
+        channel = Channel(stream, context.clock, max_bytes)
         try:
-            trust = setting.trust()
+            trust = context.trust()
             # Before anything that it says is believed, be it that this node was removed.
             _require(trust.refuse_key(channel.certificate), address)
             if hello.expected_id:
                 _require(trust.refuse_name(hello.expected_id, channel.certificate), address)
-            welcome = await _introduce(channel, hello, address)
+            welcome = await _handshake(channel, hello, address)
             # Anew: the other side may have taken its time to answer until it was locked out.
-            _require(setting.trust().refuse(welcome.node_id, channel.certificate), address)
+            _require(context.trust().refuse(welcome.node_id, channel.certificate), address)
             return channel, welcome
         except BaseException:
             await channel.close()
             raise
-    seconds = setting.clock.now() - began
+    seconds = context.clock.now() - began
     raise PeerUnreachable(f"{address} did not answer within {seconds:.1f} s")
 
 
@@ -106,12 +106,12 @@ def _require(refusal: Rejection | None, address: str) -> None:
         raise TLSFailed(f"{address}: {refusal.message}")
 
 
-async def _introduce(channel: Channel, hello: Hello, address: str) -> Welcome:
+async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
     try:
         await channel.send(FrameKind.HANDSHAKE, encode(hello))
         frame = await channel.receive_one()
         answer = decode(frame.body)
-    except OtherVersion as error:
+    except VersionMismatch as error:
         raise NewerFormat(f"{address}: {error}") from error
     except Malformed as error:
         raise PeerUnreachable(f"{address} does not answer as a nefia node: {error}") from error
@@ -125,7 +125,7 @@ async def _introduce(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Hello():
             raise PeerUnreachable(f"{address} does not answer as a nefia node: it says hello too")
         case Welcome():
-            if refusal := check(answer, hello):
+            if refusal := check_welcome(answer, hello):
                 raise error_of(refusal, address)
     if hello.purpose != RAFT:  # on a lane nothing but signs of life comes back
         channel.set_limit(MAX_FRAME_BYTES)
@@ -133,40 +133,42 @@ async def _introduce(channel: Channel, hello: Hello, address: str) -> Welcome:
 
 
 async def probe(
-    setting: DialSetting, address: str, expected_id: str, timeout_seconds: float
+    context: DialContext, address: str, expected_id: str, timeout_seconds: float
 ) -> Welcome:
     """Who answers at `address`; raises as `reach` does."""
-    return await _question(setting, PROBE, address, expected_id, timeout_seconds)
+    return await _welcome_only(context, PROBE, address, expected_id, timeout_seconds)
 
 
 async def look(
-    setting: DialSetting, address: str, expected_id: str, timeout_seconds: float
+    context: DialContext, address: str, expected_id: str, timeout_seconds: float
 ) -> Welcome:
     """As `probe`, but a node of any cluster answers, and to any data directory.
 
     Raises Unproved where TLS does not come about and something is said without it: the two sides
     may have authorities of their own, or only one may have TLS.
     """
-    deadline = setting.clock.now() + timeout_seconds
+    deadline = context.clock.now() + timeout_seconds
     try:
-        return await _question(setting, LOOK, address, expected_id, timeout_seconds)
+        return await _welcome_only(context, LOOK, address, expected_id, timeout_seconds)
     except (TLSFailed, PeerUnreachable) as error:
-        if isinstance(error, TLSFailed) or certificate_of(setting.network):
-            with setting.clock.deadline_scope(deadline), suppress(OSError, Disconnected, Malformed):
-                raise Unproved(error, await _overhear(setting, address, expected_id)) from error
+        if isinstance(error, TLSFailed) or certificate_of(context.network):
+            with context.clock.deadline_scope(deadline), suppress(OSError, Disconnected, Malformed):
+                raise UnverifiedClaim(
+                    error, await _ask_in_plaintext(context, address, expected_id)
+                ) from error
         raise
 
 
-async def _overhear(setting: DialSetting, address: str, expected_id: str) -> Claim:
+async def _ask_in_plaintext(context: DialContext, address: str, expected_id: str) -> ClusterClaim:
     """What the node there tells anybody. It hears no more of this one than its name.
 
     Raises OSError, Disconnected and Malformed.
     """
-    stream = await without_tls(setting.network).dial(address)
-    channel = Channel(stream, setting.clock, MAX_WELCOME_BYTES)
+    stream = await without_tls(context.network).dial(address)
+    channel = Channel(stream, context.clock, MAX_WELCOME_BYTES)
     hello = Hello(
         purpose=LOOK,
-        node_id=setting.local().node_id,
+        node_id=context.local().node_id,
         instance_id="",
         cluster_id="",
         incarnation="",
@@ -177,25 +179,25 @@ async def _overhear(setting: DialSetting, address: str, expected_id: str) -> Cla
         match decode((await channel.receive_one()).body):
             case PlaintextRejection(claim=claim):
                 return claim
-            case Welcome(cluster_id=cluster_id, view=View() as view):
-                return Claim.of(cluster_id, view)
+            case Welcome(cluster_id=cluster_id, view=ClusterView() as view):
+                return ClusterClaim.of(cluster_id, view)
         raise Malformed("it says nothing of its cluster")
     finally:
         await channel.close()
 
 
-async def _question(
-    setting: DialSetting, purpose: str, address: str, expected_id: str, timeout_seconds: float
+async def _welcome_only(
+    context: DialContext, purpose: str, address: str, expected_id: str, timeout_seconds: float
 ) -> Welcome:
-    hello = hello_to(setting.local(), purpose, expected_id)
-    deadline = setting.clock.now() + timeout_seconds
-    channel, welcome = await reach(setting, address, hello, deadline)
+    hello = hello_to(context.local(), purpose, expected_id)
+    deadline = context.clock.now() + timeout_seconds
+    channel, welcome = await reach(context, address, hello, deadline)
     await channel.close()
     return welcome
 
 
 async def ask(
-    setting: MeshSetting,
+    context: MeshContext,
     peer: str,
     target: PeerTarget,
     request: bytes,
@@ -216,23 +218,23 @@ async def ask(
         raise TooLarge(
             f"a request of {len(request)} bytes; at most {MAX_REQUEST_BYTES} can be sent"
         )
-    deadline = setting.clock.now() + timeout_seconds
-    hello = hello_to(setting.local(), WAIT if waits else ASK, peer, target.instance)
-    with setting.clock.deadline_scope(deadline) as queueing:
+    deadline = context.clock.now() + timeout_seconds
+    hello = hello_to(context.local(), WAIT if waits else ASK, peer, target.instance)
+    with context.clock.deadline_scope(deadline) as queueing:
         await turns.acquire()
     if queueing.cancelled_caught:
         raise PeerUnreachable(f"{peer} has been too busy with other requests of this node")
     try:
-        channel, _ = await reach(setting, target.address, hello, deadline)
+        channel, _ = await reach(context, target.address, hello, deadline)
         if not waits:
-            return await _exchange(setting, peer, channel, request, timeout_seconds, deadline)
+            return await _exchange(context, peer, channel, request, timeout_seconds, deadline)
     finally:
         turns.release()
-    return await _exchange(setting, peer, channel, request, timeout_seconds, deadline)
+    return await _exchange(context, peer, channel, request, timeout_seconds, deadline)
 
 
 async def _exchange(
-    setting: MeshSetting,
+    context: MeshContext,
     peer: str,
     channel: Channel,
     request: bytes,
@@ -242,7 +244,7 @@ async def _exchange(
     """Closes the channel. Raises OutcomeUnknown."""
     end: Exception | str = f"no answer within {timeout_seconds:g} s"
     try:
-        with setting.clock.deadline_scope(deadline):
+        with context.clock.deadline_scope(deadline):
             await channel.send(FrameKind.REQUEST, request)
             frame = await channel.receive_one()
             if frame.kind is FrameKind.ANSWER:

@@ -143,7 +143,7 @@ class Hello:
 
 
 @frozen(kw_only=True)
-class View:
+class ClusterView:
     """What a node tells whoever probes it; `state` is one of the states of SPEC 3.
 
     `last_index`: how many entries its log has had. `gives_way`: this cluster does, to another.
@@ -161,7 +161,7 @@ class View:
 
 
 @frozen(order=True)
-class Claim:
+class ClusterClaim:
     """What speaks for one of two clusters that were founded apart: the greater claim stays.
 
     `asks_nobody`: it has no peers, so that it would never hear that it has to give way. `stands`:
@@ -179,7 +179,7 @@ class Claim:
     )
 
     @classmethod
-    def of(cls, cluster_id: str, view: View) -> Claim:
+    def of(cls, cluster_id: str, view: ClusterView) -> ClusterClaim:
         members = len(view.members)
         entries = view.last_index if members == 1 else 0
         return cls(view.asks_nobody, not view.gives_way, members, entries, cluster_id)
@@ -193,7 +193,7 @@ class Welcome:
     instance_id: str = field(validator=_short)
     cluster_id: str = field(validator=_short)
     incarnation: str = field(validator=_short)
-    view: View | None = None
+    view: ClusterView | None = None
     settings: str = field(default="", validator=_short)
     protocol_version: int = field(default=PROTOCOL_VERSION, validator=_VERSION)
     lineage: str = field(default="", validator=_short)
@@ -215,7 +215,7 @@ class BuildWelcome(Welcome):
     build: str = field(validator=_label)
 
 
-def welcome_for(hello: Hello, me: LocalIdentity, view: View | None) -> Welcome:
+def welcome_for(hello: Hello, me: LocalIdentity, view: ClusterView | None) -> Welcome:
     """Build the newest kind of welcome that the sender of `hello` can read."""
     kind: Callable[..., Welcome] = Welcome
     if hello.protocol_version > 1:
@@ -261,7 +261,7 @@ class KeyRejection(Rejection):
 class PlaintextRejection(Rejection):
     """The other side speaks TLS. `claim`: that of its cluster."""
 
-    claim: Claim
+    claim: ClusterClaim
 
 
 Handshake: TypeAlias = Hello | Welcome | Rejection
@@ -271,20 +271,20 @@ _CODEC: Codec[Handshake] = Codec(
 )
 
 
-class LockedOut(TLSFailed):
+class KeyRevoked(TLSFailed):
     """A member says that our key opens the cluster no more. Details `index`, `term`."""
 
 
-class Unproved(TLSFailed):
+class UnverifiedClaim(TLSFailed):
     """TLS has not come about, for the reason in the message. `claim` is what that node says without
     it, and anybody between could say as well."""
 
-    def __init__(self, why: NefiaError, claim: Claim) -> None:
+    def __init__(self, why: NefiaError, claim: ClusterClaim) -> None:
         super().__init__(why.message, hint=why.hint)
         self.claim = claim
 
 
-class OtherVersion(Malformed):
+class VersionMismatch(Malformed):
     """The two sides share no version of the protocol."""
 
 
@@ -298,14 +298,14 @@ def decode(body: bytes) -> Handshake:
         raise Malformed("this is not a nefia handshake")
     _, newest, oldest = _PREAMBLE.unpack_from(body)
     if newest < OLDEST_VERSION or oldest > PROTOCOL_VERSION:
-        raise OtherVersion(
+        raise VersionMismatch(
             f"one side speaks the protocol versions {oldest} to {newest} and the other "
             f"{OLDEST_VERSION} to {PROTOCOL_VERSION}: upgrade the older one"
         )
     return _CODEC.decode(body[_PREAMBLE.size :])
 
 
-def judge(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection | None:
+def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection | None:
     """Why this node does not talk to who says `hello`, or None.
 
     `recorded_instance` is the data directory that the configuration knows for that node, or empty.
@@ -318,7 +318,7 @@ def judge(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection 
     A hello does not tell the two releases of protocol 1 apart. But the second of them cannot read
     a migrated log, so in a migrated cluster the sender can only be the first.
     """
-    it = hello.node_id
+    peer = hello.node_id
     names = _first(
         (
             hello.expected_id not in ("", me.node_id),
@@ -326,42 +326,46 @@ def judge(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection 
             f"{hello.expected_id} was expected here, but this is {me.node_id}",
         ),
         (
-            it == me.node_id,
+            peer == me.node_id,
             "other_node",
-            f"both sides are called {it}: node ids must be unique in a cluster",
+            f"both sides are called {peer}: node ids must be unique in a cluster",
         ),
     )
     if names or hello.purpose == LOOK:
         return names
     return _first(
         *_of_one_cluster(hello, me),
-        (hello.protocol_version == 1 and me.was_format3, "newer_format", _mixed(it, me.node_id)),
+        (
+            hello.protocol_version == 1 and me.was_format3,
+            "newer_format",
+            _format3_message(peer, me.node_id),
+        ),
         (
             differ(hello.instance_id, recorded_instance) and not hello.cluster_id,
             "other_instance",
-            _wiped(it),
+            _wiped_message(peer),
         ),
         (
             differ(me.instance_id, hello.expected_instance) and not me.cluster_id,
             "other_instance",
-            _wiped(me.node_id),
+            _wiped_message(me.node_id),
         ),
         (
             hello.purpose != PROBE and not hello.cluster_id,
             "no_cluster",
-            f"{it} does not belong to a cluster yet, so it has nothing to say here",
+            f"{peer} does not belong to a cluster yet, so it has nothing to say here",
         ),
     )
 
 
-def check(welcome: Welcome, hello: Hello) -> Rejection | None:
+def check_welcome(welcome: Welcome, hello: Hello) -> Rejection | None:
     """Why the dialling side, which said `hello`, does not talk to who says `welcome`, or None."""
-    it = welcome.node_id
+    peer = welcome.node_id
     name = _first(
         (
-            hello.expected_id not in ("", it),
+            hello.expected_id not in ("", peer),
             "other_node",
-            f"{hello.expected_id} was expected there, but {it} answers",
+            f"{hello.expected_id} was expected there, but {peer} answers",
         )
     )
     if name or hello.purpose == LOOK:
@@ -371,17 +375,17 @@ def check(welcome: Welcome, hello: Hello) -> Rejection | None:
         (
             (welcome.protocol_version, welcome.features) == (1, FIRST_RELEASE_FEATURES),
             "newer_format",
-            _mixed(it, hello.node_id),
+            _format3_message(peer, hello.node_id),
         ),
         (
             differ(welcome.instance_id, hello.expected_instance) and not welcome.cluster_id,
             "other_instance",
-            _wiped(it),
+            _wiped_message(peer),
         ),
         (
             hello.purpose == RAFT and not welcome.cluster_id,
             "no_cluster",
-            f"{it} has not taken over the cluster id {hello.cluster_id}",
+            f"{peer} has not taken over the cluster id {hello.cluster_id}",
         ),
     )
 
@@ -399,32 +403,32 @@ def differ(one: str, other: str) -> bool:
     return bool(one and other and one != other)
 
 
-def _of_one_cluster(it: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_Rule, _Rule]:
+def _of_one_cluster(peer: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_Rule, _Rule]:
     return (
         (
-            differ(it.cluster_id, me.cluster_id),
+            differ(peer.cluster_id, me.cluster_id),
             "other_cluster",
-            f"{it.node_id} belongs to the cluster {it.cluster_id} and {me.node_id} to "
+            f"{peer.node_id} belongs to the cluster {peer.cluster_id} and {me.node_id} to "
             f"{me.cluster_id}; to join the other, a node has to be emptied, and added there",
         ),
         (
-            bool(it.cluster_id and me.cluster_id) and it.lineage != me.lineage,
+            bool(peer.cluster_id and me.cluster_id) and peer.lineage != me.lineage,
             "other_lineage",
-            f"{it.node_id} is of the lineage {it.lineage or 'original'} of this cluster and "
+            f"{peer.node_id} is of the lineage {peer.lineage or 'original'} of this cluster and "
             f"{me.node_id} of {me.lineage or 'original'}: the cluster was recovered without one "
             "of them, which must stay off, be emptied, and be added again",
         ),
     )
 
 
-def _mixed(old: str, new: str) -> str:
+def _format3_message(old: str, new: str) -> str:
     return (
         f"{old} runs nefia 0.1.0, which cannot run together with {new} after the migration from "
         f"log format 3: upgrade {old} and keep its data directory, which is migrated at its start"
     )
 
 
-def _wiped(node_id: str) -> str:
+def _wiped_message(node_id: str) -> str:
     return (
         f"{node_id} has another data directory than the one this cluster knows (it was wiped "
         f"or replaced), so it may have forgotten votes and changes: "
@@ -433,7 +437,7 @@ def _wiped(node_id: str) -> str:
     )
 
 
-def speaks_tls(claim: Claim) -> Rejection:
+def tls_required(claim: ClusterClaim) -> Rejection:
     """What a node with TLS answers to plaintext, in plaintext."""
     return PlaintextRejection(
         "tls",
@@ -462,5 +466,5 @@ def error_of(refusal: Rejection, address: str) -> NefiaError:
     # The text may come from anyone: nothing of it may steer a terminal.
     message = "".join(c if c.isprintable() else "?" for c in refusal.message)
     if isinstance(refusal, KeyRejection):
-        return LockedOut(f"{address}: {message}", index=refusal.index, term=refusal.term)
+        return KeyRevoked(f"{address}: {message}", index=refusal.index, term=refusal.term)
     return _ERRORS.get(refusal.code, PeerUnreachable)(f"{address}: {message}")

@@ -10,7 +10,7 @@ from attrs import frozen
 
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
-from nefia.net.handshake import LocalIdentity, View, Welcome
+from nefia.net.handshake import ClusterView, LocalIdentity, Welcome
 from nefia.net.trust import Trust
 from nefia.raft.messages import Message
 
@@ -54,7 +54,7 @@ class MeshEvents(Protocol):
         When it returns, the local identity carries the new cluster id. Raises NefiaError to refuse.
         """
 
-    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
+    async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
         """`peer` offers a snapshot (`Mesh.send_snapshot`). Raises NefiaError to refuse it, and
         Malformed as `receive` does."""
         ...
@@ -63,32 +63,32 @@ class MeshEvents(Protocol):
         """The answer to a request that `peer` sent with `Mesh.ask`; errors are answers too."""
         ...
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         """What to tell a node that probes this one."""
         ...
 
-    def stranger_met(self, peer: str, address: str) -> None:
+    def on_stranger(self, peer: str, address: str) -> None:
         """`peer`, whom `set_peers` does not name, has opened a lane; it can be dialled there."""
 
-    def neighbour_met(self, peer: str, address: str) -> None:
+    def on_other_cluster(self, peer: str, address: str) -> None:
         """`peer`, which belongs to another cluster than this node, has introduced itself."""
 
-    def peer_met(self, peer: str, welcome: Welcome) -> None:
+    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
         """The control lane to `peer` is up; `welcome` names its data directory."""
 
-    def peer_seen(self, welcome: Welcome) -> None:
+    def on_peer_refreshed(self, welcome: Welcome) -> None:
         """What a peer that is up says of itself by now: its settings and its clock may change."""
 
-    def peer_tried(self, peer: str) -> None:
+    def on_first_attempt(self, peer: str) -> None:
         """The first attempt to reach `peer` since it was set has ended, one way or the other."""
 
-    def peer_broken(self, peer: str) -> None:
+    def on_lane_down(self, peer: str) -> None:
         """A lane to `peer` has ended: what was sent lately may never arrive."""
 
-    def peer_lost(self, peer: str) -> None:
+    def on_peer_lost(self, peer: str) -> None:
         """The process of `peer` seems to have died (see `presence`); once for each such loss."""
 
-    def locked_out(self, index: int, term: int) -> None:
+    def on_key_revoked(self, index: int, term: int) -> None:
         """A member refuses our key, since the configuration at that place."""
 
     def report(self, level: Level, event: str, **details: object) -> None:
@@ -108,7 +108,7 @@ class PeerTarget:
 
 
 @frozen(kw_only=True)
-class DialSetting:
+class DialContext:
     """What it takes to ask another node. `local` and `trust` are asked anew for each handshake."""
 
     clock: NodeClock
@@ -118,7 +118,7 @@ class DialSetting:
 
 
 @frozen(kw_only=True)
-class MeshSetting(DialSetting):
+class MeshContext(DialContext):
     """What every part of the mesh shares."""
 
     events: MeshEvents

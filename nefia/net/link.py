@@ -12,10 +12,10 @@ from attrs import frozen
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
-from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_cut
+from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_disconnected
 from nefia.net.dialer import PeerRefused, hello_to, probe, reach
-from nefia.net.handshake import RAFT, LockedOut, OtherLineage, Welcome
-from nefia.net.interfaces import MeshSetting, PeerTarget
+from nefia.net.handshake import RAFT, KeyRevoked, OtherLineage, Welcome
+from nefia.net.interfaces import MeshContext, PeerTarget
 from nefia.net.trust import Trust
 from nefia.raft.messages import AppendEntries, Message
 from nefia.state.codec import MESSAGES, Malformed
@@ -30,13 +30,13 @@ MAX_BACKOFF_DOUBLINGS = 9
 STABLE_SECONDS = 0.25
 """A lane that held for so long begins its backoff anew when it ends."""
 
-ASKS_AT_A_TIME = 12
+MAX_CONCURRENT_ASKS = 12
 """Requests that the peer is asked at once; fewer than it takes, since it may learn late that one is
 over."""
 RENEWAL_SECONDS = 0.2
 """Between the renewal of one lane and that of the next: long enough to be up again."""
 
-LOOK_SECONDS = 15.0
+REFRESH_SECONDS = 15.0
 """How often a peer that is up is asked who it is by now: settings that differ show within 30 s."""
 SILENT_PINGS = 2.5
 """Pings without any answer after which a lane is cut."""
@@ -83,53 +83,53 @@ class PeerStatus:
 class Link:
     """All connections to one peer. `Mesh` starts one for each peer and stops it by its scope."""
 
-    def __init__(self, setting: MeshSetting, peer: str, target: PeerTarget) -> None:
+    def __init__(self, context: MeshContext, peer: str, target: PeerTarget) -> None:
         self.peer = peer
         self.target = target
         self.scope = trio.CancelScope()
         self.leaving = False
-        self.presence = LivenessDetector()
+        self.liveness = LivenessDetector()
         self.welcome: Welcome | None = None
         """The latest on any lane."""
         self.announced = ""
         """Where the peer itself says that it can be dialled; empty if it has not said so."""
         self.reached_at = target.address
         """Where it was found last."""
-        self.turns = trio.Semaphore(ASKS_AT_A_TIME)
+        self.turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
         """Of single requests; see `Mesh.ask`."""
-        self._setting = setting
-        self._lanes = [_DialledLane(self, setting, n) for n in range(setting.lane_count)]
+        self._context = context
+        self._lanes = [_DialledLane(self, context, n) for n in range(context.lane_count)]
         self._tried = False
         self._refuses = False
         """Whether somebody answers there who is not the peer, such as one whose disk was wiped."""
         self._parted = False
         self._error = ""
-        self._since = setting.clock.now()
+        self._since = context.clock.now()
 
     async def run(self) -> None:
         with self.scope:
             async with trio.open_nursery() as nursery:
                 for lane in self._lanes:
                     nursery.start_soon(lane.run)
-                nursery.start_soon(self._look_again)
+                nursery.start_soon(self._refresh_welcome)
 
-    async def _look_again(self) -> None:
+    async def _refresh_welcome(self) -> None:
         while True:
-            await sleep(self._setting.clock, LOOK_SECONDS)
+            await sleep(self._context.clock, REFRESH_SECONDS)
             if self.channels:
                 with suppress(NefiaError):  # of what goes wrong the lanes tell
-                    self._seen(await self._look())
+                    self._seen(await self._probe())
 
     def _seen(self, welcome: Welcome) -> None:
         """Only of the process that the lanes go to."""
         if self.welcome and self.channels and welcome.incarnation == self.welcome.incarnation:
             self.welcome = welcome
-            self._setting.events.peer_seen(welcome)
+            self._context.events.on_peer_refreshed(welcome)
 
-    async def _look(self) -> Welcome:
+    async def _probe(self) -> Welcome:
         """As the peer introduces itself now. Raises NefiaError, also if it would not have us."""
-        seconds = self._setting.attempt_seconds
-        return await probe(self._setting, self.reached_at, self.peer, seconds)
+        seconds = self._context.attempt_seconds
+        return await probe(self._context, self.reached_at, self.peer, seconds)
 
     def send(self, message: Message) -> bool:
         """Queue it on its lane; False if that lane is down or full."""
@@ -139,17 +139,17 @@ class Link:
 
     async def renew(self) -> None:
         """Make the lanes anew, one after the other, if the peer would have us as we are now."""
-        setting = self._setting
+        context = self._context
         try:
-            await self._look()
+            await self._probe()
         except NefiaError as error:
-            setting.events.report("warning", "not_renewed", peer=self.peer, error=error.message)
+            context.events.report("warning", "not_renewed", peer=self.peer, error=error.message)
             return
         for lane in self._lanes:
             lane.renewal.set()
-            await sleep(setting.clock, RENEWAL_SECONDS)
+            await sleep(context.clock, RENEWAL_SECONDS)
 
-    def cut(self, trust: Trust) -> None:
+    def disconnect_untrusted(self, trust: Trust) -> None:
         """End the lanes if `trust` refuses the peer by now; dialled again, it is refused."""
         for lane in self._lanes:
             if lane.channel and trust.refuse(self.peer, lane.channel.certificate):
@@ -164,7 +164,7 @@ class Link:
             lane_count=len(self._lanes),
             since=self._since,
             error=self._error if up < len(self._lanes) else "",
-            said_goodbye=self.presence.said_goodbye and not self._refuses,
+            said_goodbye=self.liveness.said_goodbye and not self._refuses,
             parted=self._parted and not up,
         )
 
@@ -190,39 +190,39 @@ class Link:
     # What the lanes and the acceptor tell. `connection` is any object that stands for one.
 
     def opened(self, connection: object, incarnation: str) -> None:
-        if self.presence.opened(connection, incarnation):
+        if self.liveness.opened(connection, incarnation):
             self._lost()
 
     def ended(self, connection: object) -> None:
-        if self.presence.ended(connection, self._setting.clock.now()):
+        if self.liveness.ended(connection, self._context.clock.now()):
             self._lost()
-        elif not self.presence.connected:
+        elif not self.liveness.connected:
             self.kick()
 
     def refused(self) -> None:
-        if self.presence.refused(self._setting.clock.now()):
+        if self.liveness.refused(self._context.clock.now()):
             self._lost()
 
     def _lost(self) -> None:
-        self._setting.events.report("warning", "peer_lost", peer=self.peer)
-        self._setting.events.peer_lost(self.peer)
+        self._context.events.report("warning", "peer_lost", peer=self.peer)
+        self._context.events.on_peer_lost(self.peer)
 
     def lane_up(self, welcome: Welcome, lane: int) -> None:
-        events = self._setting.events
+        events = self._context.events
         self.welcome = welcome
         if len(self.channels) == 1:
-            self._since = self._setting.clock.now()
+            self._since = self._context.clock.now()
             self._error = ""
             events.report("info", "peer_connected", peer=self.peer, address=self.reached_at)
         if lane == Lane.CONTROL:
-            events.peer_met(self.peer, welcome)
+            events.on_peer_connected(self.peer, welcome)
             self._have_tried()
 
     def lane_down(self, end: Disconnected | Malformed) -> None:
         self._failed(str(end), "peer_disconnected")
         if not self.channels:
-            self._since = self._setting.clock.now()
-        self._setting.events.peer_broken(self.peer)
+            self._since = self._context.clock.now()
+        self._context.events.on_lane_down(self.peer)
 
     def attempt_failed(self, error: NefiaError) -> None:
         self._refuses = not isinstance(error, PeerUnreachable)
@@ -230,36 +230,36 @@ class Link:
         self._failed(error.message, "peer_unreachable")
         if isinstance(error, PeerRefused):
             self.refused()
-        if isinstance(error, LockedOut):
-            self._setting.events.locked_out(error.details["index"], error.details["term"])
+        if isinstance(error, KeyRevoked):
+            self._context.events.on_key_revoked(error.details["index"], error.details["term"])
         self._have_tried()
 
     def _failed(self, error: str, event: str) -> None:
         """The same failure again, on another lane or at the next attempt, is no news."""
         if error != self._error:
-            self._setting.events.report("warning", event, peer=self.peer, error=error)
+            self._context.events.report("warning", event, peer=self.peer, error=error)
         self._error = error
 
     def _have_tried(self) -> None:
         if not self._tried:
             self._tried = True
-            self._setting.events.peer_tried(self.peer)
+            self._context.events.on_first_attempt(self.peer)
 
 
 class _DialledLane:
     """One connection to the peer, dialled again whenever it ends. `channel`: while it is up."""
 
-    def __init__(self, link: Link, setting: MeshSetting, number: int) -> None:
+    def __init__(self, link: Link, context: MeshContext, number: int) -> None:
         self.channel: Channel | None = None
         self.kick = trio.Event()
         self.renewal = trio.Event()
         self._link = link
-        self._setting = setting
+        self._context = context
         self._number = number
         self._failures = 0
 
     async def run(self) -> None:
-        clock = self._setting.clock
+        clock = self._context.clock
         while not self._link.leaving:
             began = clock.now()
             self.kick = trio.Event()
@@ -274,7 +274,7 @@ class _DialledLane:
         Who could connect and was cut is not kicked: two nodes that cut each other's lanes would
         kick each other without end.
         """
-        clock = self._setting.clock
+        clock = self._context.clock
         due = began + self._backoff_seconds()
         if may_be_kicked:
             with clock.deadline_scope(due):
@@ -288,20 +288,20 @@ class _DialledLane:
         Since it counts from the beginning, whoever was connected for a while dials at once.
         """
         doubled = FIRST_BACKOFF_SECONDS * 2.0 ** min(self._failures, MAX_BACKOFF_DOUBLINGS)
-        return min(doubled, MAX_BACKOFF_SECONDS) * self._setting.random.uniform(0.5, 1.0)
+        return min(doubled, MAX_BACKOFF_SECONDS) * self._context.random.uniform(0.5, 1.0)
 
     async def _attempt(self) -> float | None:
         """Dial, and serve until the connection ends. How long it held; None if it never was."""
-        link, setting = self._link, self._setting
-        hello = hello_to(setting.local(), RAFT, link.peer, link.target.instance, lane=self._number)
-        deadline = setting.clock.now() + setting.attempt_seconds
+        link, context = self._link, self._context
+        hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
+        deadline = context.clock.now() + context.attempt_seconds
         try:
             address = link.address(self._failures)
-            channel, welcome = await reach(setting, address, hello, deadline)
+            channel, welcome = await reach(context, address, hello, deadline)
         except NefiaError as error:
             link.attempt_failed(error)
             return None
-        up_at = setting.clock.now()
+        up_at = context.clock.now()
         link.reached_at = address
         self.channel, self.renewal = channel, trio.Event()  # together: `cut` may come at once
         if link.leaving:
@@ -309,7 +309,7 @@ class _DialledLane:
         try:
             link.opened(channel, welcome.incarnation)
             link.lane_up(welcome, self._number)
-            end = await run_until_cut(
+            end = await run_until_disconnected(
                 channel.write_loop,
                 partial(self._read, channel),
                 partial(self._ping, channel),
@@ -320,7 +320,7 @@ class _DialledLane:
             await channel.close()
         link.lane_down(end)
         link.ended(channel)
-        return setting.clock.now() - up_at
+        return context.clock.now() - up_at
 
     async def _until_renewal(self) -> None:
         await self.renewal.wait()
@@ -334,12 +334,12 @@ class _DialledLane:
                     case FrameKind.PONG:
                         pass
                     case FrameKind.GOODBYE:
-                        self._link.presence.goodbye(channel)
+                        self._link.liveness.goodbye(channel)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane that we dialled")
 
     async def _ping(self, channel: Channel) -> None:
-        clock, period_seconds = self._setting.clock, self._setting.ping_seconds
+        clock, period_seconds = self._context.clock, self._context.ping_seconds
         while True:
             channel.post(FrameKind.PING)
             await sleep(clock, period_seconds / TICKS_PER_PING)

@@ -22,7 +22,7 @@ from nefia.net import dialer
 from nefia.net.acceptor import Acceptor, BadFrameCounter
 from nefia.net.channel import FrameKind
 from nefia.net.handshake import LocalIdentity, Welcome
-from nefia.net.interfaces import MeshEvents, MeshSetting, PeerTarget
+from nefia.net.interfaces import MeshContext, MeshEvents, PeerTarget
 from nefia.net.link import Lane, Link, PeerStatus
 from nefia.net.transfer import Read, send_snapshot
 from nefia.net.trust import Trust
@@ -46,7 +46,7 @@ class Mesh:
         random: Random,
         trust: Callable[[], Trust] = Trust,
     ) -> None:
-        self._setting = MeshSetting(
+        self._context = MeshContext(
             clock=clock,
             network=network,
             local=local,
@@ -57,7 +57,7 @@ class Mesh:
             transport_timeout_seconds=transport_timeout_seconds,
         )
         self._links: dict[str, Link] = {}
-        self._acceptor = Acceptor(self._setting, self._links)
+        self._acceptor = Acceptor(self._context, self._links)
         self._nursery: trio.Nursery | None = None
 
     async def run(
@@ -82,7 +82,7 @@ class Mesh:
 
         Lanes to whoever is gone or has moved are ended.
         """
-        me = self._setting.local().node_id
+        me = self._context.local().node_id
         for peer in [*self._links]:
             target = targets.get(peer)
             if target is None or target.address != self._links[peer].target.address:
@@ -91,7 +91,7 @@ class Mesh:
             if peer in self._links:
                 self._links[peer].target = target
             elif peer != me:
-                self._start(Link(self._setting, peer, target))
+                self._start(Link(self._context, peer, target))
 
     def _start(self, link: Link) -> None:
         self._links[link.peer] = link
@@ -115,7 +115,7 @@ class Mesh:
         if link is None:
             raise PeerUnreachable(f"no address of {peer} is known")
         target = evolve(link.target, address=link.reached_at)
-        await send_snapshot(self._setting, peer, target, offer, total_bytes, read)
+        await send_snapshot(self._context, peer, target, offer, total_bytes, read)
 
     async def ask(
         self,
@@ -143,7 +143,7 @@ class Mesh:
             raise PeerUnreachable(f"no address of {peer} is known")
         turns = link.turns if link else trio.Semaphore(1)
         return await dialer.ask(
-            self._setting, peer, target, request, timeout_seconds, turns=turns, waits=waits
+            self._context, peer, target, request, timeout_seconds, turns=turns, waits=waits
         )
 
     async def probe(self, address: str, expected_id: str | None, timeout_seconds: float) -> Welcome:
@@ -151,11 +151,11 @@ class Mesh:
 
         Raises PeerUnreachable, OtherNode (also a wiped data directory), OtherCluster, NewerFormat.
         """
-        return await dialer.probe(self._setting, address, expected_id or "", timeout_seconds)
+        return await dialer.probe(self._context, address, expected_id or "", timeout_seconds)
 
     async def look(self, address: str, expected_id: str, timeout_seconds: float) -> Welcome:
         """As `probe`, but of any cluster, and whatever data directory this node has."""
-        return await dialer.look(self._setting, address, expected_id, timeout_seconds)
+        return await dialer.look(self._context, address, expected_id, timeout_seconds)
 
     async def renew(self) -> None:
         """Make all lanes anew, peer by peer, so that they rest on the present certificates.
@@ -168,10 +168,10 @@ class Mesh:
 
     def apply_trust(self) -> None:
         """End the connections of whom the configuration trusts no more."""
-        trust = self._setting.trust()
-        self._acceptor.cut(trust)
+        trust = self._context.trust()
+        self._acceptor.disconnect_untrusted(trust)
         for link in self._links.values():
-            link.cut(trust)
+            link.disconnect_untrusted(trust)
 
     async def goodbye(self) -> None:
         """Tell all peers that this process ends on purpose, and make no new connections.
@@ -185,7 +185,7 @@ class Mesh:
         channels = [*self._acceptor.channels]
         for link in self._links.values():
             channels += link.channels
-        clock = self._setting.clock
+        clock = self._context.clock
         with clock.deadline_scope(clock.now() + GOODBYE_SECONDS):
             for channel in channels:
                 channel.post(FrameKind.GOODBYE)
@@ -202,8 +202,8 @@ class Mesh:
 
         None without TLS, or if no lane is up.
         """
-        if peer == self._setting.local().node_id:
-            return certificate_of(self._setting.network)
+        if peer == self._context.local().node_id:
+            return certificate_of(self._context.network)
         link = self._links.get(peer)
         return link.channels[0].certificate if link and link.channels else None
 

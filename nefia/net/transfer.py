@@ -20,7 +20,7 @@ from nefia.base.errors import BY_CODE, NefiaError, PeerUnreachable
 from nefia.net.channel import MAX_HELLO_BYTES, Channel, Disconnected, Frame, FrameKind
 from nefia.net.dialer import hello_to, reach
 from nefia.net.handshake import SNAPSHOT, Rejection
-from nefia.net.interfaces import MeshSetting, PeerTarget, SnapshotSink
+from nefia.net.interfaces import MeshContext, PeerTarget, SnapshotSink
 from nefia.state.codec import Codec, Malformed
 
 BLOCK_BYTES = 256 * 1024
@@ -42,21 +42,21 @@ class _Progress:
 _ANSWERS: Codec[_Progress | Rejection] = Codec({1: _Progress, 2: Rejection}, MAX_HELLO_BYTES)
 
 
-class _End:
+class _Endpoint:
     """Reading and writing frames within the transport timeout. Raises `Disconnected`."""
 
-    def __init__(self, channel: Channel, setting: MeshSetting) -> None:
+    def __init__(self, channel: Channel, context: MeshContext) -> None:
         self._channel = channel
-        self._clock = setting.clock
-        self._timeout_seconds = setting.transport_timeout_seconds
+        self._clock = context.clock
+        self._timeout_seconds = context.transport_timeout_seconds
 
-    async def say(self, kind: FrameKind, body: bytes = b"") -> None:
+    async def send(self, kind: FrameKind, body: bytes = b"") -> None:
         with self._clock.deadline_scope(self._clock.now() + self._timeout_seconds) as scope:
             await self._channel.send(kind, body)
         if scope.cancelled_caught:
             raise Disconnected(f"the other side has taken nothing for {self._timeout_seconds:g} s")
 
-    async def hear(self, *, alive: bool = False) -> Frame:
+    async def receive(self, *, alive: bool = False) -> Frame:
         """The next frame but pongs; with `alive`, a pong says that it may take longer."""
         deadline = self._clock.now() + self._timeout_seconds
         while True:
@@ -74,7 +74,7 @@ class _End:
 
 
 async def send_snapshot(
-    setting: MeshSetting, peer: str, target: PeerTarget, offer: bytes, total_bytes: int, read: Read
+    context: MeshContext, peer: str, target: PeerTarget, offer: bytes, total_bytes: int, read: Read
 ) -> None:
     """Bring the data to `peer`; when this returns they are safe there and ready to be installed.
 
@@ -82,19 +82,19 @@ async def send_snapshot(
     arrived stays there for the next attempt), the error with which `peer` refused it, and what
     `read` raises.
     """
-    hello = hello_to(setting.local(), SNAPSHOT, peer, target.instance)
-    deadline = setting.clock.now() + setting.attempt_seconds
-    channel, _ = await reach(setting, target.address, hello, deadline)
+    hello = hello_to(context.local(), SNAPSHOT, peer, target.instance)
+    deadline = context.clock.now() + context.attempt_seconds
+    channel, _ = await reach(context, target.address, hello, deadline)
     try:
-        await _send(_End(channel, setting), offer, total_bytes, read)
+        await _send(_Endpoint(channel, context), offer, total_bytes, read)
     except (Disconnected, Malformed) as end:
         raise PeerUnreachable(f"{peer} did not get the snapshot: {end}") from end
     finally:
         await channel.close()
 
 
-async def _send(end: _End, offer: bytes, total_bytes: int, read: Read) -> None:
-    await end.say(FrameKind.REQUEST, offer)
+async def _send(end: _Endpoint, offer: bytes, total_bytes: int, read: Read) -> None:
+    await end.send(FrameKind.REQUEST, offer)
     progress = await _progress(end, alive=True)
     sent_bytes = progress.staged_bytes
     while not progress.ready:
@@ -102,13 +102,13 @@ async def _send(end: _End, offer: bytes, total_bytes: int, read: Read) -> None:
             block = await read(sent_bytes, min(BLOCK_BYTES, total_bytes - sent_bytes))
             if not block:
                 raise Disconnected("the data end before they should")
-            await end.say(FrameKind.DATA, block)
+            await end.send(FrameKind.DATA, block)
             sent_bytes += len(block)
         progress = await _progress(end, alive=progress.staged_bytes >= total_bytes)
 
 
-async def _progress(end: _End, *, alive: bool) -> _Progress:
-    frame = await end.hear(alive=alive)
+async def _progress(end: _Endpoint, *, alive: bool) -> _Progress:
+    frame = await end.receive(alive=alive)
     if frame.kind is not FrameKind.ANSWER:
         raise Malformed(f"a {frame.kind.name} frame in place of an answer")
     answer = _ANSWERS.decode(frame.body)
@@ -121,42 +121,42 @@ async def _progress(end: _End, *, alive: bool) -> _Progress:
 
 
 async def receive_snapshot(
-    setting: MeshSetting, channel: Channel, accept: Callable[[bytes], Awaitable[SnapshotSink]]
+    context: MeshContext, channel: Channel, accept: Callable[[bytes], Awaitable[SnapshotSink]]
 ) -> None:
     """Hear one offer and take in its data. Raises `Disconnected` and `Malformed`."""
-    end = _End(channel, setting)
-    offer = await end.hear()
+    end = _Endpoint(channel, context)
+    offer = await end.receive()
     if offer.kind is not FrameKind.REQUEST:
         raise Malformed(f"a {offer.kind.name} frame in place of an offer")
     try:
-        inlet = await accept(offer.body)
-        await _tell(end, _Progress(inlet.staged_bytes))
-        while inlet.staged_bytes < inlet.total_bytes:
-            data = await end.hear()
+        sink = await accept(offer.body)
+        await _reply(end, _Progress(sink.staged_bytes))
+        while sink.staged_bytes < sink.total_bytes:
+            data = await end.receive()
             if data.kind is not FrameKind.DATA:
                 raise Malformed(f"a {data.kind.name} frame in place of data")
-            await inlet.add(data.body)
-            await _tell(end, _Progress(inlet.staged_bytes))
-        await _finish(end, inlet, setting)
+            await sink.add(data.body)
+            await _reply(end, _Progress(sink.staged_bytes))
+        await _finish(end, sink, context)
     except NefiaError as error:
-        await _tell(end, Rejection(error.code, error.message))
+        await _reply(end, Rejection(error.code, error.message))
     else:
-        await _tell(end, _Progress(inlet.staged_bytes, ready=True))
+        await _reply(end, _Progress(sink.staged_bytes, ready=True))
 
 
-async def _tell(end: _End, answer: _Progress | Rejection) -> None:
-    await end.say(FrameKind.ANSWER, _ANSWERS.encode(answer))
+async def _reply(end: _Endpoint, answer: _Progress | Rejection) -> None:
+    await end.send(FrameKind.ANSWER, _ANSWERS.encode(answer))
 
 
-async def _finish(end: _End, inlet: SnapshotSink, setting: MeshSetting) -> None:
+async def _finish(end: _Endpoint, sink: SnapshotSink, context: MeshContext) -> None:
     """It may take long; the leader hears meanwhile that this node is alive."""
     failure: list[Exception] = []
 
     async def pong() -> None:
         try:
             while True:
-                await sleep(setting.clock, setting.ping_seconds)
-                await end.say(FrameKind.PONG)
+                await sleep(context.clock, context.ping_seconds)
+                await end.send(FrameKind.PONG)
         except Disconnected as cut:
             failure.append(cut)
             nursery.cancel_scope.cancel()
@@ -164,7 +164,7 @@ async def _finish(end: _End, inlet: SnapshotSink, setting: MeshSetting) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pong)
         try:
-            await inlet.finish()
+            await sink.finish()
         except NefiaError as error:
             failure.append(error)
         nursery.cancel_scope.cancel()

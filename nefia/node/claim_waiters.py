@@ -19,20 +19,20 @@ from nefia.state.queue.index import filters
 NEXT_CLAIM_SECONDS = 0.5
 """Whoever was woken may not come to claim the task: its client may be gone. If there still is one
 after so long, the next is woken."""
-WOKEN_A_ROUND = 64
+MAX_WAKEUPS_PER_TICK = 64
 """Of the event loop; each then claims, or is told that this node leads no more."""
-LINES_A_ROUND = 1024
+MAX_LISTS_PER_TICK = 1024
 """That are looked at when their time has come."""
 
-Place: TypeAlias = tuple[str, str]
+Filter: TypeAlias = tuple[str, str]
 """Queue and host, each of which may be "" for any."""
 
 
 @define(eq=False)
-class _Line:
+class _WaitList:
     """Those who wait at one place, in the order of their coming; when to look at them again."""
 
-    turns: OrderedDict[trio.Event, None] = field(factory=OrderedDict)
+    events: OrderedDict[trio.Event, None] = field(factory=OrderedDict)
     due: float = math.inf
 
 
@@ -46,13 +46,13 @@ class Waiters:
     def __init__(self, replica: Replica, clock: NodeClock) -> None:
         self._replica = replica
         self._clock = clock
-        self._lines: dict[Place, _Line] = {}
+        self._lists: dict[Filter, _WaitList] = {}
         """None is empty."""
-        self._dues: SortedList[tuple[float, Place]] = SortedList()
+        self._dues: SortedList[tuple[float, Filter]] = SortedList()
         self._woken: deque[trio.Event] = deque()
         """They have left their lines, and have their turns in the next rounds."""
-        self._news = trio.Event()
-        replica.observers.append(self.look)
+        self._wakeup = trio.Event()
+        replica.observers.append(self._on_change)
 
     async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
         """Until a claim may find a task, this node leads no more, or the time is up.
@@ -61,103 +61,105 @@ class Waiters:
         """
         if self._replica.raft.leader is None:
             return
-        places, turn = [(queue, host) for host in hosts], trio.Event()
-        for place in places:
-            self._lines.setdefault(place, _Line()).turns[turn] = None
+        keys, event = [(queue, host) for host in hosts], trio.Event()
+        for key in keys:
+            self._lists.setdefault(key, _WaitList()).events[event] = None
         try:
-            self._serve(places)
+            self._serve(keys)
             with self._clock.deadline_scope(self._clock.now() + seconds):
-                await turn.wait()
+                await event.wait()
         finally:
-            for place in places:
-                self._leave(place, turn)
+            for key in keys:
+                self._leave(key, event)
 
     async def run(self) -> None:
         while True:
             with self._clock.deadline_scope(self._next_due()):
-                await self._news.wait()
-            self._news = trio.Event()
+                await self._wakeup.wait()
+            self._wakeup = trio.Event()
             now = self._clock.now()
-            due = list(islice(self._dues.irange(maximum=(now, ("\U0010ffff", ""))), LINES_A_ROUND))
-            for _, place in due:
-                self._look_at(place, math.inf)
-            self._serve([place for _, place in due])
+            due = list(
+                islice(self._dues.irange(maximum=(now, ("\U0010ffff", ""))), MAX_LISTS_PER_TICK)
+            )
+            for _, key in due:
+                self._schedule(key, math.inf)
+            self._serve([key for _, key in due])
 
-    def look(self) -> None:
+    def _on_change(self) -> None:
         """Something has changed: wake those whom it concerns."""
         offers = self._replica.applier.machine.take_offers()
-        if not self._lines:
+        if not self._lists:
             return
         if self._replica.raft.leader is None:
-            for place, line in list(self._lines.items()):
-                self._woken.extend(line.turns)
-                self._look_at(place, math.inf)
-            self._lines.clear()
+            for key, waiting in list(self._lists.items()):
+                self._woken.extend(waiting.events)
+                self._schedule(key, math.inf)
+            self._lists.clear()
             self._wake()
-        elif len(offers) > len(self._lines):
-            self._serve(list(self._lines))
+        elif len(offers) > len(self._lists):
+            self._serve(list(self._lists))
         else:
-            self._serve(dict.fromkeys(place for offer in offers for place in filters(*offer)))
+            self._serve(dict.fromkeys(key for offer in offers for key in filters(*offer)))
 
-    def _serve(self, places: Iterable[Place]) -> None:
+    def _serve(self, keys: Iterable[Filter]) -> None:
         """Wake as many as there are tasks for."""
-        for place in places:
-            line = self._lines.get(place)
-            if line is None:
+        for key in keys:
+            waiting = self._lists.get(key)
+            if waiting is None:
                 continue
-            turns = list(islice(line.turns, self._ready(place)))
-            if not turns:
+            events = list(islice(waiting.events, self._ready(key)))
+            if not events:
                 continue
-            for turn in turns:
-                self._leave(place, turn)
-            self._woken.extend(turns)
-            if line.turns:
-                self._look_at(place, self._clock.now() + NEXT_CLAIM_SECONDS)
+            for event in events:
+                self._leave(key, event)
+            self._woken.extend(events)
+            if waiting.events:
+                self._schedule(key, self._clock.now() + NEXT_CLAIM_SECONDS)
         self._wake()
 
-    def _ready(self, place: Place) -> int:
+    def _ready(self, key: Filter) -> int:
         """How many tasks there are to claim, now; what is delayed makes us look again.
 
         One whose delay is over is ready with the next change, such as the claim woken for it.
         """
         machine = self._replica.applier.machine
-        ready = machine.ready(*place)
-        next_ms = None if ready else machine.next_ready_ms(*place)
+        ready = machine.ready(*key)
+        next_ms = None if ready else machine.next_ready_ms(*key)
         if next_ms is None:
             return ready
         now = self._clock.now()
         wait_ms = next_ms - self._replica.cluster_ms(now)
         if wait_ms <= 0:
             return 1
-        self._look_at(place, now + wait_ms / 1000)
+        self._schedule(key, now + wait_ms / 1000)
         return 0
 
     def _wake(self) -> None:
-        for _ in range(min(WOKEN_A_ROUND, len(self._woken))):
+        for _ in range(min(MAX_WAKEUPS_PER_TICK, len(self._woken))):
             self._woken.popleft().set()
         if self._woken:
-            self._news.set()
+            self._wakeup.set()
 
     def _next_due(self) -> float:
         return self._dues[0][0] if self._dues else math.inf
 
-    def _look_at(self, place: Place, when: float) -> None:
+    def _schedule(self, key: Filter, when: float) -> None:
         """At the latest then; infinity: no more, unless something changes."""
-        line = self._lines[place]
-        if when < line.due or when == math.inf:
-            self._dues.discard((line.due, place))
-            line.due = when
+        waiting = self._lists[key]
+        if when < waiting.due or when == math.inf:
+            self._dues.discard((waiting.due, key))
+            waiting.due = when
             if when < self._next_due():
-                self._news.set()
+                self._wakeup.set()
             if when < math.inf:
-                self._dues.add((when, place))
+                self._dues.add((when, key))
 
-    def _leave(self, place: Place, turn: trio.Event) -> None:
+    def _leave(self, key: Filter, event: trio.Event) -> None:
         """Whoever was woken has left already, though its turn may not have come."""
-        line = self._lines.get(place)
-        if line is None or turn not in line.turns:
+        waiting = self._lists.get(key)
+        if waiting is None or event not in waiting.events:
             return
-        del line.turns[turn]
-        if not line.turns:
-            self._look_at(place, math.inf)
-            del self._lines[place]
+        del waiting.events[event]
+        if not waiting.events:
+            self._schedule(key, math.inf)
+            del self._lists[key]

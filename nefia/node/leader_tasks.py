@@ -31,8 +31,8 @@ UNFIT = "unfit"
 UNREACHABLE = "unreachable"
 DISK_LOW = "disk_low"
 CERTIFICATE_EXPIRING = "certificate_expiring"
-LOG_DAMAGED = "log_damaged"
-LOG_HEALED = "log_healed"
+LOG_CORRUPTED = "log_damaged"
+LOG_REPAIRED = "log_healed"
 
 RETRY_SECONDS = 1.0
 """How soon, at the latest, a change is tried again that a busy leader has refused."""
@@ -111,28 +111,30 @@ class EventRecorder:
     async def run(self) -> None:
         """That this node was elected, and why."""
         raft = self.replica.raft
-        await self.insist(ELECTED, raft.node_id, raft.campaign_reason)
+        await self.record_with_retry(ELECTED, raft.node_id, raft.campaign_reason)
 
-    async def insist(self, kind: str, node_id: str, detail: str) -> None:
+    async def record_with_retry(self, kind: str, node_id: str, detail: str) -> None:
         """Until the event is in the history, once or more, or leadership ends."""
         while not await self.record(kind, node_id, detail):
             with self.clock.deadline_scope(self.clock.now() + RETRY_SECONDS):
                 await self.replica.changed.wait()
 
-    async def tell_of_damage(self) -> None:
+    async def record_repairs(self) -> None:
         """Whose log was damaged, and when it has healed."""
         raft, known = self.replica.raft, frozenset[str]()
         while raft.leader is not None:
             changed = self.replica.changed
-            heal = raft.leader.healer.patients
-            for node_id in sorted(heal - known):
-                await self.insist(LOG_DAMAGED, node_id, "it heals from the other members")
-            for node_id in sorted(known - heal):
-                await self.record(LOG_HEALED, node_id, "")
-            known = heal
+            repairing = raft.leader.repairs.repairing
+            for node_id in sorted(repairing - known):
+                await self.record_with_retry(
+                    LOG_CORRUPTED, node_id, "it heals from the other members"
+                )
+            for node_id in sorted(known - repairing):
+                await self.record(LOG_REPAIRED, node_id, "")
+            known = repairing
             await changed.wait()
 
-    async def tell_of_service(self, name: str, what: str) -> None:
+    async def record_service_action(self, name: str, what: str) -> None:
         """That an operator has had it `what`, such as "restarted"."""
         await self.record(SERVICE, self.replica.raft.node_id, f"{name} is {what}")
 

@@ -20,13 +20,19 @@ from nefia.base.caller import now_asks
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Network
-from nefia.net.handshake import FIRST_RELEASE_FEATURES, LocalIdentity, View, Welcome, program_of
+from nefia.net.handshake import (
+    FIRST_RELEASE_FEATURES,
+    ClusterView,
+    LocalIdentity,
+    Welcome,
+    program_of,
+)
 from nefia.net.interfaces import Level, SnapshotSink
 from nefia.net.mesh import Mesh
 from nefia.net.trust import Trust
 from nefia.node import status as report
 from nefia.node.claim_waiters import Waiters
-from nefia.node.cluster.bootstrap import Bootstrapper, join_own_cluster
+from nefia.node.cluster.bootstrap import Bootstrapper, assign_cluster_id
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
 from nefia.node.cluster.member_reconciler import MemberReconciler
@@ -47,7 +53,7 @@ from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
-from nefia.node.placement.member_health import MemberHealth, Readiness
+from nefia.node.placement.member_health import HealthReport, MemberHealth
 from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.proposals import Applier
 from nefia.node.replication.replica import Replica
@@ -60,7 +66,7 @@ from nefia.node.watchers import Watchers
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import ConfigurationChanged, Notice
-from nefia.raft.leader_preference import Fitness
+from nefia.raft.leader_preference import Eligibility
 from nefia.raft.messages import Message
 from nefia.raft.validation import ProtocolViolation
 from nefia.state.application import Host
@@ -93,7 +99,7 @@ async def open_node(
     hard_state, log, machine = await restore(store, random, settings.features, host)
     identity = store.identity
     if log.last_index and not identity.cluster_id:
-        await join_own_cluster(store)  # an init that was cut short before its last step
+        await assign_cluster_id(store)  # an init that was cut short before its last step
     raft = Raft(
         node_id=identity.node_id,
         instance=identity.instance_id,
@@ -157,9 +163,9 @@ class Node:
         self._clock = clock
         self._answer = answer
         self._wall_clocks = WallClocks()
-        self.likeness = DriftMonitor(
+        self.drift_monitor = DriftMonitor(
             clock,
-            settings.alike,
+            settings.config_digests,
             machine.machine_name,
             lambda: self._mesh.met(raft.leader_id or ""),
             self.forward,
@@ -180,33 +186,35 @@ class Node:
             lead=self._lead,
             on_configuration=self._configured,
         )
-        around = self.neighbourhood = PeerProber(settings.peers, self._identity, self._mesh.look)
-        self.joining = Bootstrapper(self.replica, store, clock, settings, around, _utc_ms)
-        self.rivals = DuplicateClusterResolver(self.replica, clock, around, lambda: self.services)
-        self._left_out = SplitBrainDetector(raft, clock, around)
-        self.watching = Watchers(self.replica)
+        around = self.prober = PeerProber(settings.peers, self._identity, self._mesh.look)
+        self.bootstrapper = Bootstrapper(self.replica, store, clock, settings, around, _utc_ms)
+        self.duplicates = DuplicateClusterResolver(
+            self.replica, clock, around, lambda: self.services
+        )
+        self._split_brain = SplitBrainDetector(raft, clock, around)
+        self.watchers = Watchers(self.replica)
         self.waiters = Waiters(self.replica, clock)
         self.snapshotter = Snapshotter(
             self.replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
         )
-        self._gaps = LogRepair(self.replica, store, clock, self._mesh.ask, self._mesh.status)
+        self._log_repair = LogRepair(self.replica, store, clock, self._mesh.ask, self._mesh.status)
         self._repair = self._wire_snapshots()
-        self.proofs = FenceProofs(self.replica, clock)
-        self.chronicle = EventRecorder(self.replica, clock, _utc_ms)
+        self.fence_proofs = FenceProofs(self.replica, clock)
+        self.history = EventRecorder(self.replica, clock, _utc_ms)
         self.membership = self._make_membership()
-        self._comparing = DigestChecker(self.chronicle, store.snapshots, self._mesh.ask)
-        own = Readiness(priority=settings.priority, may_lead=self.may_lead)
-        self.roster = MemberHealth(self.replica, clock, self._mesh.ask, self._mesh.met, own)
-        self.steward = LeaderPlacement(self.membership, self.roster)
-        self._caretaker = MemberReconciler(
+        self._digest_checker = DigestChecker(self.history, store.snapshots, self._mesh.ask)
+        own = HealthReport(priority=settings.priority, may_lead=self.may_lead)
+        self.member_health = MemberHealth(self.replica, clock, self._mesh.ask, self._mesh.met, own)
+        self.placement = LeaderPlacement(self.membership, self.member_health)
+        self._reconciler = MemberReconciler(
             self.membership, settings.features, settings.dead_peer_cleanup
         )
         self.limiter = StateLimiter(
-            self.chronicle, self.roster, settings.state_limit, settings.memory
+            self.history, self.member_health, settings.state_limit, settings.memory
         )
-        self.lookout = HealthEvents(self._caretaker, self.roster, store)
-        self.lookout.limit_troubles = self.limiter.troubles
-        self.lookout.fullness = self.limiter.fullness
+        self.health_events = HealthEvents(self._reconciler, self.member_health, store)
+        self.health_events.limit_troubles = self.limiter.problems
+        self.health_events.fullness = self.limiter.fullness
         self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
 
     def _wire_snapshots(self) -> SnapshotRepair:
@@ -220,7 +228,7 @@ class Node:
             self._mesh,
             self._installer,
             sender,
-            lambda: self._gaps.unfilled_index,
+            lambda: self._log_repair.unfilled_index,
         )
 
     def _make_membership(self) -> Membership:
@@ -232,7 +240,7 @@ class Node:
             met=self._mesh.met,
             shown_by=self._mesh.shown_by,
             utc_ms=_utc_ms,
-            chronicle=self.chronicle,
+            history=self.history,
             services=lambda: self.services,
         )
 
@@ -253,25 +261,25 @@ class Node:
         NewerFormat when its log goes on to what this version does not understand."""
         self.replica.renewed = self.services.renewed
         self.replica.notice_observers.append(self._noticed)
-        self.roster.tell = self._fitness_changed
+        self.member_health.tell = self._eligibility_changed
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await nursery.start(self._mesh.run, listeners)
             self._untried = self._raft.log.configuration.ids - {self._raft.node_id}
             nursery.start_soon(self.replica.run)
             nursery.start_soon(self.waiters.run)
-            nursery.start_soon(self.watching.run)
+            nursery.start_soon(self.watchers.run)
             nursery.start_soon(self.snapshotter.run)
-            nursery.start_soon(self._gaps.run)
+            nursery.start_soon(self._log_repair.run)
             nursery.start_soon(self._repair.run)
-            nursery.start_soon(self._comparing.run)
-            nursery.start_soon(self.likeness.run)
-            nursery.start_soon(self.roster.run)
-            nursery.start_soon(self.lookout.examine)
+            nursery.start_soon(self._digest_checker.run)
+            nursery.start_soon(self.drift_monitor.run)
+            nursery.start_soon(self.member_health.run)
+            nursery.start_soon(self.health_events.examine)
             nursery.start_soon(StateRebuilder(self.replica, self._store, self.snapshotter).run)
-            nursery.start_soon(self.joining.look_around)
+            nursery.start_soon(self.bootstrapper.discover)
             if self._store.identity.lineage:
-                nursery.start_soon(self._left_out.run)
+                nursery.start_soon(self._split_brain.run)
 
     async def _lead(self, term: int) -> None:
         """What runs while this node may act as the leader, in the leadership scope."""
@@ -282,23 +290,23 @@ class Node:
                 nursery.start_soon(self._housekeeping.advance_time)
                 nursery.start_soon(self._housekeeping.set_retention)
                 nursery.start_soon(self.limiter.lead)
-                nursery.start_soon(self._caretaker.run)
+                nursery.start_soon(self._reconciler.run)
                 nursery.start_soon(self._write_history)
-                nursery.start_soon(self.chronicle.tell_of_damage)
-                nursery.start_soon(self.rivals.serve, term)
-                nursery.start_soon(self.rivals.run)
-                nursery.start_soon(self.steward.run)
+                nursery.start_soon(self.history.record_repairs)
+                nursery.start_soon(self.duplicates.serve, term)
+                nursery.start_soon(self.duplicates.run)
+                nursery.start_soon(self.placement.run)
         finally:
             _log.info("leadership_ends", term=term)
 
     async def _write_history(self) -> None:
-        await self.chronicle.run()
-        await self.lookout.report()
+        await self.history.run()
+        await self.health_events.report()
 
     async def leave(self) -> None:
         """A planned stop: services, then leadership, then goodbye. Then cancel `run`."""
         reason = "the daemon stops"
-        self.rivals.leaving = True
+        self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:
                 await self.membership.transfer(None, reason, leaves=True)
@@ -349,8 +357,8 @@ class Node:
         )
         if self.is_locked_out:
             shown["locked_out"] = True
-        if self.joining.is_waiting:
-            shown["hint"] = self.joining.hint
+        if self.bootstrapper.is_waiting:
+            shown["hint"] = self.bootstrapper.hint
         shown["disk"] = asdict(self._store.room)
         shown["state_size"] = self.limiter.status()
         shown["failed_index"] = applier.machine.failed_index
@@ -359,8 +367,11 @@ class Node:
             shown["warning"] = warning
         if services := self.services.status():
             shown["services"] = services
-            report.pass_on_remarks(services, shown)
-        if left_out := {*self.roster.left_out_by(self.roster.own)} - self.roster.duty.stopped:
+            report.copy_service_remarks(services, shown)
+        if (
+            left_out := {*self.member_health.missing_services(self.member_health.own)}
+            - self.member_health.placement.stopped
+        ):
             shown["services_left_out"] = sorted(left_out)
         self._repair.annotate(shown)
         self.annotate(shown)
@@ -370,15 +381,15 @@ class Node:
         """All that its parts warn of; empty if nothing."""
         room = self._store.room
         clauses = (
-            *report.voters_are_slow(self._raft),
-            self.replica.close_calls.warning(now),
-            self.likeness.warning,
-            self.rivals.warning,
-            self._left_out.warning,
-            report.room_is_low(room) if room.is_low else None,
+            *report.slow_voters_warning(self._raft),
+            self.replica.lease_monitor.warning(now),
+            self.drift_monitor.warning,
+            self.duplicates.warning,
+            self._split_brain.warning,
+            report.low_disk_warning(room) if room.is_low else None,
             *self.limiter.warnings(),
-            self.proofs.warning,
-            self._comparing.doubts,
+            self.fence_proofs.warning,
+            self._digest_checker.warning,
         )
         return "; ".join(filter(None, clauses))
 
@@ -402,7 +413,7 @@ class Node:
             self._raft,
             now=now,
             reachable=self.membership.answering(now) if self.leads else self._connected(),
-            estimate_ms=self._caretaker.estimate_ms,
+            estimate_ms=self._reconciler.estimate_ms,
         )
         own = {"version": nefia.__version__, "build": self._build}
         for member in shown:
@@ -417,7 +428,7 @@ class Node:
     def _connected(self) -> frozenset[str]:
         """This node too, unless it counts for nothing. A leader goes by answers instead."""
         connected = {peer for peer, link in self._mesh.status().items() if link.lanes_up}
-        myself = set() if self._raft.healing.forgotten else {self._raft.node_id}
+        myself = set() if self._raft.repair.has_amnesia else {self._raft.node_id}
         return frozenset(connected | myself)
 
     async def forward(
@@ -442,7 +453,7 @@ class Node:
             cluster_id=identity.cluster_id,
             incarnation=self._incarnation,
             address=self._settings.address,
-            settings=self.likeness.digest,
+            settings=self.drift_monitor.digest,
             lineage=identity.lineage,
             features=self._settings.features,
             may_lead=self.may_lead,
@@ -459,7 +470,7 @@ class Node:
         """By what is committed: a change that may still be undone locks out nobody."""
         _, configuration = self._raft.log.configuration_at(self._raft.commit_index)
         names_only = configuration.names_only and self._settings.require_names
-        return Trust(configuration.locks, names_only, configuration.name_locks)
+        return Trust(configuration.revoked_keys, names_only, configuration.revoked_names)
 
     @property
     def is_locked_out(self) -> bool:
@@ -467,18 +478,18 @@ class Node:
         own = self._mesh.shown_by(self._raft.node_id)
         return own is not None and own.key == self._locked_key
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         raft = self._raft
         leader = raft.log.configuration.get(raft.leader_id or "")
-        return View(
+        return ClusterView(
             state=raft.state_name,
             term=raft.term,
             leader_id=raft.leader_id,
             leader_addr=leader.address if leader else None,
             members=raft.log.configuration.members,
             last_index=raft.log.last_index,
-            gives_way=self.rivals.gives_way,
-            asks_nobody=not self.neighbourhood.others,
+            gives_way=self.duplicates.gives_way,
+            asks_nobody=not self.prober.others,
         )
 
     # What the mesh tells (`MeshEvents`, with `view`).
@@ -489,41 +500,41 @@ class Node:
         except ProtocolViolation as violation:
             raise Malformed(str(violation)) from violation
 
-    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
-        return await self._installer.incoming(peer, offer)
+    async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
+        return await self._installer.accept_snapshot(peer, offer)
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
-        await self.joining.adopt(cluster_id, lineage)
+        await self.bootstrapper.adopt(cluster_id, lineage)
 
     async def answer(self, peer: str, request: bytes) -> bytes:
         if refusal := refusal_to(peer, self._raft.log.configuration):
             return refusal
-        if DigestChecker.is_question(request):
-            return await self._comparing.answer(peer, request)
-        if LogRepair.is_question(request):
-            return await self._gaps.answer(request)
-        if SnapshotRepair.is_question(request):
+        if DigestChecker.handles(request):
+            return await self._digest_checker.answer(peer, request)
+        if LogRepair.handles(request):
+            return await self._log_repair.answer(request)
+        if SnapshotRepair.handles(request):
             return self._repair.answer(peer, request)
-        if MemberHealth.is_question(request):
-            return self.roster.answer(peer, request)
+        if MemberHealth.handles(request):
+            return self.member_health.answer(peer, request)
         return await self._answer(received_from(peer, request))
 
-    def neighbour_met(self, peer: str, address: str) -> None:
-        self.neighbourhood.meet(peer, address)
+    def on_other_cluster(self, peer: str, address: str) -> None:
+        self.prober.meet(peer, address)
 
-    def stranger_met(self, peer: str, address: str) -> None:
+    def on_stranger(self, peer: str, address: str) -> None:
         self._addresses.add_guest(peer, address)
 
-    def peer_met(self, peer: str, welcome: Welcome) -> None:
+    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
         self.replica.post(lambda now: self._raft.connected(now, peer))
-        self.replica.post(self._caretaker.record_met)
-        self.roster.meet(peer)
-        self.peer_seen(welcome)
+        self.replica.post(self._reconciler.record_met)
+        self.member_health.peer_connected(peer)
+        self.on_peer_refreshed(welcome)
 
-    def peer_seen(self, welcome: Welcome) -> None:
+    def on_peer_refreshed(self, welcome: Welcome) -> None:
         self._wall_clocks.heed(welcome, utc_ms=_utc_ms())
 
-    def peer_tried(self, peer: str) -> None:
+    def on_first_attempt(self, peer: str) -> None:
         if self._mesh.met(peer) is None:
             self._addresses.drop_guest(peer)
         if peer in self._untried:
@@ -531,16 +542,16 @@ class Node:
             if not self._untried:
                 self.replica.post(self._raft.peers_tried)
 
-    def peer_broken(self, peer: str) -> None:
+    def on_lane_down(self, peer: str) -> None:
         self.replica.post(lambda now: self._raft.unreachable(now, peer))
         self._addresses.drop_guest(peer)
 
-    def locked_out(self, index: int, term: int) -> None:
+    def on_key_revoked(self, index: int, term: int) -> None:
         own = self._mesh.shown_by(self._raft.node_id)
         self._locked_key = own.key if own else ""
-        self.replica.post(lambda now: self._raft.told_removed(now, index, term))
+        self.replica.post(lambda now: self._raft.learn_removed(now, index, term))
 
-    def peer_lost(self, peer: str) -> None:
+    def on_peer_lost(self, peer: str) -> None:
         self.replica.post(lambda now: self._raft.peer_lost(now, peer))
 
     def report(self, level: Level, event: str, **details: object) -> None:
@@ -550,9 +561,9 @@ class Node:
         self._addresses.follow(configuration)
         self._untried &= configuration.ids
 
-    def _fitness_changed(self, node_id: str, fitness: Fitness) -> None:
-        event = {"event": "fitness", "id": node_id, **report.fitness_view(fitness)}
-        self.watching.tell("membership", event)
+    def _eligibility_changed(self, node_id: str, eligibility: Eligibility) -> None:
+        event = {"event": "fitness", "id": node_id, **report.eligibility_view(eligibility)}
+        self.watchers.publish("membership", event)
 
     def _noticed(self, notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged) and notice.committed:

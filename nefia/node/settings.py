@@ -64,7 +64,7 @@ class Settings:
     max_pool: int
     transport_timeout: float
     snapshots: SnapshotSettings = field(factory=SnapshotSettings)
-    alike: Mapping[str, str] = field(factory=dict)
+    config_digests: Mapping[str, str] = field(factory=dict)
     """See `alike`."""
     dead_peer_cleanup: float | None = None
     require_names: bool = True
@@ -94,7 +94,7 @@ class Settings:
             max_pool=raft.max_pool,
             transport_timeout=raft.transport_timeout,
             snapshots=SnapshotSettings.of(raft),
-            alike=alike(config),
+            config_digests=config_digests(config),
             dead_peer_cleanup=cluster.dead_peer_cleanup,
             require_names=cluster.tls_require_names,
             priority=config.priority,
@@ -107,7 +107,7 @@ class Settings:
         )
 
 
-def alike(config: Config) -> dict[str, str]:
+def config_digests(config: Config) -> dict[str, str]:
     """What all nodes should have alike, `raft:` and the services: a digest for each key.
 
     What is in their files counts like the configuration itself.
@@ -116,10 +116,10 @@ def alike(config: Config) -> dict[str, str]:
     for number, service in enumerate(config.services):
         found = values_of(service, f"services[{number}].")
         values |= {key: value for key, value in found if not key.endswith(_PER_NODE)}
-    return {key: digest_of(value) for key, value in values.items()} | files_alike(config)
+    return {key: digest_of(value) for key, value in values.items()} | file_digests(config)
 
 
-def files_alike(config: Config) -> dict[str, str]:
+def file_digests(config: Config) -> dict[str, str]:
     """A digest of each tunnel's file and each script that services run, by its absolute path.
 
     Not of what the distribution brings, or is compiled: that differs while nodes are upgraded. Nor

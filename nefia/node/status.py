@@ -13,7 +13,7 @@ from typing import Any
 from nefia.net.link import PeerStatus
 from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
-from nefia.raft.leader_preference import UNKNOWN, Fitness
+from nefia.raft.leader_preference import UNKNOWN, Eligibility
 from nefia.raft.quorum import majority
 from nefia.storage.interface import Room
 
@@ -52,7 +52,7 @@ def status(
             leader is not None
             and state != "Removed"
             and up == len(voters)
-            and raft.hard_state.healing is None
+            and raft.hard_state.repair is None
         ),
         "last_contact_ms": None if raft.leader else _ms(now - raft.heard_at),
         "digest": digest,
@@ -61,7 +61,7 @@ def status(
     }
 
 
-def voters_are_slow(raft: Raft) -> Iterator[str]:
+def slow_voters_warning(raft: Raft) -> Iterator[str]:
     """A clause for people, if this node leads and some are."""
     slow = raft.leader.slow_voters if raft.leader else {}
     if slow:
@@ -73,7 +73,7 @@ def voters_are_slow(raft: Raft) -> Iterator[str]:
         )
 
 
-def room_is_low(room: Room) -> str:
+def low_disk_warning(room: Room) -> str:
     """A clause for people."""
     free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
     return (
@@ -90,42 +90,42 @@ def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[st
     whose logs were damaged, are a leader's.
     """
     configuration = raft.log.configuration
-    since = raft.durability.out_since
+    since = raft.durability.in_flight_since
     return {
         "voters": sorted(configuration.voters),
         "learners": sorted(configuration.ids - configuration.voters),
         "quorum": majority(configuration.voters) if configuration.voters else 0,
         "may_lead": raft.options.may_lead,
-        "fitness": fitness_view(raft.fitness.get(raft.node_id, UNKNOWN)),
+        "fitness": eligibility_view(raft.eligibility.get(raft.node_id, UNKNOWN)),
         "heartbeat_timeout_ms": _ms(raft.options.heartbeat_timeout),
         "lease_left_ms": _ms(raft.lease_end - now) if raft.leader else None,
         "write_out_ms": None if since is None else _ms(now - since),
         "healing": _healing(raft),
-        "healing_members": sorted(raft.leader.healer.patients) if raft.leader else [],
+        "healing_members": sorted(raft.leader.repairs.repairing) if raft.leader else [],
         "election": _election(raft),
         "peers": [_peer(raft, peer, now) for peer in peers.values()],
     }
 
 
-def fitness_view(fitness: Fitness) -> dict[str, Any]:
+def eligibility_view(eligibility: Eligibility) -> dict[str, Any]:
     """How well a member would lead (`raft.leader_preference`), and why not better; None: it is
     fit."""
     return {
-        "fitness": fitness.ability.name.lower(),
-        "priority": fitness.priority,
-        "unfit_because": fitness.reason or None,
+        "fitness": eligibility.ability.name.lower(),
+        "priority": eligibility.priority,
+        "unfit_because": eligibility.reason or None,
     }
 
 
 def _healing(raft: Raft) -> dict[str, Any] | None:
     """What a damage of this node's disk has cost, while the log lacks it. `last`: None if that, and
     with it all that was promised, is forgotten."""
-    healing = raft.hard_state.healing
-    if healing is None:
+    repair = raft.hard_state.repair
+    if repair is None:
         return None
     return {
         "first": raft.log.last_index + 1,
-        "last": None if healing.forgotten else healing.index,
+        "last": None if repair.has_amnesia else repair.index,
     }
 
 
@@ -198,7 +198,7 @@ def _member(raft: Raft, member: Member, now: float, reachable: bool) -> dict[str
         "match_index": raft.log.last_index if local else None,
         "lag": 0 if local and raft.leader else None,
         "feature_level": member.features,
-        **fitness_view(raft.fitness.get(member.id, UNKNOWN)),
+        **eligibility_view(raft.eligibility.get(member.id, UNKNOWN)),
     }
     if member.keys:
         shown["key"] = member.keys[-1]
@@ -221,7 +221,7 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
     return "Follower" if member.voter else "Learner"
 
 
-def pass_on_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
+def copy_service_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
     """What services have to say in their `detail` is said by the status too."""
     for kind in ("note", "warning"):
         remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]

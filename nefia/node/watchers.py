@@ -40,10 +40,10 @@ class Watcher:
         """With the bytes that each counts."""
         self._unread_bytes = 0
         self._missed = 0
-        self._news = trio.Event()
-        self._over = False
+        self._wakeup = trio.Event()
+        self._ended = False
 
-    def tell(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
+    def publish(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
         """`sizes`: the bytes that each counts. No step of Python's is taken for each of them."""
         if topic not in self._topics:
             return
@@ -53,19 +53,19 @@ class Watcher:
         self._unread.extend(zip(events, sizes[:fitting], strict=False))
         self._unread_bytes += sum(sizes[:fitting])
         self._missed += len(events) - fitting
-        self._news.set()
+        self._wakeup.set()
 
     def end(self) -> None:
-        self._over = True
-        self._news.set()
+        self._ended = True
+        self._wakeup.set()
 
     async def take(self) -> list[WatchedEvent]:
         """No more than is quickly shown. Raises ShuttingDown once nothing more will come."""
         while not self._unread:
-            if self._over:
+            if self._ended:
                 raise ShuttingDown("this node stops or begins anew", hint="watch again")
-            self._news = trio.Event()
-            await self._news.wait()
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
         events: list[WatchedEvent] = []
         rest_bytes = self._unread_bytes - TAKEN_BYTES
         while self._unread and self._unread_bytes > rest_bytes:
@@ -87,7 +87,7 @@ class Watchers:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._watchers: list[Watcher] = []
-        self._happened: list[Happening] = []
+        self._changes: list[Happening] = []
         """In the entries that are being applied: thousands, each for every watcher."""
         self._machine = replica.applier.machine
         self._replaced = self._machine.replaced
@@ -108,10 +108,10 @@ class Watchers:
             self._watchers.remove(watcher)
             self._attach()
 
-    def tell(self, topic: str, event: WatchedEvent) -> None:
-        self._tell_what_happened()
+    def publish(self, topic: str, event: WatchedEvent) -> None:
+        self._publish_changes()
         for watcher in self._watchers:
-            watcher.tell(topic, [event], [RECORD_OVERHEAD_BYTES])
+            watcher.publish(topic, [event], [RECORD_OVERHEAD_BYTES])
 
     async def run(self) -> None:
         """Until cancelled, as the node is; then nothing more will come."""
@@ -125,25 +125,25 @@ class Watchers:
         self._machine.watch(None)
         self._machine = self._replica.applier.machine
         self._replaced = self._machine.replaced
-        self._machine.watch(self._happened.append if self._watchers else None)
+        self._machine.watch(self._changes.append if self._watchers else None)
 
     def _follow(self) -> None:
         """Another state, installed or restored, whatever has happened in between."""
-        self._tell_what_happened()
+        self._publish_changes()
         machine = self._replica.applier.machine
         if self._machine is machine and self._replaced == machine.replaced:
             return
         self._attach()
         for topic in ("queue", "session"):
-            self.tell(topic, {"event": "missed", "count": None})
+            self.publish(topic, {"event": "missed", "count": None})
 
-    def _tell_what_happened(self) -> None:
-        for kind, run in groupby(self._happened, lambda each: type(each.record)):
+    def _publish_changes(self) -> None:
+        for kind, run in groupby(self._changes, lambda each: type(each.record)):
             events = list(run)
             sizes = [each.record.size_bytes for each in events]
             for watcher in self._watchers:
-                watcher.tell("queue" if kind is Task else "session", events, sizes)
-        self._happened.clear()
+                watcher.publish("queue" if kind is Task else "session", events, sizes)
+        self._changes.clear()
 
     def _notice(self, notice: Notice) -> None:
         if not self._watchers:
@@ -151,12 +151,16 @@ class Watchers:
         raft = self._replica.raft
         match notice:
             case RoleChanged():
-                self._tell("role", state=raft.state_name, term=raft.term, reason=notice.reason)
+                self._publish_event(
+                    "role", state=raft.state_name, term=raft.term, reason=notice.reason
+                )
             case Removed():
-                self._tell("role", state=raft.state_name, term=raft.term, reason="it was removed")
+                self._publish_event(
+                    "role", state=raft.state_name, term=raft.term, reason="it was removed"
+                )
             case LeaderChanged():
                 member = raft.log.configuration.get(notice.leader or "")
-                self._tell(
+                self._publish_event(
                     "leader",
                     leader_id=notice.leader,
                     leader_addr=member.address if member else None,
@@ -167,7 +171,7 @@ class Watchers:
                     {"id": member.id, "address": member.address, "voter": member.voter}
                     for member in notice.configuration.members
                 ]
-                self._tell("membership", members=members, committed=notice.committed)
+                self._publish_event("membership", members=members, committed=notice.committed)
 
-    def _tell(self, topic: str, **details: object) -> None:
-        self.tell(topic, {"event": topic} | details)
+    def _publish_event(self, topic: str, **details: object) -> None:
+        self.publish(topic, {"event": topic} | details)

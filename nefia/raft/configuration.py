@@ -9,7 +9,7 @@ from attrs import evolve, field, frozen
 
 MAX_KEYS = 16
 """Remembered of each member: the newest that it has shown."""
-MAX_LOCKS = 1024
+MAX_REVOCATIONS = 1024
 
 ITEM_BYTES = 1024
 """What a member, a key or a lock counts wherever bytes are bounded: ten times what it takes, as it
@@ -39,7 +39,7 @@ class Member:
     keys: tuple[str, ...] = ()
     named: bool = False
 
-    def showing(self, key: str, *, named: bool) -> Member:
+    def with_key(self, key: str, *, named: bool) -> Member:
         """This member, with `key` as its newest."""
         if self.keys[-1:] == (key,) and self.named == named:
             return self
@@ -48,7 +48,7 @@ class Member:
 
 
 @frozen
-class KeyLock:
+class RevokedKey:
     """A key that opens the cluster to nobody any more, since the configuration at that place."""
 
     key: str
@@ -57,7 +57,7 @@ class KeyLock:
 
 
 @frozen
-class NameLock:
+class RevokedName:
     """Certificates that name `node_id` and began before `began_s` (UTC, seconds) open nothing any
     more under that name, since the configuration at that place."""
 
@@ -86,7 +86,7 @@ class Note:
 
 _NO_NOTE = Note()
 
-FOUNDED = "founded"
+BOOTSTRAPPED = "founded"
 ADDED = "added"
 PROMOTED = "promoted"
 MOVED = "moved"
@@ -112,9 +112,9 @@ class Configuration:
 
     members: tuple[Member, ...] = field(default=(), converter=_sorted_by_id)
     note: Note = _NO_NOTE
-    locks: tuple[KeyLock, ...] = ()
+    revoked_keys: tuple[RevokedKey, ...] = ()
     names_only: bool = False
-    name_locks: tuple[NameLock, ...] = ()
+    revoked_names: tuple[RevokedName, ...] = ()
 
     def __attrs_post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -154,7 +154,9 @@ class Configuration:
     def size_bytes(self) -> int:
         """See `ITEM_BYTES`."""
         keys = sum(len(member.keys) for member in self.members)
-        return ITEM_BYTES * (len(self.members) + keys + len(self.locks) + len(self.name_locks))
+        return ITEM_BYTES * (
+            len(self.members) + keys + len(self.revoked_keys) + len(self.revoked_names)
+        )
 
     @cached_property
     def features(self) -> int:
@@ -174,26 +176,29 @@ class Configuration:
         all_named = bool(new) and all(member.named for member in new)
         return evolve(self, members=new, note=note, names_only=self.names_only or all_named)
 
-    def keys_of_none_but(self, node_id: str) -> tuple[str, ...]:
+    def exclusive_keys(self, node_id: str) -> tuple[str, ...]:
         """What that member has shown and no other."""
         member = self.get(node_id)
         others = {key for each in self.members if each is not member for key in each.keys}
         return tuple(key for key in member.keys if key not in others) if member else ()
 
-    def locking(self, keys: Iterable[str], index: int, term: int) -> Configuration:
+    def revoking_keys(self, keys: Iterable[str], index: int, term: int) -> Configuration:
         """This configuration, to be the entry at that place, with these keys locked out."""
-        locks = (*self.locks, *(KeyLock(key, index, term) for key in keys))
-        return evolve(self, locks=locks)
+        revoked_keys = (*self.revoked_keys, *(RevokedKey(key, index, term) for key in keys))
+        return evolve(self, revoked_keys=revoked_keys)
 
-    def locking_name(self, node_id: str, began_s: int, index: int, term: int) -> Configuration:
+    def revoking_name(self, node_id: str, began_s: int, index: int, term: int) -> Configuration:
         """The same with what names `node_id` and began before `began_s`; the newest are kept."""
-        others = [lock for lock in self.name_locks if lock.node_id != node_id]
-        lock = NameLock(node_id, max(began_s, self.first_second_of(node_id)), index, term)
-        return evolve(self, name_locks=(*others, lock)[-MAX_LOCKS:])
+        others = [revoked for revoked in self.revoked_names if revoked.node_id != node_id]
+        revoked = RevokedName(node_id, max(began_s, self.not_before(node_id)), index, term)
+        return evolve(self, revoked_names=(*others, revoked)[-MAX_REVOCATIONS:])
 
-    def first_second_of(self, node_id: str) -> int:
+    def not_before(self, node_id: str) -> int:
         """A certificate for that id has to begin then or later (UTC, seconds)."""
-        return max((lock.began_s for lock in self.name_locks if lock.node_id == node_id), default=0)
+        return max(
+            (revoked.began_s for revoked in self.revoked_names if revoked.node_id == node_id),
+            default=0,
+        )
 
 
 def is_single_server_change(old: Configuration, new: Configuration) -> bool:

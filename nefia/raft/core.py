@@ -21,33 +21,33 @@ from typing import Any, assert_never
 from attrs import evolve
 
 from nefia.base.errors import NotLeader
-from nefia.raft import validation as bounds
+from nefia.raft import validation as validation
 from nefia.raft.configuration import Configuration
 from nefia.raft.durability import Durability
 from nefia.raft.effects import (
     Effects,
     Fetch,
     LeaderChanged,
-    LogWhole,
     Notice,
+    RepairFinished,
     Role,
     RoleChanged,
 )
 from nefia.raft.election import Election
-from nefia.raft.entries import NOTHING, Entry, HardState, Payload, SnapshotMeta
+from nefia.raft.entries import EMPTY_BASE, Entry, HardState, Payload, SnapshotMeta
 from nefia.raft.follower import Follower
 from nefia.raft.leader import Leader
-from nefia.raft.leader_preference import FitnessOf
+from nefia.raft.leader_preference import EligibilityMap
 from nefia.raft.log import Log
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
-    Healed,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
     PreVote,
     PreVoteReply,
+    RepairComplete,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -57,8 +57,8 @@ from nefia.raft.repair import SelfRepair
 from nefia.raft.timing import Options
 
 BOOTSTRAP_ENTRY_TERM = 1
-MAX_HAND_OVER_BYTES = 1024 * 1024
-MAX_HAND_OVER_ENTRIES = 1024
+MAX_APPLY_BYTES = 1024 * 1024
+MAX_APPLY_ENTRIES = 1024
 """How much of the log is handed to the state machine at once."""
 
 TRANSITIONS: dict[Role, frozenset[Role]] = {
@@ -114,16 +114,16 @@ class Raft:
         self.cluster_ms = 0
         self.storing_since: float | None = None
         self.campaign_reason = ""
-        self.why_unknown: Callable[[int, Payload], str] = lambda index, payload: ""
-        self.fitness: FitnessOf = {}
+        self.why_unsupported: Callable[[int, Payload], str] = lambda index, payload: ""
+        self.eligibility: EligibilityMap = {}
         self.halted = False
         self.effects = Effects()
         self._fetching = False
-        self.standing = RemovalTracker(self)
-        self.healing = SelfRepair(self, random, lacks_snapshot=lacks_snapshot)
+        self.removal = RemovalTracker(self)
+        self.repair = SelfRepair(self, random, lacks_snapshot=lacks_snapshot)
         self.election = Election(self, random)
         self._follower = Follower(self)
-        self.healing.persisted()
+        self.repair.persisted()
 
     # What the driver and status ask.
 
@@ -136,7 +136,7 @@ class Raft:
         """When `tick` is due next; infinity if nothing is."""
         if self.halted:
             return math.inf
-        if self._hand_over_due:
+        if self._can_emit_committed:
             return self.now
         if self.leader:
             return self.leader.deadline
@@ -148,14 +148,14 @@ class Raft:
         return self.leader.lease_end if self.leader and not self.halted else -math.inf
 
     @property
-    def write_is_out(self) -> bool:
+    def write_in_flight(self) -> bool:
         """Whether the disk is busy, so that what is proposed now has to wait for its turn."""
-        return self.durability.out_since is not None
+        return self.durability.in_flight_since is not None
 
     @property
-    def write_hangs(self) -> bool:
+    def disk_is_stalled(self) -> bool:
         """Whether a write takes so long that this node must not lead: it cannot even vote."""
-        began = (self.durability.out_since, self.storing_since)
+        began = (self.durability.in_flight_since, self.storing_since)
         return any(
             since is not None and self.now - since >= self.options.heartbeat_timeout
             for since in began
@@ -164,12 +164,12 @@ class Raft:
     @property
     def removed(self) -> bool:
         """Whether it was a member of its cluster, as far as it knows (`raft.removal`)."""
-        return self.standing.removed_by > 0
+        return self.removal.removed_by > 0
 
     @property
     def is_initialized(self) -> bool:
         """Whether it belongs to a cluster, be it that its log has lost all that says so."""
-        return bool(self.log.configuration.members) or self.hard_state.healing is not None
+        return bool(self.log.configuration.members) or self.hard_state.repair is not None
 
     @property
     def state_name(self) -> str:
@@ -188,16 +188,16 @@ class Raft:
 
     def bootstrap(self, now: float, configuration: Configuration) -> None:
         """Begin a new cluster: the first entry of every log is its first configuration."""
-        assert self._observe(now)
+        assert self._advance_clock(now)
         assert self.log.last_index == self.term == 0
-        self.keep(term=BOOTSTRAP_ENTRY_TERM)
+        self.update_hard_state(term=BOOTSTRAP_ENTRY_TERM)
         self.log.append([Entry(1, BOOTSTRAP_ENTRY_TERM, configuration)])
         self.durability.log_changed(1)
         self.election.due = now
 
     def tick(self, now: float) -> None:
         """Time has passed: whatever timer is due, runs out."""
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
         if self.leader:
             self.leader.tick()
@@ -208,11 +208,11 @@ class Raft:
         """A message has arrived, perhaps late, twice or out of order. Raises ProtocolViolation."""
         assert message.recipient == self.node_id
         assert message.sender != self.node_id
-        if self._observe(now):
+        if self._advance_clock(now):
             try:
-                bounds.check(message, self)
-            except bounds.Contradiction:
-                self.healing.contradicted()
+                validation.check(message, self)
+            except validation.CommitConflict:
+                self.repair.leader_conflicts()
                 raise
             self._receive(message)
 
@@ -234,11 +234,11 @@ class Raft:
         """
         return self._require_leader(now).change(configuration)
 
-    def told_removed(self, now: float, index: int, term: int) -> None:
+    def learn_removed(self, now: float, index: int, term: int) -> None:
         """A member says that the committed configuration at that place is without this node."""
-        if self._observe(now):
-            self.standing.told = max(self.standing.told, (term, index))
-            self._settle()
+        if self._advance_clock(now):
+            self.removal.reported = max(self.removal.reported, (term, index))
+            self._finish_pass()
 
     def transfer(self, now: float, target: str | None) -> str:
         """Begin to hand leadership to `target`, or to the best follower (3.10); returns whom.
@@ -250,7 +250,7 @@ class Raft:
 
     def resign(self, now: float, reason: str) -> None:
         """Stop leading, if it leads, and let the best follower begin at once."""
-        if self._observe(now) and self.leader:
+        if self._advance_clock(now) and self.leader:
             self.leader.resign(reason)
 
     def begin_epoch(self, now: float, term: int) -> None:
@@ -263,7 +263,7 @@ class Raft:
         assert term > self.term
         self.become_follower(term - 1, None, "a new epoch begins")
         self.become_candidate("a new epoch begins", transfer=True)
-        self._settle()
+        self._finish_pass()
 
     def read(self, now: float, token: int) -> None:
         """Ask for a linearizable read (6.4): `ReadReady` will name `token`, or leadership ends.
@@ -276,9 +276,9 @@ class Raft:
         """The write of that sequence is durable."""
         # First the release: what is on disk is on disk, whatever the time shows.
         self.effects.send += self.durability.persisted(sequence, self.term)
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
-        self.healing.persisted()
+        self.repair.persisted()
         if self.role is Role.CANDIDATE and self.durability.hard_state_is_durable:
             self.election.count_own_vote()
         if self.leader:
@@ -286,13 +286,13 @@ class Raft:
 
     def write_failed(self, now: float) -> None:
         """The write that is out has failed: hand over if leading, then fall silent (SPEC 5)."""
-        if self._observe(now) and self.leader:
+        if self._advance_clock(now) and self.leader:
             self.leader.resign("the disk failed")
         self.halted = True
 
     def fetched(self, now: float, node_id: str, entries: Sequence[Entry]) -> None:
         """The entries of a `Fetch`, as read from storage; none: they were compacted meanwhile."""
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
         if node_id == self.node_id:
             self._fetching = False
@@ -305,7 +305,7 @@ class Raft:
 
     def compact(self, now: float, through: int) -> None:
         """A durable snapshot covers the log up to `through`: entries up to it may go (5.1)."""
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
         through = min(through, self.applied_index, self.durability.durable_index)
         if through > self.log.base_index:
@@ -313,7 +313,7 @@ class Raft:
 
     def snapshot_sent(self, now: float, node_id: str, snapshot: SnapshotMeta | None) -> None:
         """The data of a `SendSnapshot` has arrived at `node_id`; None: it could not be brought."""
-        if self._observe(now) and self.leader:
+        if self._advance_clock(now) and self.leader:
             self.leader.snapshot_sent(node_id, snapshot)
 
     def snapshot_fetched(self, now: float, snapshot: SnapshotMeta) -> None:
@@ -321,11 +321,11 @@ class Raft:
 
         The entries after it stay if the log has its index and term (paper, figure 13).
         """
-        if not self._observe(now) or self.leader or snapshot.index < self.log.base_index:
+        if not self._advance_clock(now) or self.leader or snapshot.index < self.log.base_index:
             return
         if self.log.term_at(snapshot.index) == snapshot.term:
-            if self.healing.lacks_snapshot:
-                self._go_on_from(snapshot)
+            if self.repair.lacks_snapshot:
+                self._load_snapshot(snapshot)
         elif snapshot.index > self.commit_index:
             if snapshot.term > self.term:
                 self.become_follower(snapshot.term, None, "a snapshot has a newer term")
@@ -333,23 +333,23 @@ class Raft:
 
     def learn_committed(self, now: float, index: int, term: int) -> None:
         """A member has compacted its log up to this entry, so the entry is committed."""
-        if not self._observe(now) or self.election.hears_leader:
+        if not self._advance_clock(now) or self.election.hears_leader:
             return  # A leader says what is committed.
         if self.log.term_at(index) == term:
             self.advance_commit(index)
 
     def connected(self, now: float, node_id: str) -> None:
         """A way to `node_id` has opened: do not wait for the next timer to use it."""
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
         if self.leader:
             self.leader.connected(node_id)
         else:
-            self.election.ask_again(node_id)
+            self.election.resend_request(node_id)
 
     def unreachable(self, now: float, node_id: str) -> None:
         """Messages on their way to `node_id` may be lost."""
-        if self._observe(now) and self.leader:
+        if self._advance_clock(now) and self.leader:
             self.leader.unreachable(node_id)
 
     def peer_lost(self, now: float, node_id: str) -> None:
@@ -358,7 +358,7 @@ class Raft:
         If it led, do not wait for the timeout. Others grant only if they have lost it too, and
         nothing rests on its being gone.
         """
-        if not self._observe(now):
+        if not self._advance_clock(now):
             return
         if node_id == self.leader_id:
             self.election.leader_lost = True
@@ -366,7 +366,7 @@ class Raft:
 
     def peers_tried(self, now: float) -> None:
         """After a restart: every peer was dialled once. Whoever knows a leader will refuse us."""
-        if self._observe(now) and self.leader_id is None and self.heard_at == -math.inf:
+        if self._advance_clock(now) and self.leader_id is None and self.heard_at == -math.inf:
             self.election.campaign_by_rank()
 
     # Output.
@@ -375,7 +375,7 @@ class Raft:
         """Everything that is to be done since the last call; the driver must do all of it."""
         effects = self.effects
         if not self.halted:
-            self._settle()
+            self._finish_pass()
             effects.write = self.durability.next_write(self.now, self.hard_state, self.log)
         self.effects = Effects()
         return effects
@@ -386,22 +386,22 @@ class Raft:
 
     # Time, and what follows from any input.
 
-    def _observe(self, now: float) -> bool:
+    def _advance_clock(self, now: float) -> bool:
         """Take note of the time before anything else; False if this node is halted."""
         if now != self.now:
             assert now > self.now, "time never goes back"
             self.now = now
             if self.leader and not self.halted:
-                self.leader.observe()
+                self.leader.check_deadlines()
         return not self.halted
 
-    def _settle(self) -> None:
+    def _finish_pass(self) -> None:
         """What follows from whatever has happened: hand over commits, forget, check."""
-        self._hand_over()
+        self._emit_committed()
         durable_index = self.durability.durable_index
-        applies = not self.healing.lacks_snapshot
+        applies = not self.repair.lacks_snapshot
         self.log.evict(min(self.applied_index, durable_index) if applies else durable_index)
-        self.standing.observe()
+        self.removal.observe()
         self._check_invariants()
 
     def _check_invariants(self) -> None:
@@ -423,9 +423,9 @@ class Raft:
             assert self.leader_id == self.node_id
             assert self.hard_state.vote == self.node_id, "a leader has voted for itself"
 
-    def _hand_over(self) -> None:
+    def _emit_committed(self) -> None:
         """Hand committed entries to the driver, one batch a pass: it has other things to do too."""
-        if not self._hand_over_due or self.effects.committed:
+        if not self._can_emit_committed or self.effects.committed:
             return
         first = self.applied_index + 1
         if first < self.log.first_in_memory:
@@ -433,19 +433,17 @@ class Raft:
             self.effects.fetch.append(Fetch(self.node_id, first, last))
             self._fetching = True
             return
-        entries = self.log.in_memory(
-            first, self.commit_index, MAX_HAND_OVER_BYTES, MAX_HAND_OVER_ENTRIES
-        )
+        entries = self.log.in_memory(first, self.commit_index, MAX_APPLY_BYTES, MAX_APPLY_ENTRIES)
         self.effects.committed += entries
         self.applied_index = entries[-1].index
 
     @property
-    def _hand_over_due(self) -> bool:
-        waits = self._fetching or self.healing.lacks_snapshot
+    def _can_emit_committed(self) -> bool:
+        waits = self._fetching or self.repair.lacks_snapshot
         return self.applied_index < self.commit_index and not waits
 
     def _require_leader(self, now: float) -> Leader:
-        if self._observe(now) and self.leader:
+        if self._advance_clock(now) and self.leader:
             return self.leader
         member = self.log.configuration.get(self.leader_id or "")
         raise NotLeader(
@@ -460,31 +458,31 @@ class Raft:
             return
         assert index <= self.log.last_index
         self.commit_index = index
-        self.standing.observe()
+        self.removal.observe()
 
     def restore(self, snapshot: SnapshotMeta) -> None:
         """Begin anew behind a snapshot from the leader: log, state and commit index (5.3)."""
-        self.standing.replaced_by(snapshot)
+        self.removal.replaced_by(snapshot)
         self.log.reset(snapshot)
         self.durability.log_replaced(snapshot)
-        self._go_on_from(snapshot)
+        self._load_snapshot(snapshot)
 
-    def _go_on_from(self, snapshot: SnapshotMeta) -> None:
+    def _load_snapshot(self, snapshot: SnapshotMeta) -> None:
         """Have the state replaced by that of `snapshot`, which the log reaches."""
-        self.healing.snapshot_installed()
+        self.repair.snapshot_installed()
         self._fetching = False
         self.effects.committed.clear()
         self.effects.restore = snapshot
         self.applied_index = snapshot.index
         self.advance_commit(snapshot.index)
 
-    def begin_anew(self, hard_state: HardState) -> None:
+    def discard_log(self, hard_state: HardState) -> None:
         """With an empty log and state, and `hard_state`, which says that this node heals."""
         self.become_follower(self.term, None, "it begins anew, as its log contradicts the others'")
         self.hard_state = hard_state
         self.durability.hard_state_changed()
         self.commit_index = 0
-        self.restore(NOTHING)
+        self.restore(EMPTY_BASE)
 
     def notice(self, notice: Notice) -> None:
         self.effects.notices.append(notice)
@@ -502,36 +500,36 @@ class Raft:
             self.leader_id = leader_id
             self.notice(LeaderChanged(self.term, leader_id))
         self.leader = None
-        self.election.over()
+        self.election.end_campaign()
 
     def become_follower(self, term: int, leader_id: str | None, reason: str) -> None:
         """Follow `leader_id`, or nobody yet."""
         if term > self.term:
-            self.keep(term=term, vote=None)
+            self.update_hard_state(term=term, vote=None)
         old = self.role
         if leader_id is not None or old is Role.LEADER:
             self.campaign_reason = ""
         self._become(Role.FOLLOWER, reason, leader_id)
         if leader_id is not None or old is Role.LEADER:
-            self.election.await_leader()
+            self.election.reset_timer()
         elif old is not Role.FOLLOWER:
-            self.election.try_again_soon()
+            self.election.retry_soon()
         # A follower that only learned of a newer term keeps its timer (paper 5.2: a leader's
         # message or a granted vote resets it), or hopeless candidates could hold it up for ever.
 
     def become_pre_candidate(self, reason: str) -> None:
         self.campaign_reason = self.campaign_reason or reason
         self._become(Role.PRE_CANDIDATE, reason, None)
-        self.election.ask_pre_votes()
+        self.election.request_pre_votes()
 
     def become_candidate(self, reason: str, *, transfer: bool = False) -> None:
         if transfer:
             self.campaign_reason = reason
-        self.standing.forget()
+        self.removal.clear_report()
         tenure_ms = max(self.hard_state.tenure_ms, self.options.tenure_ms)
-        self.keep(term=self.term + 1, vote=self.node_id, tenure_ms=tenure_ms)
+        self.update_hard_state(term=self.term + 1, vote=self.node_id, tenure_ms=tenure_ms)
         self._become(Role.CANDIDATE, reason, None)
-        self.election.ask_votes(transfer=transfer)
+        self.election.request_votes(transfer=transfer)
 
     def become_leader(self) -> None:
         self._become(Role.LEADER, "won the election", self.node_id)
@@ -543,15 +541,15 @@ class Raft:
         """Give this term's one vote (paper 5.2)."""
         assert self.hard_state.vote in (None, candidate)
         if self.hard_state.vote is None:
-            self.keep(vote=candidate)
+            self.update_hard_state(vote=candidate)
 
-    def healed(self) -> None:
+    def finish_repair(self) -> None:
         """The log has what it had lost, or what came of it."""
-        self.keep(healing=None)
-        if not self.healing.lacks_snapshot:
-            self.notice(LogWhole(self.node_id))
+        self.update_hard_state(repair=None)
+        if not self.repair.lacks_snapshot:
+            self.notice(RepairFinished(self.node_id))
 
-    def keep(self, **changes: Any) -> None:
+    def update_hard_state(self, **changes: Any) -> None:
         """Have these fields of `HardState` written before any message that rests on them."""
         hard_state = evolve(self.hard_state, **changes)
         assert hard_state.term >= self.term
@@ -563,7 +561,7 @@ class Raft:
 
     def _receive(self, message: Message) -> None:
         match message:
-            case PreVote() | RequestVote() if self.healing.forgotten:
+            case PreVote() | RequestVote() if self.repair.has_amnesia:
                 return None  # who has forgotten its votes has none
             case PreVote():
                 return self.election.on_pre_vote(message)  # asks about a term, brings none (9.6)
@@ -589,15 +587,15 @@ class Raft:
             case PreVoteReply():
                 self.election.on_pre_vote_reply(message)
             case AppendEntries():
-                self._hear_leader(message)
+                self._on_leader_message(message)
                 self._follower.on_append_entries(message)
             case InstallSnapshot():
-                self._hear_leader(message)
+                self._on_leader_message(message)
                 self._follower.on_install_snapshot(message)
             case TimeoutNow():
                 self.election.on_timeout_now(message)
-            case Healed():
-                self.healing.on_healed(message)
+            case RepairComplete():
+                self.repair.on_healed(message)
             case AppendReply() | InstallSnapshotReply():
                 if self.leader:
                     self.leader.on_reply(message)
@@ -614,19 +612,19 @@ class Raft:
             case AppendEntries() | InstallSnapshot():
                 # Its rounds were of that term; it may lead again by now, and count others.
                 self._follower.refuse(message.sender, round_=0)
-                if bounds.are_epochs_apart(message.term, self.term):
-                    self.healing.stranded(message.term)
+                if validation.skips_too_many_epochs(message.term, self.term):
+                    self.repair.term_rejected(message.term)
             case _:
                 pass
 
-    def _hear_leader(self, message: AppendEntries | InstallSnapshot) -> None:
+    def _on_leader_message(self, message: AppendEntries | InstallSnapshot) -> None:
         leader_id = message.sender
         if self.role is not Role.FOLLOWER or self.leader_id is None:
             self.become_follower(self.term, leader_id, f"{leader_id} leads")
         self.heard_at = self.contact_at = self.now
         if type(message) is AppendEntries and message.clear:
-            self.keep(tenure_ms=message.tenure_ms)
+            self.update_hard_state(tenure_ms=message.tenure_ms)
         else:
-            self.keep(tenure_ms=max(self.hard_state.tenure_ms, message.tenure_ms))
-        self.standing.forget()
+            self.update_hard_state(tenure_ms=max(self.hard_state.tenure_ms, message.tenure_ms))
+        self.removal.clear_report()
         self.election.leader_heard()

@@ -24,7 +24,7 @@ class Durability:
 
     def __init__(self, durable_index: int) -> None:
         self.durable_index = durable_index
-        self.out_since: float | None = None
+        self.in_flight_since: float | None = None
         self._version = 0
         self._durable_version = 0
         self._hard_state_version = 0
@@ -87,7 +87,7 @@ class Durability:
 
     def next_write(self, now: float, hard_state: HardState, log: Log) -> Write | None:
         """The write that is due, or None: nothing changed, or one is out already."""
-        if self.out_since is not None or self._version == self._durable_version:
+        if self.in_flight_since is not None or self._version == self._durable_version:
             return None
         first = self._log_changed_from
         self._sequence += 1
@@ -98,7 +98,7 @@ class Durability:
             snapshot=self._snapshot,
             compact=self._compact,
         )
-        self.out_since = now
+        self.in_flight_since = now
         self._out_version = self._version
         self._out_last_index = log.last_index
         self._hard_state_changed = False
@@ -109,9 +109,9 @@ class Durability:
 
     def persisted(self, sequence: int, term: int) -> list[Message]:
         """The write is durable: returns what waited for it, less what an old term said."""
-        assert self.out_since is not None
+        assert self.in_flight_since is not None
         assert sequence == self._sequence
-        self.out_since = None
+        self.in_flight_since = None
         self._durable_version = self._out_version
         self.durable_index = max(self.durable_index, self._out_last_index)
         due = [message for needed, message in self._withheld if needed <= self._durable_version]

@@ -106,14 +106,14 @@ class ConfigurationChanged:
 
 
 @frozen
-class HandedOver:
+class TransferSent:
     """`target` has every entry and was told to take over; this node's lease has ended (3.10)."""
 
     target: str
 
 
 @frozen
-class TransferEnded:
+class TransferAborted:
     """A leadership transfer came to nothing and this node still leads."""
 
     target: str
@@ -128,14 +128,14 @@ class Removed:
 
 
 @frozen
-class LogDamaged:
+class RepairStarted:
     """A member, as its leader hears, has lost something of its log and heals (`raft.repair`)."""
 
     node_id: str
 
 
 @frozen
-class LogWhole:
+class RepairFinished:
     """That node, this one or another, has healed."""
 
     node_id: str
@@ -145,11 +145,11 @@ Notice: TypeAlias = (
     RoleChanged
     | LeaderChanged
     | ConfigurationChanged
-    | HandedOver
-    | TransferEnded
+    | TransferSent
+    | TransferAborted
     | Removed
-    | LogDamaged
-    | LogWhole
+    | RepairStarted
+    | RepairFinished
 )
 
 

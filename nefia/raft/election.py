@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
-from nefia.raft.leader_preference import best_first, leaves_the_field
+from nefia.raft.leader_preference import best_first, should_defer
 from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 class _Campaign:
     """One question to the voters. `votes`: voter to granted, each voter once."""
 
-    question: PreVote | RequestVote  # as sent, but for the recipient
+    request: PreVote | RequestVote  # as sent, but for the recipient
     votes: dict[str, bool] = field(factory=dict)
 
 
@@ -55,32 +55,32 @@ class Election:
     def __init__(self, raft: Raft, random: Random) -> None:
         self.due = raft.now
         self.leader_lost = False
-        self.clear_at = -math.inf
+        self.predecessors_end_at = -math.inf
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
         self._lost_rounds = 0
         if raft.log.configuration.voters != {raft.node_id}:  # alone, it need not wait for anyone
-            self.await_leader()
+            self.reset_timer()
 
     # The timer.
 
-    def await_leader(self) -> None:
+    def reset_timer(self) -> None:
         """Leave the field to a leader for a whole timeout."""
         spread = self._random.uniform(0, ELECTION_SPREAD)
-        patience = self._raft.options.heartbeat_timeout * (1 + spread)
-        self.due = self._raft.now + patience + self._modesty
+        timeout = self._raft.options.heartbeat_timeout * (1 + spread)
+        self.due = self._raft.now + timeout + self._deferral_seconds
 
-    def try_again_soon(self) -> None:
+    def retry_soon(self) -> None:
         """After a lost round; in the end no faster than others may need to be heard."""
         self._campaign = None
         self._lost_rounds += 1
         if self._lost_rounds > QUICK_RETRIES:
-            self.await_leader()
+            self.reset_timer()
         else:
             self.due = self._raft.now + self._random.uniform(*RETRY_SECONDS)
 
-    def _hurry(self) -> None:
+    def _retry_split_vote(self) -> None:
         """Refused by one and unheard by others, who may be gone: the vote is split between those
         that are there. Their next rounds begin at different times; votes of this one still count.
         """
@@ -90,25 +90,25 @@ class Election:
 
     def campaign_by_rank(self) -> None:
         """The crash fast path: survivors ask one after the other, so as not to split the vote."""
-        others = best_first(self._voters - {self._raft.leader_id}, self._raft.fitness)
+        others = best_first(self._voters - {self._raft.leader_id}, self._raft.eligibility)
         node_id = self._raft.node_id
         rank = others.index(node_id) if node_id in others else len(others)
         stagger = rank * RANK_STAGGER_SECONDS + self._random.uniform(0, RANK_JITTER_SECONDS)
-        self.due = min(self.due, self._raft.now + stagger + self._modesty)
+        self.due = min(self.due, self._raft.now + stagger + self._deferral_seconds)
 
     @property
-    def _modesty(self) -> float:
+    def _deferral_seconds(self) -> float:
         """How much later a node campaigns that could not serve while another could (SPEC 9)."""
         raft = self._raft
-        modest = leaves_the_field(raft.node_id, self._voters, raft.fitness)
-        return raft.options.heartbeat_timeout if modest else 0.0
+        defers = should_defer(raft.node_id, self._voters, raft.eligibility)
+        return raft.options.heartbeat_timeout if defers else 0.0
 
     def leader_heard(self) -> None:
         self.leader_lost = False
         self._lost_rounds = 0
-        self.await_leader()
+        self.reset_timer()
 
-    def over(self) -> None:
+    def end_campaign(self) -> None:
         """This node follows or leads now."""
         self._campaign = None
 
@@ -122,7 +122,7 @@ class Election:
     def may_campaign(self) -> bool:
         """A voter, or one that the newest configuration drops before that is committed (4.2.2)."""
         raft = self._raft
-        if raft.standing.removed_for_good or raft.write_hangs or not raft.healing.may_campaign:
+        if raft.removal.removed_by_own_log or raft.disk_is_stalled or not raft.repair.may_campaign:
             return False
         index, configuration = raft.log.configuration_index, raft.log.configuration
         if index > raft.commit_index:
@@ -148,7 +148,7 @@ class Election:
         campaign = self._campaign
         if campaign is None:
             return None
-        kind = "pre-vote" if isinstance(campaign.question, PreVote) else "vote"
+        kind = "pre-vote" if isinstance(campaign.request, PreVote) else "vote"
         return kind, dict(campaign.votes)
 
     @property
@@ -163,9 +163,9 @@ class Election:
 
     # The candidate's side.
 
-    def ask_pre_votes(self) -> None:
+    def request_pre_votes(self) -> None:
         raft = self._raft
-        self._ask(
+        self._begin_campaign(
             PreVote(
                 sender=raft.node_id,
                 recipient="",
@@ -177,10 +177,10 @@ class Election:
         )
         self.count_vote(raft.node_id, True)
 
-    def ask_votes(self, *, transfer: bool) -> None:
+    def request_votes(self, *, transfer: bool) -> None:
         """Its own vote counts once it is durable: `Raft.persisted`."""
         raft = self._raft
-        self._ask(
+        self._begin_campaign(
             RequestVote(
                 sender=raft.node_id,
                 recipient="",
@@ -191,18 +191,18 @@ class Election:
             )
         )
 
-    def _ask(self, question: PreVote | RequestVote) -> None:
-        self._campaign = _Campaign(question)
-        self.clear_at = -math.inf
+    def _begin_campaign(self, request: PreVote | RequestVote) -> None:
+        self._campaign = _Campaign(request)
+        self.predecessors_end_at = -math.inf
         spread = self._random.uniform(0, ELECTION_SPREAD)
         self.due = self._raft.now + self._raft.options.election_timeout * (1 + spread)
         for voter in sorted(self._voters - {self._raft.node_id}):
-            self._raft.send(evolve(question, recipient=voter))
+            self._raft.send(evolve(request, recipient=voter))
 
-    def ask_again(self, voter: str) -> None:
+    def resend_request(self, voter: str) -> None:
         """A way to `voter` has opened; it may not have heard the question."""
         if self._campaign and voter in self._voters - self._campaign.votes.keys():
-            self._raft.send(evolve(self._campaign.question, recipient=voter))
+            self._raft.send(evolve(self._campaign.request, recipient=voter))
 
     def count_vote(self, voter: str, granted: bool) -> None:
         if self._campaign is None:
@@ -210,24 +210,24 @@ class Election:
         votes = self._campaign.votes
         votes.setdefault(voter, granted)
         match vote_result(self._voters, votes):
-            case VoteResult.WON if isinstance(self._campaign.question, PreVote):
+            case VoteResult.WON if isinstance(self._campaign.request, PreVote):
                 self._raft.become_candidate("won the pre-vote")
             case VoteResult.WON:
                 self._raft.become_leader()
             case VoteResult.LOST:
-                self.try_again_soon()
+                self.retry_soon()
             case VoteResult.PENDING if not granted:
-                self._hurry()
+                self._retry_split_vote()
             case VoteResult.PENDING:
                 pass
 
     def on_pre_vote_reply(self, message: PreVoteReply) -> None:
-        standing, question = self._raft.standing, self._campaign and self._campaign.question
-        standing.told = max(standing.told, (message.removed_by_term, message.removed_by))
-        if isinstance(question, PreVote) and message.round == question.round:
+        removal, request = self._raft.removal, self._campaign and self._campaign.request
+        removal.reported = max(removal.reported, (message.removed_by_term, message.removed_by))
+        if isinstance(request, PreVote) and message.round == request.round:
             self.count_vote(message.sender, message.granted)
         waits = self._raft.leader_id is None and self._raft.role is not Role.CANDIDATE
-        if waits and standing.removed_by:  # and asks from time to time whether that is still so
+        if waits and removal.removed_by:  # and asks from time to time whether that is still so
             self.due = self._raft.now + REMOVED_TIMEOUTS * self._raft.options.heartbeat_timeout
 
     def on_vote_reply(self, message: VoteReply) -> None:
@@ -245,7 +245,9 @@ class Election:
         return left_ms(raft.hard_state.tenure_ms, raft.now - raft.contact_at)
 
     def _count_real_vote(self, voter: str, granted: bool, tenure_left_ms: int) -> None:
-        self.clear_at = max(self.clear_at, self._raft.now + tenure_left_ms / 1000)
+        self.predecessors_end_at = max(
+            self.predecessors_end_at, self._raft.now + tenure_left_ms / 1000
+        )
         self.count_vote(voter, granted)
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
@@ -261,12 +263,12 @@ class Election:
         granted = (
             not self.hears_leader
             and message.term >= raft.term
-            and raft.healing.is_up_to_date(message.last_log_index, message.last_log_term)
+            and raft.repair.is_up_to_date(message.last_log_index, message.last_log_term)
         )
         committed_index, committed = raft.log.configuration_at(raft.commit_index)
         removed = not granted and committed_index > 0 and committed.get(message.sender) is None
         if granted:
-            self._leave_the_field_to(message.sender)
+            self._defer_to(message.sender)
         raft.send(
             PreVoteReply(
                 sender=raft.node_id,
@@ -279,24 +281,24 @@ class Election:
             )
         )
 
-    def _leave_the_field_to(self, rival: str) -> None:
+    def _defer_to(self, candidate: str) -> None:
         """Two whose pre-votes cross would both win them, and split the vote: one gives up."""
         raft = self._raft
         hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
-        asks_too = self._campaign is not None and isinstance(self._campaign.question, PreVote)
-        if asks_too and best_first((raft.node_id, rival), raft.fitness)[0] == rival:
+        asks_too = self._campaign is not None and isinstance(self._campaign.request, PreVote)
+        if asks_too and best_first((raft.node_id, candidate), raft.eligibility)[0] == candidate:
             self._campaign, self.due = None, hold
         else:
             self.due = max(self.due, hold)
 
     def on_request_vote(self, message: RequestVote) -> None:
         raft = self._raft
-        granted = raft.hard_state.vote in (None, message.sender) and raft.healing.is_up_to_date(
+        granted = raft.hard_state.vote in (None, message.sender) and raft.repair.is_up_to_date(
             message.last_log_index, message.last_log_term
         )
         if granted:
             raft.vote_for(message.sender)
-            self.await_leader()
+            self.reset_timer()
         self.answer_vote(message, granted)
 
     def answer_vote(self, message: RequestVote, granted: bool) -> None:

@@ -32,7 +32,7 @@ class Entry:
 
 
 @frozen
-class Healing:
+class RepairState:
     """What a node has to know until it has healed from a damage of its log (`raft.repair`).
 
     `generation` is random and tells this damage from others. `term` and `index` are those of the
@@ -44,7 +44,7 @@ class Healing:
     index: int = 0
 
     @property
-    def forgotten(self) -> bool:
+    def has_amnesia(self) -> bool:
         return self.index == 0
 
     @property
@@ -66,7 +66,7 @@ class HardState:
     term: int = 0
     vote: str | None = None
     tenure_ms: int = 0
-    healing: Healing | None = None
+    repair: RepairState | None = None
     removed_by: int = 0
 
 
@@ -83,7 +83,7 @@ class SnapshotMeta:
     configuration_index: int
 
 
-NOTHING = SnapshotMeta(0, 0, Configuration(), 0)
+EMPTY_BASE = SnapshotMeta(0, 0, Configuration(), 0)
 """Where a log begins from which nothing is missing before it."""
 
 
@@ -105,10 +105,10 @@ class Gap:
 
 
 @frozen
-class Forgotten:
+class Amnesia:
     """Nobody can say how far the log went, or what was voted. `what` is one clause for people."""
 
     what: str
 
 
-Damage: TypeAlias = Gap | Forgotten
+Corruption: TypeAlias = Gap | Amnesia

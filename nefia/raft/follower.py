@@ -26,7 +26,7 @@ class Follower:
     def _answer(
         self, reply: AppendReply | InstallSnapshotReply, *, stored_through: int = 0
     ) -> None:
-        self._raft.send(self._raft.healing.signed(reply), stored_through=stored_through)
+        self._raft.send(self._raft.repair.mark_reply(reply), stored_through=stored_through)
 
     def refuse(
         self, leader_id: str, round_: int, prev_log_index: int = 0, hint: tuple[int, int] = (0, 0)
@@ -59,10 +59,10 @@ class Follower:
         self._append_missing(entries)
         match_index += len(entries)
         if match_index >= self._raft.commit_index:
-            self._raft.healing.agreed()
+            self._raft.repair.leader_agreed()
         # Only what this message has verified may be committed, not what lies behind it.
         self._raft.advance_commit(min(message.commit_index, match_index))
-        if self._raft.write_hangs:
+        if self._raft.disk_is_stalled:
             # Who can store nothing must not keep a leader in power that needs it for a majority:
             # others, who can, may have lost that leader.
             return None

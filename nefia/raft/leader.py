@@ -17,10 +17,10 @@ from nefia.base.errors import ChangeInProgress, NotMember, PeerUnreachable, Woul
 from nefia.raft.configuration import PROMOTED, Configuration, Note, is_single_server_change
 from nefia.raft.effects import (
     Fetch,
-    HandedOver,
     ReadReady,
     SendSnapshot,
-    TransferEnded,
+    TransferAborted,
+    TransferSent,
 )
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
 from nefia.raft.leader_preference import rank
@@ -46,7 +46,7 @@ MAX_APPEND_ENTRIES = 1024
 PROMOTION_LAG_ENTRIES = 64
 """A learner that is at most so far behind is caught up (4.2.1)."""
 
-SLOW_SHARE = 0.5
+SLOW_LEASE_FRACTION = 0.5
 """Of the lease: who answers later is slow. Where a majority takes 0.8 of it, leaders change."""
 
 RESEND_HEARTBEATS = 4
@@ -92,11 +92,11 @@ class Leader:
         self.raft = raft
         self.term_start = raft.log.last_index + 1
         self.began_at = raft.now
-        self.clear_at = raft.election.clear_at
+        self.predecessors_end_at = raft.election.predecessors_end_at
         """When the tenures of all earlier leaders are over (`raft.timing`)."""
         self.rounds = Rounds()
         self.progress: dict[str, Progress] = {}
-        self.healer = RepairCoordinator(self)
+        self.repairs = RepairCoordinator(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
         self._transfer: _Transfer | None = None
@@ -106,7 +106,7 @@ class Leader:
 
     def begin(self) -> None:
         """Open the term with a no-op, since only an entry of it can be counted (5.4.2, 6.4)."""
-        self._follow_configuration()
+        self._track_members()
         self.append([None])
         self._begin_round()
 
@@ -114,7 +114,7 @@ class Leader:
 
     @property
     def lease_end(self) -> float:
-        if self.handed_over:
+        if self.transfer_sent:
             return -math.inf  # the lease ends before leadership is handed over
         return self._confirmed_at + self.raft.options.leader_lease
 
@@ -125,7 +125,7 @@ class Leader:
 
     @property
     def _write_deadline(self) -> float:
-        since = self.raft.durability.out_since
+        since = self.raft.durability.in_flight_since
         return math.inf if since is None else since + self.raft.options.heartbeat_timeout
 
     @property
@@ -140,10 +140,10 @@ class Leader:
         return self._transfer is not None
 
     @property
-    def handed_over(self) -> bool:
+    def transfer_sent(self) -> bool:
         return self._transfer is not None and self._transfer.sent
 
-    def observe(self) -> None:
+    def check_deadlines(self) -> None:
         """Before any input: whether the right to lead has run out."""
         now = self.raft.now
         if self._voters <= {self.raft.node_id}:
@@ -154,7 +154,7 @@ class Leader:
             silent = now - max(self._confirmed_at, self.began_at)
             self._step_down(f"no majority has answered for {silent:.2f} s")
         elif self._transfer and now >= self._transfer.deadline:
-            self._end_transfer("it took too long")
+            self._abort_transfer("it took too long")
 
     def tick(self) -> None:
         if self.raft.now >= self._heartbeat_due:
@@ -165,19 +165,19 @@ class Leader:
         options, now = self.raft.options, self.raft.now
         self.rounds.begin(now)
         self._heartbeat_due = now + options.heartbeat_interval
-        if now >= self.clear_at:
-            self.raft.keep(tenure_ms=options.tenure_ms)
+        if now >= self.predecessors_end_at:
+            self.raft.update_hard_state(tenure_ms=options.tenure_ms)
         for node_id, progress in self.progress.items():
             unanswered = progress.unanswered_since()
-            patience = RESEND_HEARTBEATS * options.heartbeat_interval
-            if unanswered is not None and now - unanswered > patience:
+            timeout = RESEND_HEARTBEATS * options.heartbeat_interval
+            if unanswered is not None and now - unanswered > timeout:
                 progress.lost_messages()
             progress.asked(self.rounds.latest, now)
             self._send_append(node_id, progress, progress.match_index, ())
             if progress.snapshot:
                 self._send_install(node_id, progress.snapshot)
             self._replicate(node_id, progress)
-        self._pursue_transfer(again=True)
+        self._advance_transfer(again=True)
         self._drop_departures()
         self._confirm()
 
@@ -185,7 +185,7 @@ class Leader:
         """Find the newest round that a majority has answered, and what follows from it."""
         acked = {node_id: p.acked_round for node_id, p in self.progress.items()}
         acked[self.raft.node_id] = self.rounds.latest
-        self._confirmed_round = agreed_value(self._voters, self.healer.counted(acked))
+        self._confirmed_round = agreed_value(self._voters, self.repairs.counted(acked))
         begun_at = self.rounds.begun_at(self._confirmed_round)
         if self._voters <= {self.raft.node_id}:
             begun_at = self.raft.now
@@ -196,7 +196,7 @@ class Leader:
     @property
     def slow_voters(self) -> dict[str, float]:
         """Those whose last answers all came late, and after how many seconds at least."""
-        limit = SLOW_SHARE * self.raft.options.leader_lease
+        limit = SLOW_LEASE_FRACTION * self.raft.options.leader_lease
         took = {voter: self.progress[voter].answer_seconds for voter in self._followers}
         return {
             voter: min(seconds)
@@ -282,7 +282,7 @@ class Leader:
                 round=self.rounds.latest,
                 cluster_ms=self.raft.cluster_ms,
                 tenure_ms=self.raft.options.tenure_ms,
-                clear=self.raft.now >= self.clear_at,
+                clear=self.raft.now >= self.predecessors_end_at,
             )
         )
         if entries:
@@ -305,7 +305,7 @@ class Leader:
         progress = self.progress.get(reply.sender)
         if progress is None:
             return
-        self.healer.hear(reply)
+        self.repairs.on_reply(reply)
         is_new_round = progress.heard(reply.round, self.raft.now)
         if isinstance(reply, AppendReply) and not reply.success:
             index, _ = self.raft.log.newest_at_most(reply.hint_index, reply.hint_term)
@@ -321,16 +321,16 @@ class Leader:
         if reply.sender not in self.progress:
             return  # it has heard of its removal, which is all that it is still told
         self._replicate(reply.sender, progress)
-        self.healer.tell(reply.sender)
-        self._pursue_transfer()
-        self._pursue_promotion(reply.sender, progress)
+        self.repairs.announce_completion(reply.sender)
+        self._advance_transfer()
+        self._maybe_promote(reply.sender, progress)
 
     def _advance_commit(self) -> None:
         """Commit what a majority has stored, if it is of this term (paper 5.4.2)."""
         raft = self.raft
         matched = {node_id: p.match_index for node_id, p in self.progress.items()}
         matched[raft.node_id] = raft.durability.durable_index
-        index = agreed_value(self._voters, self.healer.counted(matched))
+        index = agreed_value(self._voters, self.repairs.counted(matched))
         if index <= raft.commit_index or raft.log.term_at(index) != raft.term:
             return
         was_changing = self.changing
@@ -420,7 +420,7 @@ class Leader:
         assert configuration.voters, "a cluster has voters"
         assert is_single_server_change(self.raft.log.configuration, configuration)
         removes = self._voters - configuration.voters
-        if removes and not self.healer.leaves_majority(configuration.voters):
+        if removes and not self.repairs.leaves_majority(configuration.voters):
             raise WouldLoseQuorum(
                 "too many of the voters that would remain still heal from a damage of their logs"
             )
@@ -428,13 +428,13 @@ class Leader:
             note = evolve(configuration.note, time_ms=self.raft.cluster_ms)
             configuration = evolve(configuration, note=note)
         index = self.raft.log.last_index + 1
-        self._follow_configuration(configuration, index)
+        self._track_members(configuration, index)
         self.append([configuration])
         self._confirm()
         self._advance_commit()
         return index
 
-    def _follow_configuration(
+    def _track_members(
         self, configuration: Configuration | None = None, index: int | None = None
     ) -> None:
         """Have a `Progress` for every member but oneself, and for those who are leaving."""
@@ -463,14 +463,14 @@ class Leader:
                 del self._departures[node_id]
                 del self.progress[node_id]
 
-    def _pursue_promotion(self, node_id: str, progress: Progress) -> None:
+    def _maybe_promote(self, node_id: str, progress: Progress) -> None:
         """Make a learner that has caught up a voter, if that is wanted (4.2.1)."""
         member = self.raft.log.configuration.get(node_id)
         if member is None or member.voter or not member.promote or not member.instance:
             return
         if member.features < self.raft.log.configuration.features:
             return  # it could not read what the others agree on
-        if not self.healer.counts(node_id):
+        if not self.repairs.counts(node_id):
             return
         caught_up = self.raft.log.last_index - progress.match_index <= PROMOTION_LAG_ENTRIES
         if caught_up and progress.match_index and self.may_change and not self.transferring:
@@ -489,25 +489,25 @@ class Leader:
                 raise PeerUnreachable("no other voter answers, so that none can take over")
         if target not in self._voters or target == self.raft.node_id:
             raise NotMember(f"{target} is no other voter of this cluster")
-        if not self.healer.counts(target):
+        if not self.repairs.counts(target):
             raise PeerUnreachable(f"{target} has not healed yet from a damage of its log")
         deadline = self.raft.now + self.raft.options.election_timeout
         self._transfer = _Transfer(target, deadline)
-        self._pursue_transfer()
+        self._advance_transfer()
         return target
 
-    def _pursue_transfer(self, *, again: bool = False) -> None:
+    def _advance_transfer(self, *, again: bool = False) -> None:
         """Once the target has everything, tell it; `again` in case that message was lost."""
         transfer = self._transfer
         if transfer is None or (transfer.sent and not again):
             return
         if self.progress[transfer.target].match_index == self.raft.log.last_index:
             if not transfer.sent:
-                self.raft.notice(HandedOver(transfer.target))
+                self.raft.notice(TransferSent(transfer.target))
             self._transfer = evolve(transfer, sent=True)
             self._send_timeout_now(transfer.target)
 
-    def _end_transfer(self, reason: str) -> None:
+    def _abort_transfer(self, reason: str) -> None:
         transfer = self._transfer
         assert transfer is not None
         if transfer.sent:
@@ -516,7 +516,7 @@ class Leader:
             self._step_down(f"handed over to {transfer.target}, which did not take over")
         else:
             self._transfer = None
-            self.raft.notice(TransferEnded(transfer.target, reason))
+            self.raft.notice(TransferAborted(transfer.target, reason))
 
     def _send_timeout_now(self, target: str) -> None:
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
@@ -529,11 +529,11 @@ class Leader:
             node_id: progress.match_index
             for node_id, progress in self.progress.items()
             if node_id in self._voters
-            and node_id not in self.healer.patients
+            and node_id not in self.repairs.repairing
             and progress.heard_at is not None
             and progress.heard_at >= since
         }
         enough = min(self.raft.commit_index, max(matched.values(), default=0))
-        level = sorted(node_id for node_id in matched if matched[node_id] >= enough)
-        fitness = self.raft.fitness
-        return max(level, key=lambda it: (*rank(it, fitness), matched[it]), default=None)
+        caught_up = sorted(node_id for node_id in matched if matched[node_id] >= enough)
+        eligibility = self.raft.eligibility
+        return max(caught_up, key=lambda it: (*rank(it, eligibility), matched[it]), default=None)

@@ -35,12 +35,12 @@ class Ability(IntEnum):
     FIT = 4
 
     @property
-    def can_serve(self) -> bool:
+    def is_eligible(self) -> bool:
         return self >= Ability.SUSPECT
 
 
 @frozen
-class Fitness:
+class Eligibility:
     """Of one voter. `reason`: a clause that says why it is not fit, empty if it is."""
 
     ability: Ability = Ability.FIT
@@ -48,13 +48,13 @@ class Fitness:
     reason: str = ""
 
 
-FitnessOf: TypeAlias = Mapping[str, Fitness]
+EligibilityMap: TypeAlias = Mapping[str, Eligibility]
 """By voter. Who is not in it is as fit as any."""
-UNKNOWN = Fitness()
+UNKNOWN = Eligibility()
 
 
 @frozen(kw_only=True)
-class Contender:
+class TransferCandidate:
     """Another voter, as the leader sees it.
 
     `is_level`: it answers and has the log but for the last moments. For `steady_seconds` it has
@@ -62,42 +62,44 @@ class Contender:
     """
 
     node_id: str
-    fitness: Fitness
-    is_level: bool
+    eligibility: Eligibility
+    is_caught_up: bool
     steady_seconds: float = 0.0
     patience_seconds: float = math.inf
 
 
-def rank(node_id: str, fitness: FitnessOf) -> tuple[int, int]:
+def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, int]:
     """The larger, the better a leader."""
-    known = fitness.get(node_id, UNKNOWN)
+    known = eligibility.get(node_id, UNKNOWN)
     return known.ability, known.priority
 
 
-def best_first(voters: Collection[str], fitness: FitnessOf) -> list[str]:
+def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:
     """Equal ones by name, the smallest first."""
-    return sorted(sorted(voters), key=lambda voter: rank(voter, fitness), reverse=True)
+    return sorted(sorted(voters), key=lambda voter: rank(voter, eligibility), reverse=True)
 
 
-def leaves_the_field(node_id: str, voters: Collection[str], fitness: FitnessOf) -> bool:
+def should_defer(node_id: str, voters: Collection[str], eligibility: EligibilityMap) -> bool:
     """Whether this voter lets others campaign first, one of which could serve and it could not."""
-    own = fitness.get(node_id, UNKNOWN).ability
-    others = (fitness.get(voter, UNKNOWN).ability for voter in voters if voter != node_id)
-    return not own.can_serve and max(others, default=own) > own
+    own = eligibility.get(node_id, UNKNOWN).ability
+    others = (eligibility.get(voter, UNKNOWN).ability for voter in voters if voter != node_id)
+    return not own.is_eligible and max(others, default=own) > own
 
 
-def successor(leader: Fitness, others: Iterable[Contender]) -> Contender | None:
+def choose_successor(
+    leader: Eligibility, others: Iterable[TransferCandidate]
+) -> TransferCandidate | None:
     """Whom the leader should hand over to now; None: it goes on leading."""
-    level = [other for other in others if other.is_level]
-    abler = [other for other in level if other.fitness.ability > leader.ability]
+    caught_up = [other for other in others if other.is_caught_up]
+    abler = [other for other in caught_up if other.eligibility.ability > leader.ability]
     preferred = [
         other
-        for other in level
-        if leader.ability is other.fitness.ability is Ability.FIT
-        and other.fitness.priority > leader.priority
+        for other in caught_up
+        if leader.ability is other.eligibility.ability is Ability.FIT
+        and other.eligibility.priority > leader.priority
         and other.steady_seconds >= other.patience_seconds
     ]
     candidates = {other.node_id: other for other in abler or preferred}
-    fitness = {node_id: other.fitness for node_id, other in candidates.items()}
-    best = best_first(candidates, fitness)
+    eligibility = {node_id: other.eligibility for node_id, other in candidates.items()}
+    best = best_first(candidates, eligibility)
     return candidates[best[0]] if best else None

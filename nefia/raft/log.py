@@ -15,7 +15,7 @@ from nefia.raft.entries import Entry, SnapshotMeta
 MEMORY_BYTES = 16 * 1024 * 1024
 """How much of the durable, applied log stays in memory for followers that are a little behind."""
 
-EVICTED_BYTES = 1024 * 1024
+EVICTION_BATCH_BYTES = 1024 * 1024
 """So much beyond that is waited for, and then goes at once: to shorten a long list takes time."""
 
 
@@ -48,9 +48,9 @@ class Log:
         self.last_index = self.base_index if last_index is None else last_index
         self._tail_first = self._tail[0].index if self._tail else self.last_index + 1
         assert self._tail_first + len(self._tail) == self.last_index + 1
-        self._look_at_end()
+        self._cache_end()
 
-    def _look_at_end(self) -> None:
+    def _cache_end(self) -> None:
         """Remember what is asked for all the time."""
         self.configuration_index, self.configuration = self.configuration_at(self.last_index)
         term = self.term_at(self.last_index)
@@ -177,7 +177,7 @@ class Log:
             self._term_starts.pop()
         while self._configurations and self._configurations[-1][0] >= index:
             self._configurations.pop()
-        self._look_at_end()
+        self._cache_end()
 
     def compact(self, through: int) -> SnapshotMeta:
         """Forget what a snapshot covers, up to `through` (5.1). Returns the new base."""
@@ -203,12 +203,12 @@ class Log:
         self._tail.clear()
         self._tail_bytes = 0
         self._tail_first = base.index + 1
-        self._look_at_end()
+        self._cache_end()
 
     def evict(self, through: int) -> None:
         """Keep about `MEMORY_BYTES` of the entries up to `through`, which storage has too."""
         excess = self._tail_bytes - min(MEMORY_BYTES, self.memory_bytes)
-        if excess <= EVICTED_BYTES:
+        if excess <= EVICTION_BATCH_BYTES:
             return
         last = self._tail_first - 1
         for entry in self._tail:

@@ -123,18 +123,18 @@ class InstallSnapshotReply(_Message):
 
 
 @frozen(kw_only=True)
-class HealingReply(AppendReply):
+class RepairReply(AppendReply):
     """In place of the two replies above, from a node that heals (`raft.repair`).
 
     `generation` tells of which damage, and `forgotten` that this answer counts for nothing.
     """
 
     generation: int
-    forgotten: bool
+    has_amnesia: bool
 
 
 @frozen(kw_only=True)
-class Healed(_Message):
+class RepairComplete(_Message):
     """From the leader: you have healed from the damage of that generation, and count again."""
 
     generation: int
@@ -154,7 +154,7 @@ Message: TypeAlias = (
     | AppendReply
     | InstallSnapshot
     | InstallSnapshotReply
-    | HealingReply
-    | Healed
+    | RepairReply
+    | RepairComplete
     | TimeoutNow
 )

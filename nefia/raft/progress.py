@@ -43,7 +43,7 @@ class Progress:
     """How long the last answers to heartbeats took."""
     _measured: tuple[int, float] | None = None
     """The round whose answer is waited for, and when it began."""
-    probe_out: bool = False
+    probe_in_flight: bool = False
     fetching: bool = False
     snapshot: SnapshotMeta | None = None
     _in_flight: deque[tuple[int, int, float]] = field(factory=deque)  # last index, bytes, sent at
@@ -58,7 +58,7 @@ class Progress:
             return False
         match self.mode:
             case Mode.PROBE:
-                return not self.probe_out
+                return not self.probe_in_flight
             case Mode.REPLICATE:
                 return (
                     len(self._in_flight) < MAX_IN_FLIGHT_MESSAGES
@@ -70,7 +70,7 @@ class Progress:
     def sent(self, last_index: int, size_bytes: int, now: float, round_: int = 0) -> None:
         """A message with entries up to `last_index` went out in `round_`."""
         if self.mode is Mode.PROBE:
-            self.probe_out = True
+            self.probe_in_flight = True
             self._probe_round = round_
             return
         self.next_index = last_index + 1
@@ -91,11 +91,11 @@ class Progress:
             self.answer_seconds.append(now - self._measured[1])
             self._measured = None
         if round_ > self._probe_round:
-            self.probe_out = False
-        is_news = round_ > self.acked_round
-        if is_news:
+            self.probe_in_flight = False
+        is_newer = round_ > self.acked_round
+        if is_newer:
             self.acked_round = round_
-        return is_news
+        return is_newer
 
     def matched(self, index: int, round_: int = 0) -> bool:
         """The follower's log equals ours up to `index`. Returns whether that is news.
@@ -104,16 +104,16 @@ class Progress:
         """
         while self._in_flight and self._in_flight[0][0] <= index:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
-        news = index > self.match_index
-        if news:
+        advanced = index > self.match_index
+        if advanced:
             self.match_index, self._matched_round = index, round_
         if self.mode is Mode.SNAPSHOT and self.snapshot and index >= self.snapshot.index:
             self._probe_from(index + 1)
         if self.mode is Mode.PROBE and index >= self.next_index - 1:
             self.mode = Mode.REPLICATE
-            self.probe_out = False
+            self.probe_in_flight = False
         self.next_index = max(self.next_index, index + 1)
-        return news
+        return advanced
 
     def refused(self, prev_log_index: int, next_index: int, round_: int = 0) -> bool:
         """The follower has no such entry at `prev_log_index`: look from `next_index` instead.
@@ -139,7 +139,7 @@ class Progress:
         """What was in flight may not arrive: find out anew what the follower has."""
         if self.mode is Mode.REPLICATE:
             self._probe_from(self.match_index + 1)
-        self.probe_out = False
+        self.probe_in_flight = False
         self._measured = None
 
     def unanswered_since(self) -> float | None:
@@ -157,7 +157,7 @@ class Progress:
     def _probe_from(self, next_index: int) -> None:
         self.mode = Mode.PROBE
         self.next_index = next_index
-        self.probe_out = False
+        self.probe_in_flight = False
         self.snapshot = None
         self._in_flight.clear()
         self._in_flight_bytes = 0

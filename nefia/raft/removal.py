@@ -24,37 +24,41 @@ class RemovalTracker:
     """
 
     def __init__(self, raft: Raft) -> None:
-        self.told = (0, 0)
+        self.reported = (0, 0)
         self._raft = raft
         self._in_force = raft.log.configuration
         self._committed_index = raft.log.configuration_at(raft.commit_index)[0]
         self._was_removed = False
-        self._decided(self._committed_index)
+        self._on_committed(self._committed_index)
 
     @property
-    def _newest_with_me(self) -> int:
+    def _newest_own_index(self) -> int:
         return self._raft.log.newest_configuration_with(self._raft.node_id, self._raft.instance)
 
     @property
-    def removed_for_good(self) -> bool:
+    def removed_by_own_log(self) -> bool:
         """Whether this node's own log says so."""
         removed_by = self._raft.hard_state.removed_by
-        return removed_by > 0 and self._newest_with_me <= removed_by
+        return removed_by > 0 and self._newest_own_index <= removed_by
 
     @property
     def removed_by(self) -> int:
         """Index of the configuration that this node is removed by; 0 if it is not, as it knows."""
-        if self.removed_for_good:
+        if self.removed_by_own_log:
             return self._raft.hard_state.removed_by
-        if self.told == (0, 0):
+        if self.reported == (0, 0):
             return 0
         # Terms count first: its own newest configuration may be one that never came to be.
-        newest = self._newest_with_me
-        return self.told[1] if self.told > (self._raft.log.term_at_or_before(newest), newest) else 0
+        newest = self._newest_own_index
+        return (
+            self.reported[1]
+            if self.reported > (self._raft.log.term_at_or_before(newest), newest)
+            else 0
+        )
 
-    def forget(self) -> None:
+    def clear_report(self) -> None:
         """Somebody leads who speaks to this node, or would have it lead: what was told is over."""
-        self.told = (0, 0)
+        self.reported = (0, 0)
 
     def observe(self) -> None:
         """Note what has changed of this, and tell whoever is to know."""
@@ -68,7 +72,7 @@ class RemovalTracker:
         if index > self._committed_index:
             self._committed_index = index
             raft.notice(ConfigurationChanged(index, configuration, True))
-            self._decided(index)
+            self._on_committed(index)
         removed_by = self.removed_by
         if removed_by and not self._was_removed:
             raft.notice(Removed(removed_by))
@@ -77,13 +81,13 @@ class RemovalTracker:
     def replaced_by(self, snapshot: SnapshotMeta) -> None:
         """The log is about to begin anew there, and to forget what this node was."""
         is_member = snapshot.configuration.get_instance(self._raft.node_id, self._raft.instance)
-        if 0 < self._newest_with_me < snapshot.configuration_index and not is_member:
-            self._raft.keep(removed_by=snapshot.configuration_index)
+        if 0 < self._newest_own_index < snapshot.configuration_index and not is_member:
+            self._raft.update_hard_state(removed_by=snapshot.configuration_index)
 
-    def _decided(self, index: int) -> None:
+    def _on_committed(self, index: int) -> None:
         """The configuration of entry `index` is committed: whether that removes this node."""
-        newest = self._newest_with_me
+        newest = self._newest_own_index
         if newest >= index:
-            self._raft.keep(removed_by=0)
+            self._raft.update_hard_state(removed_by=0)
         elif newest:
-            self._raft.keep(removed_by=index)
+            self._raft.update_hard_state(removed_by=index)

@@ -36,9 +36,9 @@ from typing import TYPE_CHECKING
 
 from attrs import asdict, define, evolve, frozen
 
-from nefia.raft.effects import LogDamaged, LogWhole
-from nefia.raft.entries import Damage, Gap, HardState, Healing
-from nefia.raft.messages import AppendReply, Healed, HealingReply, InstallSnapshotReply
+from nefia.raft.effects import RepairFinished, RepairStarted
+from nefia.raft.entries import Corruption, Gap, HardState, RepairState
+from nefia.raft.messages import AppendReply, InstallSnapshotReply, RepairComplete, RepairReply
 from nefia.raft.quorum import majority
 
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from nefia.raft.leader import Leader
 
 
-DOUBT_PAUSE_TIMEOUTS = 5
+SUSPICION_PAUSE_TIMEOUTS = 5
 """Longer than it takes to dial again, or to elect a leader anew."""
-DOUBT_TIMEOUTS = 10
+SUSPICION_TIMEOUTS = 10
 """After so many heartbeat timeouts without a leader that it can follow, a node doubts what it was
 told before."""
 
@@ -56,32 +56,34 @@ GENERATION_BITS = 52
 """Of the random number that tells a damage from others; JSON numbers hold it exactly."""
 
 
-def noted(hard_state: HardState, damage: Damage, last_term: int, generation: int) -> HardState:
+def record_corruption(
+    hard_state: HardState, damage: Corruption, last_term: int, generation: int
+) -> HardState:
     """What has to be durable before anything else is done about `damage`.
 
     `last_term` is that of the last entry that is still there. `generation` is random, not 0.
     """
-    before = hard_state.healing
-    if isinstance(damage, Gap) and (before is None or not before.forgotten):
+    before = hard_state.repair
+    if isinstance(damage, Gap) and (before is None or not before.has_amnesia):
         index, term = damage.place
         if before is not None:
             term, index = max((term, index), before.place)
-        return evolve(hard_state, healing=Healing(generation, term, index))
+        return evolve(hard_state, repair=RepairState(generation, term, index))
     term = max(hard_state.term, last_term)
     vote = hard_state.vote if term == hard_state.term else None
-    return evolve(hard_state, term=term, vote=vote, healing=Healing(generation))
+    return evolve(hard_state, term=term, vote=vote, repair=RepairState(generation))
 
 
-def gap_before(healing: Healing | None, last_index: int) -> Gap | None:
+def tail_gap(repair: RepairState | None, last_index: int) -> Gap | None:
     """The entries that a log which ends at `last_index` has lost at its end, if any are known."""
-    if healing is None or healing.index <= last_index:
+    if repair is None or repair.index <= last_index:
         return None
-    place = healing.index, healing.term
+    place = repair.index, repair.term
     return Gap(last_index + 1, place, place)
 
 
 @define
-class _Doubt:
+class _Suspicion:
     """Of this node's own log. A leader gives cause all the time; a message or two may be old, or
     lies. A liar that keeps it up is believed (SECURITY.md)."""
 
@@ -92,10 +94,10 @@ class _Doubt:
     def has_lasted(self, raft: Raft, cause: int = 0) -> bool:
         """There is cause for it now. Another `cause`, or a pause, begins it anew."""
         timeout = raft.options.heartbeat_timeout
-        if cause != self.cause or raft.now - self.last_at > DOUBT_PAUSE_TIMEOUTS * timeout:
+        if cause != self.cause or raft.now - self.last_at > SUSPICION_PAUSE_TIMEOUTS * timeout:
             self.cause, self.first_at = cause, raft.now
         self.last_at = raft.now
-        return raft.now - self.first_at > DOUBT_TIMEOUTS * timeout
+        return raft.now - self.first_at > SUSPICION_TIMEOUTS * timeout
 
 
 class SelfRepair:
@@ -106,89 +108,89 @@ class SelfRepair:
         self._random = random
         self.lacks_snapshot = lacks_snapshot
         self._snapshot_generation = self._generation() if lacks_snapshot else 0
-        self._contradicted, self._left_behind = _Doubt(), _Doubt()
+        self._log_conflict, self._term_too_high = _Suspicion(), _Suspicion()
 
     @property
-    def forgotten(self) -> bool:
+    def has_amnesia(self) -> bool:
         """Whether this node counts for nothing."""
-        healing = self._raft.hard_state.healing
-        return healing is not None and healing.forgotten
+        repair = self._raft.hard_state.repair
+        return repair is not None and repair.has_amnesia
 
     @property
     def may_campaign(self) -> bool:
-        return self._raft.hard_state.healing is None and not self.lacks_snapshot
+        return self._raft.hard_state.repair is None and not self.lacks_snapshot
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """As `Log.is_up_to_date`, with what the log once had (paper 5.4.1)."""
-        healing = self._raft.hard_state.healing
-        had = healing is None or (last_term, last_index) >= healing.place
+        repair = self._raft.hard_state.repair
+        had = repair is None or (last_term, last_index) >= repair.place
         return had and self._raft.log.is_up_to_date(last_index, last_term)
 
     def persisted(self) -> None:
         """More of the log is durable: whether that fills the gap."""
-        healing, log = self._raft.hard_state.healing, self._raft.log
-        if healing is None or healing.forgotten:
+        repair, log = self._raft.hard_state.repair, self._raft.log
+        if repair is None or repair.has_amnesia:
             return
         durable_index = self._raft.durability.durable_index
-        if (log.term_at_or_before(durable_index), durable_index) >= healing.place:
-            self._raft.healed()
+        if (log.term_at_or_before(durable_index), durable_index) >= repair.place:
+            self._raft.finish_repair()
 
     def snapshot_installed(self) -> None:
-        if self.lacks_snapshot and self._raft.hard_state.healing is None:
-            self._raft.notice(LogWhole(self._raft.node_id))
+        if self.lacks_snapshot and self._raft.hard_state.repair is None:
+            self._raft.notice(RepairFinished(self._raft.node_id))
         self.lacks_snapshot = False
 
-    def on_healed(self, message: Healed) -> None:
-        healing = self._raft.hard_state.healing
-        if healing is not None and healing.generation == message.generation:
-            self._raft.healed()
+    def on_healed(self, message: RepairComplete) -> None:
+        repair = self._raft.hard_state.repair
+        if repair is not None and repair.generation == message.generation:
+            self._raft.finish_repair()
 
     # Lies. Who has believed one, and taken for committed what never was, can follow no honest
     # leader. After long enough it takes its own log for damaged. No honest run comes to this.
 
     @property
-    def is_forlorn(self) -> bool:
+    def is_long_leaderless(self) -> bool:
         """Whether no leader that this node can follow has been there for long."""
         raft = self._raft
-        long_seconds = DOUBT_TIMEOUTS * raft.options.heartbeat_timeout
+        long_seconds = SUSPICION_TIMEOUTS * raft.options.heartbeat_timeout
         return raft.leader is None and raft.now - raft.contact_at > long_seconds
 
-    def agreed(self) -> None:
+    def leader_agreed(self) -> None:
         """A leader has all that this node has committed."""
-        self._contradicted.last_at = -math.inf
+        self._log_conflict.last_at = -math.inf
 
-    def contradicted(self) -> None:
+    def leader_conflicts(self) -> None:
         """A leader has another past than this node. Its term and votes are not in doubt."""
         raft = self._raft
-        if raft.leader is None and self._contradicted.has_lasted(raft):
-            healing = raft.hard_state.healing
-            if healing is None or not healing.forgotten:  # its old place is worth no vote
-                healing = Healing(self._generation(), index=1)
-            raft.begin_anew(evolve(raft.hard_state, healing=healing))
+        if raft.leader is None and self._log_conflict.has_lasted(raft):
+            repair = raft.hard_state.repair
+            if repair is None or not repair.has_amnesia:  # its old place is worth no vote
+                repair = RepairState(self._generation(), index=1)
+            raft.discard_log(evolve(raft.hard_state, repair=repair))
 
-    def stranded(self, term: int) -> None:
+    def term_rejected(self, term: int) -> None:
         """A leader speaks in `term`, from which on this node's is taken for a lie."""
-        if self._left_behind.has_lasted(self._raft, term) and self.is_forlorn:
-            self._raft.begin_anew(HardState(healing=Healing(self._generation())))
+        if self._term_too_high.has_lasted(self._raft, term) and self.is_long_leaderless:
+            self._raft.discard_log(HardState(repair=RepairState(self._generation())))
 
     def _generation(self) -> int:
         return self._random.getrandbits(GENERATION_BITS) + 1
 
-    def signed(
+    def mark_reply(
         self, reply: AppendReply | InstallSnapshotReply
     ) -> AppendReply | InstallSnapshotReply:
         """`reply` as a node says it while it heals."""
-        healing = self._raft.hard_state.healing
-        if healing is None and not self.lacks_snapshot:
+        repair = self._raft.hard_state.repair
+        if repair is None and not self.lacks_snapshot:
             return reply
-        said = asdict(reply, recurse=False)
-        said.setdefault("success", True)
-        generation = healing.generation if healing else self._snapshot_generation
-        return HealingReply(**said, generation=generation, forgotten=self.forgotten)
+        values = asdict(reply, recurse=False)
+        values.setdefault("success", True)
+        generation = repair.generation if repair else self._snapshot_generation
+        return RepairReply(**values, generation=generation, has_amnesia=self.has_amnesia)
 
 
 @frozen
-class _Case:
+class _Repair:
     """`index`: of the entry that was proposed for whom has forgotten; 0 for one that has a gap.
 
     `round`: the newest when it was heard of.
@@ -208,21 +210,21 @@ class RepairCoordinator:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self._cases: dict[str, _Case] = {}
+        self._repairs: dict[str, _Repair] = {}
 
     @property
-    def patients(self) -> frozenset[str]:
+    def repairing(self) -> frozenset[str]:
         """All that heal, with or without a vote."""
-        return frozenset(self._cases)
+        return frozenset(self._repairs)
 
     def counts(self, node_id: str) -> bool:
-        case = self._cases.get(node_id)
-        return case is None or case.counts
+        known = self._repairs.get(node_id)
+        return known is None or known.counts
 
     def counted(self, values: dict[str, int]) -> dict[str, int]:
         """`values` by node, without those of nodes that do not count."""
-        for node_id, case in self._cases.items():
-            if not case.counts:
+        for node_id, known in self._repairs.items():
+            if not known.counts:
                 values.pop(node_id, None)
         return values
 
@@ -230,36 +232,36 @@ class RepairCoordinator:
         """Whether `voters` can decide anything; if not, those that heal never could either."""
         return sum(map(self.counts, voters)) >= majority(voters)
 
-    def hear(self, reply: AppendReply | InstallSnapshotReply) -> None:
+    def on_reply(self, reply: AppendReply | InstallSnapshotReply) -> None:
         """Take note of a damage, or of its end."""
-        case = self._cases.get(reply.sender)
-        generation = reply.generation if isinstance(reply, HealingReply) else 0
-        if generation == (case.generation if case else 0):
+        known = self._repairs.get(reply.sender)
+        generation = reply.generation if isinstance(reply, RepairReply) else 0
+        if generation == (known.generation if known else 0):
             return
-        if case and reply.round <= case.round:
+        if known and reply.round <= known.round:
             return  # only an answer to what was sent since is surely newer
         raft = self._leader.raft
-        if isinstance(reply, HealingReply):
-            index = self._leader.append([None]) if reply.forgotten else 0
-            self._cases[reply.sender] = _Case(generation, index, self._leader.rounds.latest)
-            raft.notice(LogDamaged(reply.sender))
+        if isinstance(reply, RepairReply):
+            index = self._leader.append([None]) if reply.has_amnesia else 0
+            self._repairs[reply.sender] = _Repair(generation, index, self._leader.rounds.latest)
+            raft.notice(RepairStarted(reply.sender))
         else:
-            del self._cases[reply.sender]
-            raft.notice(LogWhole(reply.sender))
+            del self._repairs[reply.sender]
+            raft.notice(RepairFinished(reply.sender))
 
-    def tell(self, node_id: str) -> None:
+    def announce_completion(self, node_id: str) -> None:
         """Tell a node that it has healed, if it has; again with each answer, until it knows."""
-        case = self._cases.get(node_id)
-        if case is None or case.counts:
+        known = self._repairs.get(node_id)
+        if known is None or known.counts:
             return
         raft = self._leader.raft
         held = min(raft.commit_index, self._leader.progress[node_id].match_index)
-        if held >= case.index and raft.now >= self._leader.clear_at:
+        if held >= known.index and raft.now >= self._leader.predecessors_end_at:
             raft.send(
-                Healed(
+                RepairComplete(
                     sender=raft.node_id,
                     recipient=node_id,
                     term=raft.term,
-                    generation=case.generation,
+                    generation=known.generation,
                 )
             )

@@ -46,17 +46,17 @@ class ProtocolViolation(Exception):
     """What the sender has said can only be a lie or a mistake of ours. Nothing was changed."""
 
 
-class Contradiction(ProtocolViolation):
+class CommitConflict(ProtocolViolation):
     """What the sender has in its log and this node has committed cannot both be true."""
 
 
 def check(message: Message, raft: Raft) -> None:
     """Raises ProtocolViolation."""
-    if why := _absurdity(message, raft):
+    if why := _why_impossible(message, raft):
         raise ProtocolViolation(f"{message.sender} sends {type(message).__name__} {why}")
-    if why := _contradiction(message, raft):
-        raise Contradiction(f"{message.sender} sends {type(message).__name__} {why}")
-    if why := _unknown(message, raft):
+    if why := _why_conflicting(message, raft):
+        raise CommitConflict(f"{message.sender} sends {type(message).__name__} {why}")
+    if why := _why_unsupported_payload(message, raft):
         raise ProtocolViolation(f"{message.sender} sends {type(message).__name__} with {why}")
 
 
@@ -68,20 +68,22 @@ def _numbers_of(kind: Any) -> Callable[[Message], tuple[int, ...]]:
 _NUMBERS = {kind: _numbers_of(kind) for kind in get_args(Message)}
 
 
-def _absurdity(message: Message, raft: Raft) -> str:
+def _why_impossible(message: Message, raft: Raft) -> str:
     """A clause; empty if there is nothing to say against the message."""
     numbers = _NUMBERS[type(message)](message)
     if min(numbers) < 0 or max(numbers) > MAX_NUMBER:
         return "with a number that nothing can have"
-    if are_epochs_apart(raft.term, message.term) and not _may_have_missed_epochs(raft):
+    if skips_too_many_epochs(raft.term, message.term) and not _may_have_missed_epochs(raft):
         return f"of term {message.term}, too far ahead of {raft.term}"
     match message:
         case AppendEntries():
-            return _append(message) or _leader(message, raft)
+            return _check_append(message) or _check_leader(message, raft)
         case InstallSnapshot():
-            return why_no_place(message.snapshot, message.term) or _leader(message, raft)
+            return why_invalid_snapshot(message.snapshot, message.term) or _check_leader(
+                message, raft
+            )
         case AppendReply() | InstallSnapshotReply() if message.term == raft.term:
-            return _reply(message, raft)
+            return _check_reply(message, raft)
         case PreVote() | RequestVote() if message.last_log_term > message.term:
             return f"in term {message.term}, with an entry of term {message.last_log_term}"
         case VoteReply() if message.tenure_left_ms > left_ms(MAX_TENURE_MS, 0):
@@ -89,17 +91,17 @@ def _absurdity(message: Message, raft: Raft) -> str:
     return ""
 
 
-def are_epochs_apart(term: int, later: int) -> bool:
+def skips_too_many_epochs(term: int, later: int) -> bool:
     """Whether who is in `term` takes `later` for a lie."""
     return epoch_of(later) - epoch_of(term) > MAX_EPOCHS_AHEAD
 
 
 def _may_have_missed_epochs(raft: Raft) -> bool:
     """It has no log yet; or there is no leader for long, perhaps as others believed a liar."""
-    return raft.log.last_index == 0 or raft.healing.is_forlorn
+    return raft.log.last_index == 0 or raft.repair.is_long_leaderless
 
 
-def _append(message: AppendEntries) -> str:
+def _check_append(message: AppendEntries) -> str:
     index, term, entries = message.prev_log_index, message.prev_log_term, message.entries
     if entries and entries[0].index != index + 1:
         return f"with entries from {entries[0].index} on, behind entry {index}"
@@ -113,7 +115,7 @@ def _append(message: AppendEntries) -> str:
     return ""
 
 
-def _leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
+def _check_leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
     """Election safety (paper, figure 3), and what a leader says of itself."""
     if message.tenure_ms > MAX_TENURE_MS:
         return f"with a tenure of {message.tenure_ms} ms; at most {MAX_TENURE_MS} can be configured"
@@ -122,21 +124,21 @@ def _leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
     return ""
 
 
-def _contradiction(message: Message, raft: Raft) -> str:
+def _why_conflicting(message: Message, raft: Raft) -> str:
     """Leader completeness (figure 3): what is committed is in the logs of all later leaders."""
     if message.term < raft.term:
         return ""
     match message:
         case AppendEntries():
-            places = [(message.prev_log_index, message.prev_log_term)]
+            positions = [(message.prev_log_index, message.prev_log_term)]
             overlap = max(0, raft.commit_index - message.prev_log_index)
-            places += [(entry.index, entry.term) for entry in message.entries[:overlap]]
+            positions += [(entry.index, entry.term) for entry in message.entries[:overlap]]
         case InstallSnapshot():
-            places = [(message.snapshot.index, message.snapshot.term)]
+            positions = [(message.snapshot.index, message.snapshot.term)]
         case _:
             return ""
     log = raft.log
-    for index, term in places:
+    for index, term in positions:
         if index < log.base_index and term > log.base_term:
             return f"with entry {index} of term {term}; committed is one of at most {log.base_term}"
         if log.base_index <= index <= raft.commit_index and log.term_at(index) != term:
@@ -144,38 +146,40 @@ def _contradiction(message: Message, raft: Raft) -> str:
     return ""
 
 
-def _unknown(message: Message, raft: Raft) -> str:
+def _why_unsupported_payload(message: Message, raft: Raft) -> str:
     """No leader sends what a voter does not know (SPEC 6); a learner it may have left behind."""
     match message:
         case AppendEntries() if message.term >= raft.term:
-            return why_unknown(message.entries, raft)
+            return why_unsupported(message.entries, raft)
         case InstallSnapshot() if message.term >= raft.term:
-            return why_unknown(message.snapshot, raft)
+            return why_unsupported(message.snapshot, raft)
     return ""
 
 
-def why_unknown(what: Sequence[Entry] | SnapshotMeta, raft: Raft) -> str:
+def why_unsupported(what: Sequence[Entry] | SnapshotMeta, raft: Raft) -> str:
     """A clause; empty if this node can go on with these entries, or the members of a snapshot."""
     if isinstance(what, SnapshotMeta):
-        return raft.why_unknown(what.configuration_index, what.configuration)
+        return raft.why_unsupported(what.configuration_index, what.configuration)
     for each in what:
-        if why := raft.why_unknown(each.index, each.payload):
+        if why := raft.why_unsupported(each.index, each.payload):
             return why
     return ""
 
 
-def why_no_place(place: SnapshotMeta, term: int) -> str:
+def why_invalid_snapshot(snapshot: SnapshotMeta, term: int) -> str:
     """A clause; empty if a leader of `term` can have a snapshot there."""
-    if not (0 < place.configuration_index <= place.index <= MAX_INDEX):
-        return f"at entry {place.index}, with the members of entry {place.configuration_index}"
-    if not 0 < place.term <= term:
-        return f"of term {place.term} in term {term}"
-    if not place.configuration.voters:
+    if not (0 < snapshot.configuration_index <= snapshot.index <= MAX_INDEX):
+        return (
+            f"at entry {snapshot.index}, with the members of entry {snapshot.configuration_index}"
+        )
+    if not 0 < snapshot.term <= term:
+        return f"of term {snapshot.term} in term {term}"
+    if not snapshot.configuration.voters:
         return "without voters"
     return ""
 
 
-def _reply(message: AppendReply | InstallSnapshotReply, raft: Raft) -> str:
+def _check_reply(message: AppendReply | InstallSnapshotReply, raft: Raft) -> str:
     """To a leader of this term: who answers what it never said?"""
     if raft.leader is None:
         return ""

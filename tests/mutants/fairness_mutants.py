@@ -60,29 +60,29 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "a change looks at everybody who waits",
         WAITING,
-        "        elif len(offers) > len(self._lines):\n",
+        "        elif len(offers) > len(self._lists):\n",
         "        elif True:\n",
         WAITERS,
     ),
     _mutant(
         "all who are woken come at once",
         WAITING,
-        "min(WOKEN_A_ROUND, len(self._woken))",
+        "min(MAX_WAKEUPS_PER_TICK, len(self._woken))",
         "len(self._woken)",
         WAITERS,
     ),
     _mutant(
         "nobody is woken in place of who does not come",
         WAITING,
-        "                self._look_at(place, self._clock.now() + NEXT_CLAIM_SECONDS)\n",
+        "                self._schedule(key, self._clock.now() + NEXT_CLAIM_SECONDS)\n",
         "                pass\n",
         QUEUE,
     ),
     _mutant(
         "who waits learns nothing of the end of leadership",
         WAITING,
-        "        if self._replica.raft.leader is None:\n            for place",
-        "        if False:\n            for place",
+        "        if self._replica.raft.leader is None:\n            for key",
+        "        if False:\n            for key",
         QUEUE,
     ),
     _mutant(
@@ -95,7 +95,7 @@ FAIRNESS_MUTANTS = (
     _mutant(
         "nobody notices that a worker on a follower has gone",
         "nefia/net/acceptor.py",
-        "            WAIT: self._answer_while_there,\n",
+        "            WAIT: self._answer_while_connected,\n",
         "            WAIT: self._answer,\n",
         WAITERS,
     ),

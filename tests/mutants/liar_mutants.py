@@ -24,7 +24,7 @@ LIAR_MUTANTS = (
     _mutant(
         "a message may hold any number of locks",
         "nefia/state/codec.py",
-        "default=0) > MAX_LOCKS:\n",
+        "default=0) > MAX_REVOCATIONS:\n",
         "default=0) < 0:\n",
         WIRE,
     ),
@@ -66,7 +66,7 @@ LIAR_MUTANTS = (
     _mutant(
         "who was away for many epochs never comes back",
         "nefia/raft/validation.py",
-        "    return raft.log.last_index == 0 or raft.healing.is_forlorn\n",
+        "    return raft.log.last_index == 0 or raft.repair.is_long_leaderless\n",
         "    return raft.log.last_index == 0\n",
         ("tests/raft/test_raft_epoch.py",),
     ),

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.streams import Network
-from nefia.net.handshake import Hello, LocalIdentity, View, Welcome
+from nefia.net.handshake import ClusterView, Hello, LocalIdentity, Welcome
 from nefia.net.interfaces import Level, PeerTarget, SnapshotSink
 from nefia.net.mesh import Mesh
 from nefia.net.trust import Trust
@@ -63,7 +63,7 @@ class Recorder:
         self.adopted.append(cluster_id)
         self.node.me = evolve(self.node.me, cluster_id=cluster_id)
 
-    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
+    async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
         assert self.accept is not None
         return await self.accept(peer, offer)
 
@@ -73,34 +73,34 @@ class Recorder:
             return await self.answering(peer, request)
         return b"answer to " + request
 
-    def view(self) -> View:
-        return View(
+    def view(self) -> ClusterView:
+        return ClusterView(
             state="Leader", term=7, leader_id=self.node.name, leader_addr="here:1", members=()
         )
 
-    def neighbour_met(self, peer: str, address: str) -> None:
+    def on_other_cluster(self, peer: str, address: str) -> None:
         self.neighbours[peer] = address
 
-    def stranger_met(self, peer: str, address: str) -> None:
+    def on_stranger(self, peer: str, address: str) -> None:
         self.strangers.append((peer, address))
 
-    def peer_seen(self, welcome: Welcome) -> None:
+    def on_peer_refreshed(self, welcome: Welcome) -> None:
         self.seen.append(welcome)
 
-    def peer_met(self, peer: str, welcome: Welcome) -> None:
+    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
         assert welcome.node_id == peer
         self.met.append(peer)
 
-    def peer_tried(self, peer: str) -> None:
+    def on_first_attempt(self, peer: str) -> None:
         self.tried.append(peer)
 
-    def peer_broken(self, peer: str) -> None:
+    def on_lane_down(self, peer: str) -> None:
         self.broken.append(peer)
 
-    def peer_lost(self, peer: str) -> None:
+    def on_peer_lost(self, peer: str) -> None:
         self.lost.append((peer, trio.current_time()))
 
-    def locked_out(self, index: int, term: int) -> None:
+    def on_key_revoked(self, index: int, term: int) -> None:
         self.locked_out_by.append((index, term))
 
     def report(self, level: Level, event: str, **details: object) -> None:

@@ -12,7 +12,7 @@ import trio.testing
 from nefia.base.clock import TrioNodeClock
 from nefia.base.system import send_datagrams
 from nefia.base.text import format_address
-from nefia.net.datagrams import MAX_AT_ONCE, hear
+from nefia.net.datagrams import MAX_AT_ONCE, receive_datagrams
 from tests.waiting import eventually
 
 MOST = 64
@@ -32,7 +32,7 @@ def test_what_is_wanted_arrives(host: str) -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             address = format_address(host, port)
-            nursery.start_soon(hear, address, TrioNodeClock(), heard.append, MOST)
+            nursery.start_soon(receive_datagrams, address, TrioNodeClock(), heard.append, MOST)
             await trio.testing.wait_all_tasks_blocked()
             assert send_datagrams(b"x" * (MOST + 1), [(host, port)]) == ""
             assert send_datagrams(b"x" * MOST, [(host, port), (host, port)]) == ""
@@ -48,7 +48,9 @@ def test_a_flood_has_few_turns() -> None:
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(hear, f"127.0.0.1:{port}", TrioNodeClock(), heard.append, MOST)
+            nursery.start_soon(
+                receive_datagrams, f"127.0.0.1:{port}", TrioNodeClock(), heard.append, MOST
+            )
             await trio.testing.wait_all_tasks_blocked()
             began = time.monotonic()
             for _ in range(200):
@@ -66,7 +68,7 @@ def test_a_port_that_is_in_use_is_an_error() -> None:
         other.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{other.getsockname()[1]}"
         with pytest.raises(OSError, match="in use"):
-            trio.run(hear, address, TrioNodeClock(), lambda data: None, MOST)
+            trio.run(receive_datagrams, address, TrioNodeClock(), lambda data: None, MOST)
 
 
 def test_who_cannot_be_sent_to_is_named() -> None:

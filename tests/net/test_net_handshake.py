@@ -23,20 +23,20 @@ from nefia.net.handshake import (
     MAX_LANES,
     PROBE,
     RAFT,
+    ClusterView,
     Handshake,
     Hello,
     KeyRejection,
     LocalIdentity,
     OtherLineage,
-    OtherVersion,
     Rejection,
-    View,
+    VersionMismatch,
     Welcome,
-    check,
+    check_hello,
+    check_welcome,
     decode,
     encode,
     error_of,
-    judge,
     welcome_for,
 )
 from nefia.raft.configuration import Member
@@ -57,9 +57,9 @@ WELCOME = Welcome(node_id="node-2", instance_id="instance-2", cluster_id="c1", i
 
 
 def test_a_member_of_the_same_cluster_is_welcome() -> None:
-    assert judge(HELLO, ME, "instance-1") is None
-    assert judge(HELLO, ME, "") is None
-    assert check(WELCOME, HELLO) is None
+    assert check_hello(HELLO, ME, "instance-1") is None
+    assert check_hello(HELLO, ME, "") is None
+    assert check_welcome(WELCOME, HELLO) is None
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_a_member_of_the_same_cluster_is_welcome() -> None:
     ],
 )
 def test_who_is_refused_and_why(hello: dict[str, Any], code: str, sentence: str) -> None:
-    refusal = judge(evolve(HELLO, **hello), ME, "instance-1")
+    refusal = check_hello(evolve(HELLO, **hello), ME, "instance-1")
     assert refusal is not None
     assert refusal.code == code
     assert sentence in refusal.message
@@ -100,31 +100,31 @@ def test_who_is_refused_and_why(hello: dict[str, Any], code: str, sentence: str)
 
 def test_a_node_without_a_cluster_hears_any_cluster() -> None:
     waiting = evolve(ME, cluster_id="")
-    assert judge(HELLO, waiting, "") is None
-    assert judge(evolve(HELLO, cluster_id="c2"), waiting, "") is None
+    assert check_hello(HELLO, waiting, "") is None
+    assert check_hello(evolve(HELLO, cluster_id="c2"), waiting, "") is None
 
 
 def test_two_lineages_do_not_hear_each_other_and_the_same_one_does() -> None:
     """Each may have a majority of its own, by its own configuration (issue 5)."""
     recovered = evolve(ME, lineage="l2")
-    refusal = judge(HELLO, recovered, "instance-1")
+    refusal = check_hello(HELLO, recovered, "instance-1")
     assert refusal is not None
     assert refusal.code == "other_lineage"
     assert "original" in refusal.message
-    assert judge(evolve(HELLO, lineage="l2"), recovered, "instance-1") is None
-    assert judge(evolve(HELLO, lineage="l2"), evolve(ME, cluster_id=""), "") is None
+    assert check_hello(evolve(HELLO, lineage="l2"), recovered, "instance-1") is None
+    assert check_hello(evolve(HELLO, lineage="l2"), evolve(ME, cluster_id=""), "") is None
 
 
 def test_a_member_that_was_added_again_is_heard_by_one_that_does_not_know_it_yet() -> None:
     """It may be the leader, who alone can tell this node of it. Its answers do not count."""
-    assert judge(evolve(HELLO, instance_id="new"), ME, "old") is None
-    assert judge(evolve(HELLO, expected_instance="old"), ME, "instance-1") is None
-    assert check(evolve(WELCOME, instance_id="new"), HELLO) is None
+    assert check_hello(evolve(HELLO, instance_id="new"), ME, "old") is None
+    assert check_hello(evolve(HELLO, expected_instance="old"), ME, "instance-1") is None
+    assert check_welcome(evolve(WELCOME, instance_id="new"), HELLO) is None
 
 
 def test_a_wiped_node_without_a_cluster_is_not_adopted_by_the_cluster_that_knew_it() -> None:
     """Else it would vote again, and have forgotten its votes (SPEC 2)."""
-    refusal = judge(evolve(HELLO, expected_instance="old"), evolve(ME, cluster_id=""), "")
+    refusal = check_hello(evolve(HELLO, expected_instance="old"), evolve(ME, cluster_id=""), "")
     assert refusal is not None
     assert refusal.code == "other_instance"
 
@@ -133,7 +133,7 @@ def test_two_nodes_without_a_cluster_have_nothing_to_say_but_may_probe() -> None
     waiting = evolve(ME, cluster_id="")
     for purpose, answered in ((RAFT, False), (ASK, False), (PROBE, True)):
         hello = evolve(HELLO, purpose=purpose, cluster_id="")
-        assert (judge(hello, waiting, "") is None) is answered
+        assert (check_hello(hello, waiting, "") is None) is answered
 
 
 @pytest.mark.parametrize(
@@ -147,17 +147,17 @@ def test_two_nodes_without_a_cluster_have_nothing_to_say_but_may_probe() -> None
     ],
 )
 def test_the_dialling_side_checks_as_well(welcome: dict[str, Any], code: str) -> None:
-    refusal = check(evolve(WELCOME, **welcome), HELLO)
+    refusal = check_welcome(evolve(WELCOME, **welcome), HELLO)
     assert refusal is not None
     assert refusal.code == code
 
 
 def test_a_probe_may_reach_a_node_without_a_cluster() -> None:
     hello = evolve(HELLO, purpose=PROBE, expected_id="", expected_instance="")
-    assert check(evolve(WELCOME, cluster_id=""), hello) is None
+    assert check_welcome(evolve(WELCOME, cluster_id=""), hello) is None
 
 
-VIEW = View(
+VIEW = ClusterView(
     state="Follower",
     term=3,
     leader_id=None,
@@ -193,7 +193,9 @@ def test_the_longest_hello_fits_the_limit_for_strangers() -> None:
 @pytest.mark.parametrize(("newest", "oldest"), [(0, 0), (9, 3)])
 def test_versions_that_do_not_overlap_are_told_from_garbage(newest: int, oldest: int) -> None:
     """Even if the rest of the bytes is of a form not known here."""
-    with pytest.raises(OtherVersion, match=f"versions {oldest} to {newest} .* upgrade the older"):
+    with pytest.raises(
+        VersionMismatch, match=f"versions {oldest} to {newest} .* upgrade the older"
+    ):
         decode(struct.pack(">5sHH", b"nefia", newest, oldest) + b"\xff whatever")
 
 

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from nefia.net.channel import MAX_QUEUE_FRAMES
 from nefia.net.interfaces import MAX_ATTEMPT_SECONDS, PeerTarget
-from nefia.net.link import LOOK_SECONDS, MAX_BACKOFF_SECONDS
+from nefia.net.link import MAX_BACKOFF_SECONDS, REFRESH_SECONDS
 from nefia.raft.messages import AppendEntries, Message, RequestVote, TimeoutNow, VoteReply
 from tests.net.net_driver import LANES, Meshes, Node, large, small
 from tests.waiting import eventually
@@ -42,7 +42,7 @@ async def test_a_peer_is_asked_who_it_is_by_now(autojump_clock: MockClock, meshe
     """Its settings change with a reload, its clock by itself; no lane is made anew for that."""
     one, two = await meshes.connected("one", "two")
     two.me = evolve(two.me, settings="reloaded", utc_ms=7)
-    await trio.sleep(LOOK_SECONDS + 1)
+    await trio.sleep(REFRESH_SECONDS + 1)
     welcome = one.mesh.met("two")
     assert welcome is not None
     assert (welcome.settings, welcome.utc_ms) == ("reloaded", 7)
@@ -50,7 +50,7 @@ async def test_a_peer_is_asked_who_it_is_by_now(autojump_clock: MockClock, meshe
     assert one.events.met == ["two"]
     assert one.events.broken == []
     two.me = evolve(two.me, incarnation="of another process", settings="its")
-    await trio.sleep(LOOK_SECONDS)
+    await trio.sleep(REFRESH_SECONDS)
     assert one.mesh.met("two") == welcome, "the lanes go to that one still"
 
 

@@ -7,9 +7,9 @@ import pytest
 from nefia.base.streams import PeerCertificate
 from nefia.net.handshake import KeyRejection
 from nefia.net.trust import Trust
-from nefia.raft.configuration import MAX_KEYS, Configuration, KeyLock, Member, NameLock
+from nefia.raft.configuration import MAX_KEYS, Configuration, Member, RevokedKey, RevokedName
 
-LOCK = KeyLock("stolen", 12, 3)
+LOCK = RevokedKey("stolen", 12, 3)
 
 
 def shown(*ids: str, key: str = "k") -> PeerCertificate:
@@ -41,7 +41,7 @@ def test_who_may_speak_for_a_node(
 
 
 def test_a_key_that_is_locked_out_is_told_since_when_whatever_its_name() -> None:
-    trust = Trust((KeyLock("other", 1, 1), LOCK))
+    trust = Trust((RevokedKey("other", 1, 1), LOCK))
     for certificate in (shown("n", key="stolen"), shown(key="stolen")):
         refusal = trust.refuse("n", certificate)
         assert isinstance(refusal, KeyRejection)
@@ -51,7 +51,7 @@ def test_a_key_that_is_locked_out_is_told_since_when_whatever_its_name() -> None
 
 def test_what_was_made_for_a_name_before_it_was_locked_is_no_more_for_it() -> None:
     """What names others too is still good for those, and what names nobody cannot be told."""
-    trust = Trust(name_locks=Configuration().locking_name("n", 100, 12, 3).name_locks)
+    trust = Trust(revoked_names=Configuration().revoking_name("n", 100, 12, 3).revoked_names)
     old, new = (PeerCertificate(frozenset(("n", "m")), "k", began) for began in (99, 100))
     refusal = trust.refuse("n", old)
     assert isinstance(refusal, KeyRejection)
@@ -62,10 +62,10 @@ def test_what_was_made_for_a_name_before_it_was_locked_is_no_more_for_it() -> No
 
 
 def test_a_name_has_one_lock_which_never_goes_back() -> None:
-    once = Configuration().locking_name("n", 100, 12, 3).locking_name("m", 50, 13, 3)
-    again = once.locking_name("n", 90, 14, 4)
-    assert again.name_locks == (NameLock("m", 50, 13, 3), NameLock("n", 100, 14, 4))
-    assert [again.first_second_of(each) for each in ("n", "m", "o")] == [100, 50, 0]
+    once = Configuration().revoking_name("n", 100, 12, 3).revoking_name("m", 50, 13, 3)
+    again = once.revoking_name("n", 90, 14, 4)
+    assert again.revoked_names == (RevokedName("m", 50, 13, 3), RevokedName("n", 100, 14, 4))
+    assert [again.not_before(each) for each in ("n", "m", "o")] == [100, 50, 0]
 
 
 def member(name: str, *keys: str, named: bool = True) -> Member:
@@ -74,20 +74,22 @@ def member(name: str, *keys: str, named: bool = True) -> Member:
 
 def test_only_what_no_other_member_has_shown_is_locked_out() -> None:
     members = Configuration((member("a", "1", "2", "3"), member("b", "2")))
-    assert members.keys_of_none_but("a") == ("1", "3")
-    assert members.keys_of_none_but("b") == ()
-    locked = members.without("a").locking(("1", "3"), 9, 2)
-    assert locked.locks == (KeyLock("1", 9, 2), KeyLock("3", 9, 2))
-    assert locked.with_member(member("a", "4")).locks == locked.locks, "it is never lifted"
+    assert members.exclusive_keys("a") == ("1", "3")
+    assert members.exclusive_keys("b") == ()
+    locked = members.without("a").revoking_keys(("1", "3"), 9, 2)
+    assert locked.revoked_keys == (RevokedKey("1", 9, 2), RevokedKey("3", 9, 2))
+    assert locked.with_member(member("a", "4")).revoked_keys == locked.revoked_keys, (
+        "it is never lifted"
+    )
 
 
 def test_a_member_is_remembered_by_its_newest_keys() -> None:
     one = member("a")
     for number in range(MAX_KEYS + 1):
-        one = one.showing(str(number), named=True)
+        one = one.with_key(str(number), named=True)
     assert one.keys == tuple(str(number) for number in range(1, MAX_KEYS + 1))
-    assert one.showing("5", named=False).keys[-2:] == (str(MAX_KEYS), "5")
-    assert one.showing(str(MAX_KEYS), named=True) is one
+    assert one.with_key("5", named=False).keys[-2:] == (str(MAX_KEYS), "5")
+    assert one.with_key(str(MAX_KEYS), named=True) is one
 
 
 def test_names_are_required_once_all_have_one_and_for_good() -> None:

@@ -393,7 +393,7 @@ class ServiceCluster:
     def prefer(self, name: str, priority: int) -> None:
         """From now on, as its configuration would say."""
         self._priorities[name] = priority
-        self.cluster.up[name].node.roster.say(priority=priority)
+        self.cluster.up[name].node.member_health.update(priority=priority)
 
     def _started(self, process: Process) -> None:
         guard = self.guards.get(process.name)
@@ -415,8 +415,10 @@ class ServiceCluster:
         if node.may_lead:
             names = tuple(each.config.name for each in services)
             priority = self._priorities.get(process.name, DEFAULT_PRIORITY)
-            node.roster.say(services=names, priority=priority)
-            examination = EligibilityCheck(node.roster, process.clock, NEEDS_LINK, guard, health)
+            node.member_health.update(services=names, priority=priority)
+            examination = EligibilityCheck(
+                node.member_health, process.clock, NEEDS_LINK, guard, health
+            )
             self._nursery.start_soon(self._examine, process, examination)
 
     async def _examine(self, process: Process, examination: EligibilityCheck) -> None:

@@ -22,7 +22,7 @@ def times(decoder: PayloadDecoder, index: int, held: bytes) -> list[int]:
 
 def test_what_arrived_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> None:
     decoder = PayloadDecoder(1)
-    assert not decoder.why_unknown(5, payload(1))
+    assert not decoder.why_unsupported(5, payload(1))
     monkeypatch.delattr(decoding, "decode_batch")
     assert times(decoder, 5, payload(1)) == [1]
     with pytest.raises(NameError):
@@ -31,7 +31,7 @@ def test_what_arrived_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_what_another_leader_has_replaced_counts_for_nothing() -> None:
     decoder = PayloadDecoder(1)
-    assert not decoder.why_unknown(5, payload(1))
+    assert not decoder.why_unsupported(5, payload(1))
     assert times(decoder, 5, payload(2)) == [2]
 
 
@@ -39,7 +39,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decoding, "MAX_DECODED_BYTES", 3 * len(payload(1)))
     decoder = PayloadDecoder(1)
     for index in range(1, 100):
-        assert not decoder.why_unknown(index, payload(1))
+        assert not decoder.why_unsupported(index, payload(1))
         assert len(decoder._decoded) <= 3
     assert [times(decoder, index, payload(1)) for index in (1, 99)] == [[1], [1]]
 
@@ -47,7 +47,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("unknown", [b"", b"\x02", b"\x01\x91\x91\x93\x01\xa0\x92\xcc\xff\x01"])
 def test_an_unknown_command_is_refused_and_ends_a_node_that_has_it(unknown: bytes) -> None:
     decoder = PayloadDecoder(1)
-    assert "entry 5 of the log holds no command that this version knows" in decoder.why_unknown(
+    assert "entry 5 of the log holds no command that this version knows" in decoder.why_unsupported(
         5, unknown
     )
     with pytest.raises(NewerFormat, match="entry 5 of the log holds no command"):
@@ -57,6 +57,6 @@ def test_an_unknown_command_is_refused_and_ends_a_node_that_has_it(unknown: byte
 def test_a_level_is_refused_that_is_in_force_and_unknown() -> None:
     newer = Member("a", "a:9700", voter=True, features=2)
     members = Configuration((newer, Member("b", "b:9700", voter=True, features=1)))
-    assert "feature level 1" in PayloadDecoder(0).why_unknown(5, members)
-    assert not PayloadDecoder(1).why_unknown(5, members)
-    assert not PayloadDecoder(0).why_unknown(5, None)
+    assert "feature level 1" in PayloadDecoder(0).why_unsupported(5, members)
+    assert not PayloadDecoder(1).why_unsupported(5, members)
+    assert not PayloadDecoder(0).why_unsupported(5, None)

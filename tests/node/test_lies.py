@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from nefia.base.errors import OutcomeUnknown
-from nefia.net.handshake import View, Welcome, decode, encode
+from nefia.net.handshake import ClusterView, Welcome, decode, encode
 from nefia.node.cluster.peers import part_of, result_of
 from nefia.node.replication.decoding import PayloadDecoder
 from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
@@ -18,7 +18,9 @@ from tests.state.state_driver import Driver
 
 def test_a_view_of_which_no_claim_can_be_made_is_refused() -> None:
     """It is heard without TLS too, by a node that waits or is alone."""
-    view = View(state="", term=1, leader_id=None, leader_addr=None, members=(), last_index=0x7E)
+    view = ClusterView(
+        state="", term=1, leader_id=None, leader_addr=None, members=(), last_index=0x7E
+    )
     said = encode(Welcome(node_id="n", instance_id="", cluster_id="", incarnation="", view=view))
     with pytest.raises(Malformed, match="last_index"):
         decode(said.replace(b"\x7e", b"\xff"))
@@ -53,7 +55,7 @@ def test_so_is_a_result_without_what_was_asked_for() -> None:
     [Change(2**60, "", AdvanceTime()), Change(1, "", PushTasks((NewTask(b"1", delay_ms=2**60),)))],
 )
 def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
-    why = PayloadDecoder(2).why_unknown(1, batch_of([encode_change(change)]))
+    why = PayloadDecoder(2).why_unsupported(1, batch_of([encode_change(change)]))
     assert "no leader proposes" in why
 
 

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from nefia.node.monitors.lease_monitor import (
     ONE_PAUSE_SECONDS,
-    TOO_MANY,
+    WARN_AFTER,
     WINDOW_SECONDS,
     LeaseMonitor,
 )
@@ -25,7 +25,7 @@ async def test_a_leader_that_pauses_for_most_of_its_lease_says_so(
     cluster = Cluster(nursery, settings=evolve(SETTINGS, options=FAST))
     await cluster.form("n1", "n2", "n3")
     leader = cluster.up["n1"].node
-    for _ in range(TOO_MANY):
+    for _ in range(WARN_AFTER):
         assert "warning" not in leader.status()
         cluster.pause("n1")
         await trio.sleep(pause_seconds)

@@ -10,7 +10,7 @@ import pytest
 from nefia.base.errors import DataDamaged
 from nefia.node.monitors import state_digest as comparing
 from nefia.node.monitors.state_digest import VERSION, Digests, StateDigest, differing
-from nefia.node.replication.proposals import MAX_MARKS
+from nefia.node.replication.proposals import MAX_DIGESTS
 from nefia.state.codec import Malformed
 from tests.node.cluster import Cluster, Process
 
@@ -95,6 +95,6 @@ async def test_a_question_of_any_length_costs_nothing(cluster: Cluster) -> None:
     with pytest.raises(Malformed):
         await cluster.up["n1"].node.answer("n2", question)
     assert time.process_time() - began < 0.1
-    known = tuple(StateDigest(2**53 - n, "f" * 64) for n in range(MAX_MARKS + 1))
+    known = tuple(StateDigest(2**53 - n, "f" * 64) for n in range(MAX_DIGESTS + 1))
     honest = b"\x02" + msgspec.msgpack.encode([VERSION, [[d.index, d.digest] for d in known]])
     assert await cluster.up["n1"].node.answer("n2", honest)

@@ -15,15 +15,15 @@ from nefia.config import PeerConfig, load
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.daemon.reload import FILES_SECONDS
 from nefia.net.handshake import LocalIdentity, Welcome
-from nefia.net.link import LOOK_SECONDS
+from nefia.net.link import REFRESH_SECONDS
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.monitors import config_drift
-from nefia.node.settings import files_alike
+from nefia.node.settings import file_digests
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
 from tests.node.cluster import Cluster
 
-MAX_SECONDS_UNTIL_TOLD = LOOK_SECONDS + config_drift.LOOK_SECONDS + 1
+MAX_SECONDS_UNTIL_TOLD = REFRESH_SECONDS + config_drift.CHECK_SECONDS + 1
 
 
 async def test_a_waiting_node_says_how_to_be_added(nodes: Cluster) -> None:
@@ -99,11 +99,11 @@ async def test_wall_clocks_that_differ_are_told(
     monkeypatch.setattr("nefia.node.node._utc_ms", lambda: welcome.utc_ms)
     structlog.reset_defaults()
     with capture_logs() as logs:
-        node.peer_met("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50))
-        node.peer_seen(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
+        node.on_peer_connected("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50))
+        node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
         assert not [each for each in logs if each["event"] == "clocks_differ"], "it may be late"
         for _ in range(2):
-            node.peer_seen(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
+            node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
     (warning,) = [each for each in logs if each["event"] == "clocks_differ"]
     assert warning["peer"] == "n2"
     assert warning["by_ms"] == -3_600_000
@@ -115,16 +115,18 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
     nodes = {name: process.node for name, process in cluster.up.items()}
     service = {"services[0].name": "hub", "services[0].run": "a"}
     with capture_logs() as logs:
-        nodes["n1"].likeness.take(service)
-        nodes["n2"].likeness.take(service | {"services[0].new": "what other versions do not know"})
-        nodes["n3"].likeness.take(service | {"services[0].run": "b"})
+        nodes["n1"].drift_monitor.update(service)
+        nodes["n2"].drift_monitor.update(
+            service | {"services[0].new": "what other versions do not know"}
+        )
+        nodes["n3"].drift_monitor.update(service | {"services[0].run": "b"})
         await trio.sleep(MAX_SECONDS_UNTIL_TOLD)
     assert "warning" not in nodes["n1"].status()
     assert "warning" not in nodes["n2"].status()
     assert nodes["n3"].status()["warning"].startswith("services[0].run on this node: not as on n1")
     told = [each["keys"] for each in logs if each["event"] == "settings_differ"]
     assert told == [["services[0].run"]]
-    nodes["n3"].likeness.take(service)
+    nodes["n3"].drift_monitor.update(service)
     assert "warning" not in nodes["n3"].status()
 
 
@@ -137,10 +139,10 @@ async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, na
     hook = HookConfig(name="hook", on_promote=("/bin/sh", f"{tmp_path}/promoted.sh"))
     config = load(empty, state_dir=str(tmp_path), environ={}, is_root=False)
     config = evolve(config, services=(WireguardConfig(name="hub", config=tunnel), hook))
-    assert len(files_alike(config)) == 3
-    cluster.up["n2"].node.likeness.take_files(files_alike(config))
+    assert len(file_digests(config)) == 3
+    cluster.up["n2"].node.drift_monitor.update_files(file_digests(config))
     with (tmp_path / name).open("a") as file:
         file.write("# edited")
-    cluster.up["n1"].node.likeness.take_files(files_alike(config))
+    cluster.up["n1"].node.drift_monitor.update_files(file_digests(config))
     await trio.sleep(30 - FILES_SECONDS)
     assert cluster.up["n2"].node.status()["warning"].startswith(f"{tmp_path / name} on this node")

@@ -142,7 +142,7 @@ async def test_the_troubles_of_a_follower(own: Reacting, leader_dies: bool) -> N
     if leader_dies:
         own.cluster.crash("n1")
     own.cluster.disks["n3"].room = Room(1, 2**30)
-    own.cluster.up["n3"].node.lookout.certificate_due = lambda: "it expires\n" * 100
+    own.cluster.up["n3"].node.health_events.certificate_due = lambda: "it expires\n" * 100
     own.links_down["n3"].set(True)
     for name in ("disk_low", "certificate_expiring", "node_unfit"):
         assert await own.hosts(name) == ["n3"]
@@ -193,7 +193,7 @@ async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -
 async def test_a_damaged_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if no leader has written of it while it healed."""
     if not seen:
-        monkeypatch.setattr(EventRecorder, "tell_of_damage", staticmethod(trio.sleep_forever))
+        monkeypatch.setattr(EventRecorder, "record_repairs", staticmethod(trio.sleep_forever))
         await own.cluster.ask("n1", "transfer_leader", to="n2")
     own.cluster.crash("n3")
     own.cluster.disks["n3"].spoil(8, 9)

@@ -40,7 +40,7 @@ async def known(services: ServiceCluster, name: str, ability: str) -> None:
     """All nodes have heard how fit `name` is."""
     up = services.cluster.up
     await services.cluster.until(
-        lambda: all(up[each].raft.fitness[name].ability.name == ability for each in up)
+        lambda: all(up[each].raft.eligibility[name].ability.name == ability for each in up)
     )
 
 
@@ -48,7 +48,7 @@ async def test_every_member_knows_why_another_cannot_serve(services: ServiceClus
     services.links_down["n3"].set(True)
     await known(services, "n3", "UNFIT")
     for process in services.cluster.up.values():
-        assert process.raft.fitness["n3"].reason == "the interface eth0 is down"
+        assert process.raft.eligibility["n3"].reason == "the interface eth0 is down"
     services.links_down["n3"].set(False)
     await known(services, "n3", "SUSPECT")
     await trio.sleep(15)
@@ -167,7 +167,7 @@ async def test_a_transfer_to_who_leads_changes_nothing(services: ServiceCluster)
     for asked in ("n1", "n2"):
         assert await cluster.ask(asked, "transfer_leader", to="n1", forward=True) == unchanged
     assert services.lives.running() == running
-    assert not cluster.up["n1"].node.roster.duty.passed_over
+    assert not cluster.up["n1"].node.member_health.placement.passed_over
     with pytest.raises(NotLeader):
         await cluster.ask("n2", "transfer_leader", to="n2")
 
@@ -272,7 +272,7 @@ async def test_a_preferred_node_that_cannot_win_is_tried_ever_more_seldom(
         nodes.cut("n2", other)
     services.prefer("n1", 60)
     await trio.sleep(100)
-    faults = nodes.up["n1"].node.roster.duty.faults
+    faults = nodes.up["n1"].node.member_health.placement.faults
     assert {name: each.count for name, each in faults.items()} == {"n2": 2}
     assert len(services.lives.lives) <= 5
 
@@ -312,7 +312,7 @@ async def test_who_has_just_started_neither_takes_over_nor_has_failed(
     await cluster.restart("n2")
     await trio.sleep(5)
     assert services.lives.running() == before
-    assert "n2" not in cluster.up["n1"].node.roster.duty.faults
+    assert "n2" not in cluster.up["n1"].node.member_health.placement.faults
 
 
 async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> None:
@@ -320,7 +320,7 @@ async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> 
     await trio.sleep(1)
     with pytest.raises(CannotServe):
         await services.cluster.ask("n1", "transfer_leader", to="n2")
-    assert "n2" in services.cluster.up["n1"].node.roster.duty.faults
+    assert "n2" in services.cluster.up["n1"].node.member_health.placement.faults
 
 
 async def test_a_transfer_to_who_has_failed_lately_stays(services: ServiceCluster) -> None:
@@ -336,7 +336,7 @@ async def test_a_transfer_to_who_has_failed_lately_stays(services: ServiceCluste
 async def test_a_service_that_the_leader_adds_is_missed_on_others(services: ServiceCluster) -> None:
     cluster = services.cluster
     await trio.sleep(2)
-    cluster.up["n1"].node.roster.say(services=("a", "b", "c"))
+    cluster.up["n1"].node.member_health.update(services=("a", "b", "c"))
     await known(services, "n2", "UNFIT")
     cluster.crash("n1")
     await trio.sleep(5)
@@ -368,7 +368,7 @@ async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceC
     cluster.resume("n1")
     services.guards["n1"].vanish()
     await trio.sleep(3)
-    faults = cluster.up[leader].node.roster.duty.faults["n1"]
+    faults = cluster.up[leader].node.member_health.placement.faults["n1"]
     assert (faults.count, bool(faults.suspect_until_ms)) == (1, True)
 
 
@@ -379,7 +379,9 @@ async def test_a_new_voter_relieves_a_leader_that_cannot_serve(
     services.links_down["n1"].set(True)
     await nodes.form("n1")
     await run_on(services, "n1")
-    assert nodes.up["n1"].node.roster.duty.served == "n1", "a crash now would be its fault"
+    assert nodes.up["n1"].node.member_health.placement.served == "n1", (
+        "a crash now would be its fault"
+    )
     await nodes.start("n2")
     await nodes.ask("n1", "add_peer", id="n2", addr="n2:9700", wait=False)
     await run_on(services, "n2")

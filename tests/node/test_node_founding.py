@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from nefia.base.errors import AlreadyInitialized, OtherCluster
-from nefia.net.handshake import Claim
+from nefia.net.handshake import ClusterClaim
 from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 from tests.storage.memory_store import Disk
@@ -17,12 +17,12 @@ ROUND_SECONDS = 8.0
 
 def test_of_two_clusters_one_gives_way() -> None:
     claims = [
-        Claim(False, False, 3, 9, "a"),
-        Claim(False, True, 1, 5, "b"),
-        Claim(False, True, 1, 5, "a"),
-        Claim(False, True, 1, 6, "c"),
-        Claim(False, True, 2, 3, "d"),
-        Claim(True, True, 1, 2, "e"),
+        ClusterClaim(False, False, 3, 9, "a"),
+        ClusterClaim(False, True, 1, 5, "b"),
+        ClusterClaim(False, True, 1, 5, "a"),
+        ClusterClaim(False, True, 1, 6, "c"),
+        ClusterClaim(False, True, 2, 3, "d"),
+        ClusterClaim(True, True, 1, 2, "e"),
     ]
     assert sorted(claims) == claims, (
         "who asks nobody, the firm one, members, entries, then the smaller id"

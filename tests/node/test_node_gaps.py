@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.node.replication.log_repair import _QUESTIONS, LogRepair, MissingEntries
+from nefia.node.replication.log_repair import _REQUESTS, LogRepair, MissingEntries
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, HardState, Healing
+from nefia.raft.entries import Entry, HardState, RepairState
 from nefia.raft.messages import AppendEntries
 from nefia.raft.timing import Options
 from nefia.state.codec import decode_entries, encode_entries
@@ -72,7 +72,7 @@ def hear_leader(raft: Raft) -> Write:
 @pytest.mark.parametrize("is_durable", [False, True])
 async def test_what_a_leader_has_sent_meanwhile_is_not_mixed_with_it(is_durable: bool) -> None:
     disk = Disk()
-    disk.entries, disk.hard_state = [*OLD], HardState(1, healing=Healing(7, term=1, index=9))
+    disk.entries, disk.hard_state = [*OLD], HardState(1, repair=RepairState(7, term=1, index=9))
     disk.spoil(4, 5)
     raft, store = await opened(disk)
 
@@ -102,7 +102,7 @@ async def test_what_has_just_been_replaced_is_given_to_nobody() -> None:
         raise AssertionError("nothing is missing here")
 
     gaps = gaps_of(raft, store, ask)
-    question = _QUESTIONS.encode(MissingEntries(4, 9, 3))
+    question = _REQUESTS.encode(MissingEntries(4, 9, 3))
     assert decode_entries(await gaps.answer(question)) == ()
     await store.write(write)
     assert decode_entries(await gaps.answer(question)) == NEW

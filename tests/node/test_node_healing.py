@@ -22,7 +22,7 @@ async def formed(nursery: trio.Nursery, *names: str, changes: int = 20) -> Clust
 
 
 def is_whole(process: Process) -> bool:
-    return process.raft.hard_state.healing is None
+    return process.raft.hard_state.repair is None
 
 
 def history(cluster: Cluster) -> list[str]:

@@ -12,7 +12,7 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from nefia.net import transfer
-from nefia.raft.entries import Healing
+from nefia.raft.entries import RepairState
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import (
     BY_HAND,
@@ -87,13 +87,13 @@ async def test_it_catches_up_under_constant_load(nursery: trio.Nursery) -> None:
     leader = cluster.up["n1"].raft
     n3 = cluster.up["n3"].raft
 
-    def is_level() -> bool:
+    def is_caught_up() -> bool:
         assert leader.leader is not None
         return leader.log.last_index - leader.leader.progress["n3"].match_index < 64
 
     await cluster.until(lambda: n3.log.base_index > 10, 60)
     assert held(cluster, "n1")[0] > taken + 20
-    await cluster.until(is_level, 60)
+    await cluster.until(is_caught_up, 60)
     pushing.cancel()
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
@@ -221,12 +221,12 @@ async def test_who_gives_its_state_up_gets_the_leaders(nursery: trio.Nursery) ->
     raft = cluster.up[name].raft
     await cluster.until(lambda: base_index(cluster, name) > 30)
     before = held(cluster, name)
-    healing = Healing(7, raft.log.last_term, raft.log.last_index)
+    healing = RepairState(7, raft.log.last_term, raft.log.last_index)
     cluster.up[name].node.replica.post(
-        lambda now: raft.begin_anew(evolve(raft.hard_state, healing=healing))
+        lambda now: raft.discard_log(evolve(raft.hard_state, repair=healing))
     )
-    await cluster.until(lambda: raft.hard_state.healing == healing)
-    await cluster.until(lambda: raft.hard_state.healing is None)
+    await cluster.until(lambda: raft.hard_state.repair == healing)
+    await cluster.until(lambda: raft.hard_state.repair is None)
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
     assert not set(before) & set(held(cluster, name)) or held(cluster, name)[0] >= before[0]

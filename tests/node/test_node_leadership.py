@@ -40,7 +40,7 @@ async def test_it_ends_before_leadership_is_handed_over(cluster: Cluster) -> Non
     assert "n2" in cluster.paused
     leader = cluster.up["n1"].raft.leader
     assert leader is not None, "it still waits for n2"
-    assert leader.handed_over
+    assert leader.transfer_sent
     assert last_leadership(cluster, "n1").periods[-1][1] <= trio.current_time() - 0.09
 
 

@@ -49,5 +49,5 @@ async def test_who_merely_comes_by_is_not_believed(cluster: Cluster) -> None:
     await recover_alone(cluster)
     for name in ("n2", "n3"):
         await cluster.start(name)
-        cluster.up["n1"].node.neighbour_met(name, f"{name}:9700")
+        cluster.up["n1"].node.on_other_cluster(name, f"{name}:9700")
     assert await amiss_soon(cluster) == []

@@ -70,7 +70,7 @@ async def test_what_else_has_a_certificate_for_a_new_members_id_is_locked_out(
     await nodes.new_leader()
     await nodes.ask("n1", "add_peer", id="n2", addr="n2:9700", first_second=70)
     configuration = nodes.up["n1"].node.replica.raft.log.configuration
-    assert [(lock.node_id, lock.began_s) for lock in configuration.name_locks] == [("n2", 70)]
+    assert [(lock.node_id, lock.began_s) for lock in configuration.revoked_names] == [("n2", 70)]
 
 
 async def test_members_are_added_and_become_voters(nodes: Cluster) -> None:

@@ -31,50 +31,50 @@ async def pledge(cluster: Cluster, pledged: str) -> None:
 async def proofs(cluster: Cluster) -> FenceProofs:
     """A follower's, of a cluster whose leader has given that pledge."""
     await pledge(cluster, PLEDGE)
-    return cluster.up["n2"].node.proofs
+    return cluster.up["n2"].node.fence_proofs
 
 
 async def proves(proofs: FenceProofs, pledge: str) -> bool:
     with trio.move_on_after(0.1):
-        await proofs.proof_of(pledge)
+        await proofs.wait_for_proof(pledge)
         return True
     return False
 
 
 async def test_the_secret_proves_it_however_often_it_comes(proofs: FenceProofs) -> None:
     for _ in range(2):
-        proofs.take(SECRET)
+        proofs.on_datagram(SECRET)
         assert await proves(proofs, PLEDGE)
     assert not await proves(proofs, pledge_of(b"another"))
 
 
 async def test_a_secret_may_come_before_its_pledge_is_applied(cluster: Cluster) -> None:
     """A leader that dies at once has told nobody that its `acquired` is committed."""
-    proofs = cluster.up["n2"].node.proofs
-    proofs.take(SECRET)
+    proofs = cluster.up["n2"].node.fence_proofs
+    proofs.on_datagram(SECRET)
     await pledge(cluster, PLEDGE)
     assert await proves(proofs, PLEDGE)
 
 
 async def test_rubbish_does_not_push_a_proof_out(proofs: FenceProofs) -> None:
-    proofs.take(SECRET)
+    proofs.on_datagram(SECRET)
     for number in range(2 * MAX_EARLY):
-        proofs.take(number.to_bytes(SECRET_BYTES))
+        proofs.on_datagram(number.to_bytes(SECRET_BYTES))
     assert await proves(proofs, PLEDGE)
 
 
 async def test_nothing_else_does(proofs: FenceProofs) -> None:
     for data in (b"", SECRET[1:], SECRET + b"s", PLEDGE.encode(), bytes.fromhex(PLEDGE)):
-        proofs.take(data)
+        proofs.on_datagram(data)
     assert not await proves(proofs, PLEDGE)
-    proofs.take(SECRET)
+    proofs.on_datagram(SECRET)
     assert not await proves(proofs, ""), "without a pledge only time tells"
 
 
 async def test_who_hears_no_greeting_says_so(proofs: FenceProofs) -> None:
     for _ in range(5):
         await trio.sleep(GREETING_SECONDS)
-        proofs.take(PLEDGE.encode())
+        proofs.on_datagram(PLEDGE.encode())
     assert proofs.warning == ""
     await trio.sleep(SILENCE_SECONDS + 1)
     assert "UDP from n1" in proofs.warning
@@ -85,7 +85,7 @@ async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: FenceProofs) 
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", 0))
             address = other.getsockname()
-            nursery.start_soon(proofs.hear, f"127.0.0.1:{address[1]}")
+            nursery.start_soon(proofs.listen, f"127.0.0.1:{address[1]}")
             await trio.sleep(GREETING_SECONDS / 4)
             assert "in use" in proofs.warning
         await trio.sleep(GREETING_SECONDS)
@@ -99,7 +99,7 @@ async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: FenceProofs) 
 async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: FenceProofs) -> None:
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning
-    assert cluster.up["n1"].node.proofs.warning == ""
+    assert cluster.up["n1"].node.fence_proofs.warning == ""
 
 
 async def test_no_greeting_is_missed_of_a_leader_that_has_pledged_nothing(

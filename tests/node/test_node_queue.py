@@ -276,7 +276,7 @@ async def test_a_slow_watcher_is_told_how_much_it_missed(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchers, "MAX_EVENTS_BYTES", 3 * RECORD_OVERHEAD_BYTES)
-    with cluster.up["n1"].node.watching.watch(["queue"]) as watcher:
+    with cluster.up["n1"].node.watchers.watch(["queue"]) as watcher:
         for number in range(5):
             await cluster.push("n1", number)
         *events, missed = await watcher.take()
@@ -287,7 +287,7 @@ async def test_a_slow_watcher_is_told_how_much_it_missed(
 
 
 async def test_a_watcher_is_told_when_its_node_ends(cluster: Cluster) -> None:
-    with cluster.up["n1"].node.watching.watch(["queue"]) as watcher:
+    with cluster.up["n1"].node.watchers.watch(["queue"]) as watcher:
         cluster.crash("n1")
         with pytest.raises(ShuttingDown):
             await watcher.take()
@@ -296,7 +296,7 @@ async def test_a_watcher_is_told_when_its_node_ends(cluster: Cluster) -> None:
 async def test_watchers_are_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchers, "MAX_WATCHERS", 1)
     process = cluster.up["n1"]
-    watch = process.node.watching.watch
+    watch = process.node.watchers.watch
     with watch(["queue"]), pytest.raises(NefiaError, match="1 clients"), watch(["queue"]):
         pass
 

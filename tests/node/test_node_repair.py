@@ -132,7 +132,7 @@ async def test_entries_of_another_branch_do_not_fill_the_end_of_a_log(
     cluster.disks["n1"].spoil(index + 2, index + 2)
     await cluster.start("n1")
     n2 = await cluster.start("n2")
-    n2.raft.healing.lacks_snapshot = True  # It must not lead, which would settle the matter.
+    n2.raft.repair.lacks_snapshot = True  # It must not lead, which would settle the matter.
     await trio.sleep(10)
     assert cluster.disks["n1"].last_index == index + 1
 

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from nefia.base.errors import ChangeInProgress, Conflict, NefiaError, NotInitialized
 from nefia.node.settings import SnapshotSettings
-from nefia.raft.repair import DOUBT_TIMEOUTS
+from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, Options, epoch_of
 from nefia.state.records import Happening
 from nefia.state.restore import Step, encode_step, steps
@@ -180,8 +180,8 @@ async def test_without_a_sound_one_the_state_comes_from_the_leader(nursery: trio
     before = tasks(cluster, "n1")
     n3 = await cluster.start("n3")
     assert n3.raft.log.last_index == cluster.up["n1"].raft.log.last_index, "its log is kept"
-    assert not n3.node.joining.is_waiting
-    await cluster.until(lambda: not n3.raft.healing.lacks_snapshot)
+    assert not n3.node.bootstrapper.is_waiting
+    await cluster.until(lambda: not n3.raft.repair.lacks_snapshot)
     await cluster.until(cluster.is_calm)
     assert tasks(cluster, "n3") == before
     await cluster.restart("n3")
@@ -245,7 +245,7 @@ async def test_who_watches_is_told_that_all_has_changed(nursery: trio.Nursery) -
     missed = {"event": "missed", "count": None}
     with ExitStack() as stack:
         watchers = {
-            name: stack.enter_context(cluster.up[name].node.watching.watch(["queue"]))
+            name: stack.enter_context(cluster.up[name].node.watchers.watch(["queue"]))
             for name in ("n2", "n3")
         }
         cluster.isolate("n3")
@@ -296,11 +296,11 @@ async def test_days_of_rare_writes_leaves_little_behind(
 ) -> None:
     """Time entries go on while tasks can expire, one a minute. Timers are long, to be quick."""
     for chore in (
-        "caretaker.LOOK",
-        "likeness.LOOK",
-        "lookout.LOOK",
-        "rivals.ASK",
-        "proofs.GREETING",
+        "cluster.member_reconciler.CHECK",
+        "monitors.config_drift.CHECK",
+        "monitors.health_events.CHECK",
+        "cluster.duplicate_cluster.ASK",
+        "placement.fence_proofs.GREETING",
     ):
         monkeypatch.setattr(f"nefia.node.{chore}_SECONDS", HOUR_SECONDS)
     slow = Options(heartbeat_timeout=600.0, election_timeout=600.0, leader_lease=300.0)
@@ -342,5 +342,5 @@ async def test_who_was_away_for_many_restores_comes_back(
         epochs += 1
         await cluster.until(have_begun)
     await cluster.restart("n3")
-    await cluster.until(cluster.is_calm, 3 * DOUBT_TIMEOUTS)
+    await cluster.until(cluster.is_calm, 3 * SUSPICION_TIMEOUTS)
     assert len(cluster.digests()) == 1

@@ -10,7 +10,7 @@ import trio
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
 from nefia.node import watchers
-from nefia.node.claim_waiters import WOKEN_A_ROUND
+from nefia.node.claim_waiters import MAX_WAKEUPS_PER_TICK
 from nefia.state.records import RECORD_OVERHEAD_BYTES
 from tests.node.cluster import Cluster
 from tests.rounds import counted_rounds
@@ -70,11 +70,13 @@ async def test_those_who_are_woken_together_come_in_turns(
         else:
             cluster.isolate("n1")
         await cluster.until(lambda: len(came) == MANY)
-        assert rounds.most <= WOKEN_A_ROUND
-    batches = [came[start : start + WOKEN_A_ROUND] for start in range(0, MANY, WOKEN_A_ROUND)]
+        assert rounds.most <= MAX_WAKEUPS_PER_TICK
+    batches = [
+        came[start : start + MAX_WAKEUPS_PER_TICK] for start in range(0, MANY, MAX_WAKEUPS_PER_TICK)
+    ]
     assert [sorted(batch) for batch in batches] == [
-        list(range(start, min(start + WOKEN_A_ROUND, MANY)))
-        for start in range(0, MANY, WOKEN_A_ROUND)
+        list(range(start, min(start + MAX_WAKEUPS_PER_TICK, MANY)))
+        for start in range(0, MANY, MAX_WAKEUPS_PER_TICK)
     ]
 
 
@@ -109,7 +111,7 @@ async def test_what_a_watcher_has_not_read_is_bounded_in_bytes(
     size_bytes = cluster.up["n1"].machine.get_session(opened["id"]).size_bytes
     monkeypatch.setattr(watchers, "MAX_EVENTS_BYTES", 3 * size_bytes)
     monkeypatch.setattr(watchers, "TAKEN_BYTES", size_bytes + 1)
-    with cluster.up["n1"].node.watching.watch(["session", "queue"]) as watcher:
+    with cluster.up["n1"].node.watchers.watch(["session", "queue"]) as watcher:
         for _ in range(5):
             await cluster.ask("n1", "session_touch", id=opened["id"])
         assert size_bytes > RECORD_OVERHEAD_BYTES

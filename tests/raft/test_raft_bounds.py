@@ -18,7 +18,7 @@ from nefia.raft.messages import (
     RequestVote,
     VoteReply,
 )
-from nefia.raft.repair import DOUBT_TIMEOUTS
+from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD, MAX_TENURE_MS
 from nefia.raft.validation import MAX_CLUSTER_MS, MAX_INDEX, ProtocolViolation
 from tests.raft.raft_cluster import Cluster, members
@@ -43,7 +43,7 @@ def entries(first: int, *terms: int) -> tuple[Entry, ...]:
     return tuple(Entry(first + i, term, b"lie") for i, term in enumerate(terms))
 
 
-def why_unknown(index: int, payload: Payload) -> str:
+def why_unsupported(index: int, payload: Payload) -> str:
     """As a driver says it that knows level 0, and no command of a later version."""
     level = payload.features if isinstance(payload, Configuration) else 0
     return f"entry {index}, which is unknown" if payload == b"newer" or level else ""
@@ -108,7 +108,7 @@ def test_a_lie_changes_nothing(node_id: str, message: Message) -> None:
     cluster.deliver()
     cluster.pass_time(0.2)
     raft = cluster[node_id]
-    raft.why_unknown = why_unknown
+    raft.why_unsupported = why_unsupported
     assert (raft.term, raft.commit_index) == (TERM, 3)
     before = raft.hard_state, raft.log.last_index, raft.leader_id, raft.role, raft.deadline
     with pytest.raises(ProtocolViolation, match=f"x sends {type(message).__name__}"):
@@ -132,7 +132,7 @@ def test_who_has_no_log_follows_a_cluster_of_many_epochs() -> None:
     assert raft.leader_id == "x"
 
 
-@pytest.mark.parametrize(("seconds", "keeps_its_log"), [(1, True), (2 * DOUBT_TIMEOUTS, False)])
+@pytest.mark.parametrize(("seconds", "keeps_its_log"), [(1, True), (2 * SUSPICION_TIMEOUTS, False)])
 def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_log: bool) -> None:
     """One old heartbeat once did it, and the last two of three were stuck (hostile seed 204)."""
     cluster = Cluster(members("abc"))
@@ -141,14 +141,14 @@ def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_
     raft = cluster["b"]
     for epoch in (10, 20):
         raft.step(cluster.now, heartbeat(FROM, term=epoch << EPOCH_SHIFT))
-    cluster.pass_time(2 * DOUBT_TIMEOUTS)
+    cluster.pass_time(2 * SUSPICION_TIMEOUTS)
     for _ in range(int(seconds)):
         raft.step(cluster.now, heartbeat(FROM))
         cluster.pass_time(1)
     assert bool(raft.log.last_index) is keeps_its_log
 
 
-@pytest.mark.parametrize(("node_id", "pause"), [("a", 1), ("b", DOUBT_TIMEOUTS + 1)])
+@pytest.mark.parametrize(("node_id", "pause"), [("a", 1), ("b", SUSPICION_TIMEOUTS + 1)])
 def test_neither_a_leader_nor_who_is_seldom_contradicted_gives_up(node_id: str, pause: int) -> None:
     """Two lies, ten timeouts apart, once did it, even to a leader (hostile seed 2113)."""
     cluster = Cluster(members("abc"))
@@ -156,7 +156,7 @@ def test_neither_a_leader_nor_who_is_seldom_contradicted_gives_up(node_id: str, 
     cluster.pass_time(0.2)
     cluster.cut("b", "ac")
     lie = heartbeat(NEXT, recipient=node_id, prev_log_index=1, prev_log_term=TERM + 1)
-    for _ in range(int(3 * DOUBT_TIMEOUTS / pause)):
+    for _ in range(int(3 * SUSPICION_TIMEOUTS / pause)):
         with pytest.raises(ProtocolViolation):
             cluster[node_id].step(cluster.now, lie)
         assert cluster[node_id].log.last_index

@@ -8,7 +8,7 @@ import pytest
 
 from nefia.base.errors import NotLeader
 from nefia.raft.effects import Role
-from nefia.raft.repair import DOUBT_TIMEOUTS
+from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import (
     EPOCH_SHIFT,
     MAX_EPOCHS_AHEAD,
@@ -90,9 +90,9 @@ def test_who_was_away_for_many_epochs_comes_back(*, down: bool) -> None:
     cluster.pass_time(1.0)
     assert cluster["c"].term < leader.term
     assert cluster.refused
-    cluster.pass_time(2 * DOUBT_TIMEOUTS)
+    cluster.pass_time(2 * SUSPICION_TIMEOUTS)
     assert cluster["c"].leader_id == "a"
     assert cluster["c"].commit_index == leader.commit_index
     assert cluster.leaders() == ["a"], "and nobody was disturbed"
     assert leader.term == (MAX_EPOCHS_AHEAD + 1) << EPOCH_SHIFT
-    assert cluster["c"].hard_state.healing is None
+    assert cluster["c"].hard_state.repair is None

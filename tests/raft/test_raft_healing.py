@@ -6,36 +6,36 @@ import pytest
 
 from nefia.base.errors import PeerUnreachable, WouldLoseQuorum
 from nefia.raft.core import Raft
-from nefia.raft.effects import LogDamaged, LogWhole
-from nefia.raft.entries import Damage, Entry, Forgotten, Gap, HardState, Healing
+from nefia.raft.effects import RepairFinished, RepairStarted
+from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, RepairState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
-    Healed,
-    HealingReply,
     PreVote,
     PreVoteReply,
+    RepairComplete,
+    RepairReply,
     RequestVote,
     VoteReply,
 )
-from nefia.raft.repair import DOUBT_TIMEOUTS, noted
+from nefia.raft.repair import SUSPICION_TIMEOUTS, record_corruption
 from nefia.raft.timing import EPOCH_SHIFT
 from tests.raft.raft_cluster import Cluster, members
 
-FORGOTTEN = Forgotten("the state files are gone")
+FORGOTTEN = Amnesia("the state files are gone")
 
 
-def restarted(cluster: Cluster, node_id: str, keep: int, damage: Damage | None) -> Raft:
+def restarted(cluster: Cluster, node_id: str, keep: int, damage: Corruption | None) -> Raft:
     """The node's process begins anew, with the log up to `keep` and what is noted of `damage`."""
     cluster.crash(node_id)
     disk = cluster.disks[node_id]
     del disk.entries[keep:]
-    if isinstance(damage, Forgotten):
+    if isinstance(damage, Amnesia):
         disk.hard_state = HardState()
     if damage:
         last_term = disk.entries[-1].term if disk.entries else 0
         generation = 1 + len(cluster.sent)  # another one each time
-        disk.hard_state = noted(disk.hard_state, damage, last_term, generation)
+        disk.hard_state = record_corruption(disk.hard_state, damage, last_term, generation)
     cluster.start(node_id)
     cluster.committed[node_id].clear()
     return cluster[node_id]
@@ -57,22 +57,26 @@ def leading(cluster: Cluster, node_id: str, commands: int = 3) -> Raft:
 
 
 def test_a_gap_is_noted_with_the_place_and_keeps_term_and_vote() -> None:
-    state = noted(HardState(5, "b", 1000), Gap(3, (9, 4), (7, 4)), 2, 1)
-    assert state == HardState(5, "b", 1000, Healing(1, term=4, index=9))
+    state = record_corruption(HardState(5, "b", 1000), Gap(3, (9, 4), (7, 4)), 2, 1)
+    assert state == HardState(5, "b", 1000, RepairState(1, term=4, index=9))
 
 
 def test_a_second_gap_does_not_lower_the_place() -> None:
-    state = HardState(5, healing=Healing(1, term=4, index=9))
-    assert noted(state, Gap(3, (11, 3), (11, 3)), 2, 2).healing == Healing(2, term=4, index=9)
+    state = HardState(5, repair=RepairState(1, term=4, index=9))
+    assert record_corruption(state, Gap(3, (11, 3), (11, 3)), 2, 2).repair == RepairState(
+        2, term=4, index=9
+    )
 
 
 def test_who_has_forgotten_is_not_helped_by_a_gap() -> None:
-    state = HardState(5, healing=Healing(1))
-    assert noted(state, Gap(3, (9, 4), (9, 4)), 2, 2).healing == Healing(2)
+    state = HardState(5, repair=RepairState(1))
+    assert record_corruption(state, Gap(3, (9, 4), (9, 4)), 2, 2).repair == RepairState(2)
 
 
 def test_a_forgotten_term_is_no_older_than_the_log() -> None:
-    assert noted(HardState(1, "b"), FORGOTTEN, 4, 1) == HardState(4, None, healing=Healing(1))
+    assert record_corruption(HardState(1, "b"), FORGOTTEN, 4, 1) == HardState(
+        4, None, repair=RepairState(1)
+    )
 
 
 # A gap.
@@ -117,9 +121,9 @@ def test_a_leader_fills_the_gap_of_whom_it_knew_to_be_level() -> None:
     cluster.pass_time(0.3)
     assert leader.leader, "nobody had to be elected for it"
     assert raft.log.last_index == last
-    assert raft.hard_state.healing is None
-    assert LogWhole("b") in cluster.notices["b"]
-    assert {LogDamaged("b"), LogWhole("b")} <= {*cluster.notices["a"]}
+    assert raft.hard_state.repair is None
+    assert RepairFinished("b") in cluster.notices["b"]
+    assert {RepairStarted("b"), RepairFinished("b")} <= {*cluster.notices["a"]}
 
 
 def test_with_a_gap_a_node_makes_a_majority_with_who_has_the_entries() -> None:
@@ -147,7 +151,7 @@ def test_with_a_gap_a_node_lets_nobody_lead_without_the_entries() -> None:
     cluster.dropped.clear()
     cluster.pass_time(3.0)
     assert cluster.commands("c") == [b"only a and b have it"]
-    assert cluster["b"].hard_state.healing is None
+    assert cluster["b"].hard_state.repair is None
 
 
 # Forgotten.
@@ -176,12 +180,12 @@ def test_an_entry_proposed_since_and_committed_without_it_heals() -> None:
     cluster.pass_time(0.3)
     assert raft.log.last_index == leader.log.last_index == last + 1
     assert leader.commit_index == last, "the damaged node is no majority with the leader"
-    assert raft.healing.forgotten
+    assert raft.repair.has_amnesia
     cluster.dropped.clear()
     cluster.pass_time(0.6)
     assert leader.leader is not None
-    assert raft.hard_state.healing is None
-    assert leader.leader.healer.counts("b")
+    assert raft.hard_state.repair is None
+    assert leader.leader.repairs.counts("b")
 
 
 def test_nobody_heals_before_the_tenures_of_earlier_leaders_are_over() -> None:
@@ -191,13 +195,13 @@ def test_nobody_heals_before_the_tenures_of_earlier_leaders_are_over() -> None:
     leader = leading(cluster, "b")
     new = leader.leader
     assert new
-    new.clear_at = cluster.now + 0.5
+    new.predecessors_end_at = cluster.now + 0.5
     cluster.dropped.clear()
     raft = restarted(cluster, "c", 2, FORGOTTEN)
     cluster.pass_time(0.4)
-    assert raft.healing.forgotten
+    assert raft.repair.has_amnesia
     cluster.pass_time(0.4)
-    assert not raft.healing.forgotten
+    assert not raft.repair.has_amnesia
 
 
 def test_a_deposed_leader_heals_nobody() -> None:
@@ -215,18 +219,18 @@ def test_a_deposed_leader_heals_nobody() -> None:
     assert old.leader
     cluster.dropped.clear()
     cluster.cut("b", "ac")
-    old.leader.clear_at = cluster.now
+    old.leader.predecessors_end_at = cluster.now
     raft = restarted(cluster, "c", 2, FORGOTTEN)
     while "a" in cluster.leaders():
         cluster.pass_time(0.02)
-        assert raft.healing.forgotten
-    assert cluster.said("c", HealingReply), "they have spoken"
+        assert raft.repair.has_amnesia
+    assert cluster.said("c", RepairReply), "they have spoken"
     cluster.pass_time(3.0)
     assert cluster.leaders() == []
     cluster.dropped.clear()
     cluster.pass_time(3.0)
     assert cluster.commands("c")[-1] == b"acknowledged"
-    assert raft.hard_state.healing is None
+    assert raft.hard_state.repair is None
 
 
 def test_a_restart_goes_on_healing() -> None:
@@ -238,7 +242,7 @@ def test_a_restart_goes_on_healing() -> None:
     cluster.cut("c", "ab")
     cluster.pass_time(0.2)
     assert cluster["a"].term == leader.term, "a newer term makes nobody whole"
-    assert restarted(cluster, "a", 3, None).healing.forgotten
+    assert restarted(cluster, "a", 3, None).repair.has_amnesia
 
 
 def test_a_new_damage_needs_a_new_entry() -> None:
@@ -251,15 +255,15 @@ def test_a_new_damage_needs_a_new_entry() -> None:
     last = leader.log.last_index
     cluster.pass_time(0.15)
     assert leader.log.last_index == last + 1
-    assert first.hard_state.healing
-    healed = Healed(
+    assert first.hard_state.repair
+    healed = RepairComplete(
         sender="a",
         recipient="b",
         term=second.term,
-        generation=first.hard_state.healing.generation,
+        generation=first.hard_state.repair.generation,
     )
     second.step(cluster.now, healed)
-    assert second.healing.forgotten
+    assert second.repair.has_amnesia
 
 
 def test_what_was_said_before_the_damage_tells_of_no_healing() -> None:
@@ -291,14 +295,14 @@ def test_who_has_a_gap_is_not_taken_for_the_best_successor() -> None:
     """It could not stand for election yet, and nobody would lead for a whole timeout."""
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
-    reply = HealingReply(
+    reply = RepairReply(
         sender="c",
         recipient="a",
         term=leader.term,
         round=0,
         success=True,
         generation=5,
-        forgotten=False,
+        has_amnesia=False,
     )
     leader.step(cluster.now, reply)
     assert leader.transfer(cluster.now, None) == "b"
@@ -311,7 +315,7 @@ def test_no_member_is_removed_whom_those_that_heal_need() -> None:
     restarted(cluster, "b", 2, FORGOTTEN)
     cluster.cut("b", "c")
     assert leader.leader
-    leader.leader.clear_at = cluster.now + 10  # so that it does not heal
+    leader.leader.predecessors_end_at = cluster.now + 10  # so that it does not heal
     cluster.pass_time(0.15)
     with pytest.raises(WouldLoseQuorum):
         leader.change(cluster.now, members("ab"))
@@ -380,7 +384,7 @@ def test_who_has_believed_a_liar_begins_anew_when_no_leader_agrees_with_it() -> 
     assert cluster.refused
     assert cluster.commands("b")[-1] == b"lie"
     cluster.pass_time(3.0)
-    assert cluster["b"].hard_state.healing is None, "it has what it gave up, or what came of it"
+    assert cluster["b"].hard_state.repair is None, "it has what it gave up, or what came of it"
     assert cluster.commands("b")[-1] == b"true"
 
 
@@ -388,11 +392,11 @@ def test_who_has_forgotten_does_not_count_again_for_a_contradiction() -> None:
     cluster = Cluster(members("abc"))
     leading(cluster, "a")
     raft = restarted(cluster, "b", 2, FORGOTTEN)
-    for _ in range(DOUBT_TIMEOUTS + 2):
-        raft.healing.contradicted()
+    for _ in range(SUSPICION_TIMEOUTS + 2):
+        raft.repair.leader_conflicts()
         raft.now += raft.options.heartbeat_timeout
     assert raft.log.last_index == 0
-    assert raft.healing.forgotten
+    assert raft.repair.has_amnesia
 
 
 def test_who_was_lied_into_a_term_of_its_own_comes_back() -> None:
@@ -407,4 +411,4 @@ def test_who_was_lied_into_a_term_of_its_own_comes_back() -> None:
     cluster.pass_time(3.0)
     assert leader.leader
     assert cluster["b"].term == leader.term
-    assert cluster["b"].hard_state.healing is None
+    assert cluster["b"].hard_state.repair is None

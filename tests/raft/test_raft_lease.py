@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from nefia.node.status import voters_are_slow
+from nefia.node.status import slow_voters_warning
 from nefia.raft.effects import Role
 from nefia.raft.messages import AppendEntries, TimeoutNow
 from nefia.raft.timing import Options, Rounds
@@ -147,9 +147,9 @@ def test_voters_that_always_answer_late_are_told_of() -> None:
         progress.asked(round_ + 1, 10.1)  # begun while the first is under way
         progress.heard(round_, 10.3)
     assert leader.leader.slow_voters == {"b": pytest.approx(0.3)}
-    (warning,) = voters_are_slow(leader)
+    (warning,) = slow_voters_warning(leader)
     assert "b after 300 ms" in warning
     progress.asked(105, 11.0)
     progress.heard(105, 11.1)
     assert not leader.leader.slow_voters
-    assert not list(voters_are_slow(leader))
+    assert not list(slow_voters_warning(leader))

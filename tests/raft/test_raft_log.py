@@ -88,7 +88,7 @@ class LogMachine(RuleBasedStateMachine):
         through = data.draw(st.integers(0, len(self.entries)))
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(log_module, "MEMORY_BYTES", 3 * ENTRY_OVERHEAD_BYTES)
-            patch.setattr(log_module, "EVICTED_BYTES", 0)
+            patch.setattr(log_module, "EVICTION_BATCH_BYTES", 0)
             self.log.evict(through)
         assert self.log.first_in_memory - 1 <= max(through, self.base, self.evicted)
         self.evicted = max(self.evicted, self.log.first_in_memory - 1)

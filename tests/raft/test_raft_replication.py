@@ -350,7 +350,7 @@ def test_entries_that_a_snapshot_holds_are_not_applied_as_well(
     """
     cluster, raft = follower(9, 9)
     stored = raft.log.from_index(1)
-    for limit in ("MEMORY_BYTES", "EVICTED_BYTES"):
+    for limit in ("MEMORY_BYTES", "EVICTION_BATCH_BYTES"):
         monkeypatch.setattr(f"nefia.raft.log.{limit}", 0)
     raft.log.evict(3)
     answer(cluster, append((3, 9), commit=3))

@@ -59,7 +59,7 @@ def test_a_new_leader_waits_for_the_tenure_of_the_last() -> None:
     cluster.deliver()
     new = cluster["b"].leader
     assert new
-    assert heard_at + LONGEST <= new.clear_at <= cluster.now + LONGEST + MILLISECOND
+    assert heard_at + LONGEST <= new.predecessors_end_at <= cluster.now + LONGEST + MILLISECOND
 
 
 def campaigning(cluster: Cluster, node_id: str, *supporters: str) -> Raft:
@@ -94,7 +94,7 @@ def test_the_latest_of_what_the_votes_say_decides() -> None:
             ),
         )
     assert raft.leader
-    assert raft.leader.clear_at == cluster.now + 0.7
+    assert raft.leader.predecessors_end_at == cluster.now + 0.7
 
 
 def test_its_own_vote_counts_too() -> None:
@@ -107,7 +107,9 @@ def test_its_own_vote_counts_too() -> None:
         VoteReply(sender="c", recipient="a", term=raft.term, granted=True, tenure_left_ms=0),
     )
     assert raft.leader
-    assert raft.leader.clear_at == pytest.approx(cluster.now + LONGEST - 0.1, abs=MILLISECOND)
+    assert raft.leader.predecessors_end_at == pytest.approx(
+        cluster.now + LONGEST - 0.1, abs=MILLISECOND
+    )
 
 
 def test_a_voter_that_was_restarted_counts_from_its_start() -> None:
@@ -174,7 +176,7 @@ def test_the_longest_tenure_is_forgotten_once_it_is_over() -> None:
     """SPEC 5: a cluster that ever ran with long timeouts does not wait so long for ever."""
     cluster = Cluster(members("abc"))
     for raft in cluster.nodes.values():
-        raft.keep(tenure_ms=10_000)
+        raft.update_hard_state(tenure_ms=10_000)
     leader = cluster.elect("a")
     cluster.pass_time(8.0)
     assert {raft.hard_state.tenure_ms for raft in cluster.nodes.values()} == {10_000}

@@ -13,15 +13,15 @@ from nefia.raft.core import Raft
 from nefia.raft.effects import (
     ConfigurationChanged,
     Effects,
-    HandedOver,
     LeaderChanged,
-    LogDamaged,
-    LogWhole,
     Notice,
     Removed,
+    RepairFinished,
+    RepairStarted,
     Role,
     RoleChanged,
-    TransferEnded,
+    TransferAborted,
+    TransferSent,
     Write,
 )
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
@@ -29,13 +29,13 @@ from nefia.raft.leader import MAX_APPEND_BYTES
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
-    Healed,
-    HealingReply,
     InstallSnapshot,
     InstallSnapshotReply,
     Message,
     PreVote,
     PreVoteReply,
+    RepairComplete,
+    RepairReply,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -101,7 +101,7 @@ def _show_body(message: Message) -> str:
                 f"prev={m.prev_log_index}/{m.prev_log_term}{entries}"
                 f" commit={m.commit_index} round={m.round}"
             )
-        case HealingReply() as m:
+        case RepairReply() as m:
             return f"match={m.match_index} round={m.round} healing={m.generation}"
         case (
             AppendReply(success=True, match_index=index, round=round_)
@@ -113,7 +113,7 @@ def _show_body(message: Message) -> str:
             return f"refused prev={m.prev_log_index} hint={hint} round={m.round}"
         case InstallSnapshot(snapshot=snapshot, round=round_):
             return f"{show_snapshot(snapshot)} round={round_}"
-        case Healed(generation=generation):
+        case RepairComplete(generation=generation):
             return f"healing={generation}"
         case TimeoutNow():
             return ""
@@ -149,15 +149,15 @@ def show_notice(notice: Notice) -> str | None:
         case ConfigurationChanged(index=index, configuration=configuration, committed=committed):
             state = "committed" if committed else "in force"
             return f"configuration {index} {show_members(configuration)} is {state}"
-        case HandedOver(target=target):
+        case TransferSent(target=target):
             return f"hands over to {target}"
-        case TransferEnded(target=target, reason=reason):
+        case TransferAborted(target=target, reason=reason):
             return f"gives up handing over to {target}: {reason}"
         case Removed(index=index):
             return f"learns that it was removed by {index}"
-        case LogDamaged(node_id=node_id):
+        case RepairStarted(node_id=node_id):
             return f"hears that {node_id} heals"
-        case LogWhole(node_id=node_id):
+        case RepairFinished(node_id=node_id):
             return f"{node_id} has healed"
         case _:
             assert_never(notice)

@@ -21,10 +21,10 @@ from nefia.raft.entries import Entry, HardState, Payload
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
-    HealingReply,
     InstallSnapshotReply,
     Message,
     PreVote,
+    RepairReply,
     RequestVote,
     TimeoutNow,
     VoteReply,
@@ -222,7 +222,7 @@ class Checkers:
             patience_end = raft.leader.began_at + self.world.scenario.options.leader_lease
             answered = node.local(self.world.now) < max(raft.lease_end, patience_end)
             require(
-                answered or raft.leader.handed_over,
+                answered or raft.leader.transfer_sent,
                 f"{node.id} acts in term {raft.term} although no majority has answered for a lease",
             )
 
@@ -340,9 +340,9 @@ class Checkers:
         """Nothing is said that rests on what is not yet durable."""
         disk = node.disk
         require(disk.hard_state.term >= message.term, f"{message} says a term that is not durable")
-        healing = disk.hard_state.healing
-        silent = healing is not None and healing.forgotten
-        require(not silent or type(message) is HealingReply, f"{node.id} counts while it heals")
+        healing = disk.hard_state.repair
+        silent = healing is not None and healing.has_amnesia
+        require(not silent or type(message) is RepairReply, f"{node.id} counts while it heals")
         match message:
             case PreVote():
                 self._may_stand(node)

@@ -7,9 +7,9 @@ from random import Random
 from attrs import define, evolve, field, frozen
 
 from nefia.raft.effects import Write
-from nefia.raft.entries import Damage, Entry, Forgotten, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, SnapshotMeta
 from nefia.raft.log import Log
-from nefia.raft.repair import noted
+from nefia.raft.repair import record_corruption
 from tests.raft.disk import Disk
 
 SNAPSHOTS_KEPT = 2
@@ -37,7 +37,7 @@ class SimulatedDisk(Disk):
     hung_until: float = 0.0
     slow_until: float = 0.0
     fails_next: bool = False
-    damage: Damage | None = None
+    damage: Corruption | None = None
     behind: list[Entry] = field(factory=list)
     had: dict[int, int] = field(factory=dict)
 
@@ -61,7 +61,7 @@ class SimulatedDisk(Disk):
 
     @property
     def is_whole(self) -> bool:
-        return self.damage is None and self.hard_state.healing is None
+        return self.damage is None and self.hard_state.repair is None
 
     def lose_entries(self, random: Random) -> None:
         """From somewhere on; term and vote stay certain, and how far the log went."""
@@ -70,7 +70,7 @@ class SimulatedDisk(Disk):
         if lost and random.random() < 0.7:
             self.behind = lost[random.randrange(len(lost)) :]
         behind = (self.behind[0].index, self.behind[0].term) if self.behind else place
-        if isinstance(self.damage, Forgotten):
+        if isinstance(self.damage, Amnesia):
             return
         if isinstance(self.damage, Gap):
             place = max(place, self.damage.place, key=lambda p: (p[1], p[0]))
@@ -82,7 +82,7 @@ class SimulatedDisk(Disk):
         self._cut(random)
         term = random.randint(self.term_at(self.last_index) or 0, term)
         self.hard_state = HardState(term)
-        self.damage = Forgotten("simulated")
+        self.damage = Amnesia("simulated")
 
     def _cut(self, random: Random) -> list[Entry]:
         """What is lost of the log: some of its end, or all of it with the snapshots."""
@@ -122,7 +122,7 @@ class SimulatedDisk(Disk):
         if self.damage:
             last_term = self.term_at(self.last_index) or 0
             generation = random.getrandbits(53) | 1
-            self.hard_state = noted(self.hard_state, self.damage, last_term, generation)
+            self.hard_state = record_corruption(self.hard_state, self.damage, last_term, generation)
             self.damage = None
         newest = self.snapshots[-1] if self.snapshots else None
         if newest and newest.meta.index >= self.base_index:

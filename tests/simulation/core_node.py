@@ -13,15 +13,15 @@ from nefia.raft.effects import (
     ConfigurationChanged,
     Effects,
     Fetch,
-    HandedOver,
-    LogWhole,
     Notice,
     ReadReady,
+    RepairFinished,
     SendSnapshot,
+    TransferSent,
     Write,
 )
-from nefia.raft.entries import NOTHING, Entry, SnapshotMeta
-from nefia.raft.leader_preference import Ability, Fitness
+from nefia.raft.entries import EMPTY_BASE, Entry, SnapshotMeta
+from nefia.raft.leader_preference import Ability, Eligibility
 from nefia.raft.messages import Message
 from nefia.raft.validation import ProtocolViolation
 from tests.simulation.core_disk import SimulatedDisk, StateSnapshot
@@ -93,7 +93,7 @@ class SimulatedNode:
             log=log,
             applied_index=self.applied_index,
         )
-        self.raft.why_unknown = world.why_unknown
+        self.raft.why_unsupported = world.why_unsupported
         self._fitness_random = Random(f"fitness {self.id} {self.incarnation} {world.scenario.seed}")
         self._judge()
         world.record(self.id, f"starts: {self.disk.hard_state}, log to {log.last_index}")
@@ -111,8 +111,8 @@ class SimulatedNode:
         """What this node believes of who could serve, right or wrong, changes: no vote does."""
         random = self._fitness_random
         if self.raft is not None:
-            self.raft.fitness = {
-                name: Fitness(random.choice(list(Ability)), random.choice([40, 50]))
+            self.raft.eligibility = {
+                name: Eligibility(random.choice(list(Ability)), random.choice([40, 50]))
                 for name in self.world.nodes
                 if random.random() < 0.8
             }
@@ -296,10 +296,10 @@ class SimulatedNode:
 
     def _noticed(self, notice: Notice) -> None:
         self.world.record(self.id, type(notice).__name__)
-        if notice == LogWhole(self.id):
+        if notice == RepairFinished(self.id):
             self.world.count("logs healed")
-        if isinstance(notice, HandedOver):
-            self.world.faults.handed_over()
+        if isinstance(notice, TransferSent):
+            self.world.faults.transfer_sent()
         if self.raft and self.raft.leader and isinstance(notice, ConfigurationChanged):
             self.world.count("membership changes", by=int(notice.committed))
 
@@ -339,7 +339,7 @@ class SimulatedNode:
             self.start()
 
     def _restore(self, meta: SnapshotMeta) -> None:
-        if meta == NOTHING:
+        if meta == EMPTY_BASE:
             self.world.begins_anew(self)
             self.disk.snapshots.clear()
             self.applied_index = self.digest = 0

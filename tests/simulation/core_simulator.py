@@ -92,7 +92,7 @@ class Simulator:
             action()
         self.now = end
 
-    def why_unknown(self, index: int, payload: Payload) -> str:
+    def why_unsupported(self, index: int, payload: Payload) -> str:
         """See `Raft`."""
         return ""
 

@@ -66,7 +66,7 @@ class Faults:
         }
 
     def start(self) -> None:
-        self.world.troubles = self._nursery
+        self.world.problems = self._nursery
         for kind, interval in self.world.scenario.faults:
             self._nursery.start_soon(self._repeat, kind, interval)
         self._nursery.start_soon(self._links_fail, Random(f"links {self.world.scenario.seed}"))
@@ -278,7 +278,7 @@ class Faults:
 
     def _calm(self) -> None:
         world = self.world
-        world.troubles = None
+        world.problems = None
         world.blocks.clear()
         world.slow.clear()
         world.starved.clear()

@@ -127,7 +127,7 @@ class Simulation:
         serves = await world.wait_for(serve, SERVING_SECONDS)
         if not serves and not self._is_outgrown(world, quorum):
             lives = [str(life) for life in world.services.lives.running()]
-            fitness = {name: dict(world.up[name].raft.fitness) for name in world.leaders()}
+            fitness = {name: dict(world.up[name].raft.eligibility) for name in world.leaders()}
             raise Violation(f"{sorted(able)} can serve, but {lives} run; {fitness}")
         self.journal.count(
             "milliseconds until a fit node served", by=round(1000 * (trio.current_time() - began))

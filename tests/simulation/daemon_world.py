@@ -94,8 +94,8 @@ class Stalls(trio.abc.Instrument):
         if not self._due:
             trio.lowlevel.remove_instrument(self)
         world = self._world
-        if world.troubles is not None and name in world.up and name not in world.paused:
-            world.stall(name, self._random.uniform(0.05, MAX_STALL_SECONDS), world.troubles)
+        if world.problems is not None and name in world.up and name not in world.paused:
+            world.stall(name, self._random.uniform(0.05, MAX_STALL_SECONDS), world.problems)
 
 
 class World(Cluster):
@@ -135,7 +135,7 @@ class World(Cluster):
         self.blocks: list[frozenset[Pair]] = []
         self.starting: dict[str, trio.CancelScope] = {}
         self.nursery = nursery
-        self.troubles: trio.Nursery | None = None
+        self.problems: trio.Nursery | None = None
         """While there are faults: what ends them again."""
         self._clocks = dict(zip(self.names, scenario.rates, strict=True))
         for name in self.names:
@@ -209,7 +209,7 @@ class World(Cluster):
 
     def switch_off(self) -> None:
         """All is over, also for whoever stands still."""
-        self.troubles = None
+        self.problems = None
         for name in sorted(self.up.keys() | self.starting.keys()):
             self.bring_down(name)
 
@@ -335,7 +335,7 @@ class World(Cluster):
 
     def is_whole(self, name: str) -> bool:
         disk = self.disks[name]
-        return disk.damage is None and disk.hard_state.healing is None and not lacks_snapshot(disk)
+        return disk.damage is None and disk.hard_state.repair is None and not lacks_snapshot(disk)
 
     def decides(self, names: Collection[str]) -> bool:
         """Whether those of them whose logs are whole are a majority of all that may be in force."""

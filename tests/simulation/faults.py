@@ -64,7 +64,7 @@ class Faults:
     def elected(self) -> None:
         self._cut_soon(self.world.scenario.cut_on_election)
 
-    def handed_over(self) -> None:
+    def transfer_sent(self) -> None:
         self._cut_soon(self.world.scenario.cut_on_hand_over)
 
     def _cut_soon(self, chance: float) -> None:

@@ -18,7 +18,7 @@ from nefia.raft.core import Raft
 from nefia.raft.effects import Effects
 from nefia.raft.entries import Payload
 from nefia.raft.messages import InstallSnapshot
-from nefia.raft.validation import ProtocolViolation, why_no_place
+from nefia.raft.validation import ProtocolViolation, why_invalid_snapshot
 from nefia.state.codec import MESSAGES, Malformed
 from tests.simulation.checkers import Checkers, Violation
 from tests.simulation.core_disk import StateSnapshot
@@ -51,7 +51,7 @@ class NoPromises(Checkers):
     def after_take(self, node: SimulatedNode, raft: Raft, effects: Effects) -> None:
         members = raft.log.configuration_index, raft.log.configuration
         for index, payload in (members, *((e.index, e.payload) for e in effects.committed)):
-            if why := self.world.why_unknown(index, payload):
+            if why := self.world.why_unsupported(index, payload):
                 raise Violation(f"{node.id} ends, now and at each start: {why}")
 
 
@@ -97,7 +97,7 @@ class HostileSimulator(Simulator):
             and all(node.applied_index == leaders[0].commit_index for node in honest)
         )
 
-    def why_unknown(self, index: int, payload: Payload) -> str:
+    def why_unsupported(self, index: int, payload: Payload) -> str:
         level = payload.features if isinstance(payload, Configuration) else 0
         return f"entry {index} is unknown" if payload == UNKNOWN or level > KNOWN_LEVEL else ""
 
@@ -138,7 +138,7 @@ class HostileSimulator(Simulator):
         """The data too, if the victim would take them."""
         place = message.snapshot
         follows = victim.raft is not None and victim.raft.leader_id == self.liar
-        if follows and not why_no_place(place, message.term):
+        if follows and not why_invalid_snapshot(place, message.term):
             victim.disk.staged[place.index, place.term] = StateSnapshot(place, 0)
 
 

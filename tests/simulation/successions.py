@@ -108,7 +108,7 @@ class Successions:
     async def _bring(self, name: str, data: bytes) -> None:
         await trio.sleep(self._random.uniform(*WAYS_SECONDS))
         if name in self._cluster.up:
-            self._cluster.up[name].node.proofs.take(data)
+            self._cluster.up[name].node.fence_proofs.on_datagram(data)
 
     async def _intrude(self) -> None:
         """Somebody who hears all that is said, and can say anything."""
@@ -118,7 +118,7 @@ class Successions:
             known = [*sorted(self._secrets), *sorted(hashes), self._random.randbytes(SECRET_BYTES)]
             for name in sorted(self._cluster.up):
                 for data in self._random.sample(known, len(known) // 2):
-                    self._cluster.up[name].node.proofs.take(data)
+                    self._cluster.up[name].node.fence_proofs.on_datagram(data)
 
     # Troubles.
 

@@ -50,7 +50,7 @@ class Tenures:
         if mine is not None and mine.term == raft.term:
             mine.end = max(mine.end, end)
             return
-        if node.local(now) < leader.clear_at or node.local(now) >= raft.lease_end:
+        if node.local(now) < leader.predecessors_end_at or node.local(now) >= raft.lease_end:
             return
         mine = _Tenure(node.id, raft.term, now, end)
         for other in self._current.values():

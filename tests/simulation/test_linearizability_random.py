@@ -42,7 +42,7 @@ class Truth:
 
     now: float = 0.0
     state: Machine = field(factory=Machine)
-    raft = SimpleNamespace(healing=SimpleNamespace(lacks_snapshot=False))
+    raft = SimpleNamespace(repair=SimpleNamespace(lacks_snapshot=False))
 
     async def change(self, command: Command, request_id: str, client: object) -> Outcome:
         change = Change(round(self.now * 1000), request_id, command)

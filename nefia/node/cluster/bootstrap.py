@@ -11,10 +11,10 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import AlreadyInitialized, DiskFailed
-from nefia.node.cluster.discovery import PeerProber, neighbours
+from nefia.node.cluster.discovery import PeerProber, clustered_peers
 from nefia.node.replication.replica import Replica
 from nefia.node.settings import Settings
-from nefia.raft.configuration import FOUNDED, Configuration, Member, Note
+from nefia.raft.configuration import BOOTSTRAPPED, Configuration, Member, Note
 from nefia.raft.core import BOOTSTRAP_ENTRY_TERM
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
@@ -40,7 +40,7 @@ class Bootstrapper:
         store: LogStore,
         clock: NodeClock,
         settings: Settings,
-        neighbourhood: PeerProber,
+        prober: PeerProber,
         utc_ms: Callable[[], int],
     ) -> None:
         self._replica = replica
@@ -49,42 +49,42 @@ class Bootstrapper:
         self._settings = settings
         self._utc_ms = utc_ms
         self._one_at_a_time = trio.Lock()
-        self._neighbourhood = neighbourhood
-        self.hint = neighbourhood.hint()
+        self._prober = prober
+        self.hint = prober.hint()
 
     @property
     def is_waiting(self) -> bool:
         return not self._replica.raft.is_initialized
 
-    async def found(self, *, force: bool = False) -> str:
+    async def bootstrap(self, *, force: bool = False) -> str:
         """Make this node the first of a new cluster; returns the cluster's id.
 
         Raises AlreadyInitialized and, without `force`, as `PeerProber.require_no_cluster`.
         """
-        require_none(self._store)
+        require_uninitialized(self._store)
         if not force:
-            await self._neighbourhood.require_no_cluster()
-        async with self._joins():
+            await self._prober.require_no_cluster()
+        async with self._initializing():
             first = first_configuration(
                 self._store,
                 self._settings.address,
                 utc_ms=self._utc_ms(),
                 features=self._settings.features,
             )
-            cluster_id = await found_cluster(self._store, first)
+            cluster_id = await bootstrap_cluster(self._store, first)
             await self._replica.ask(lambda now: self._replica.raft.bootstrap(now, first))
         _log.info("cluster_initialized", cluster_id=cluster_id)
         return cluster_id
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
         """A member of that cluster speaks to this node, so that it has been added there."""
-        async with self._joins():
+        async with self._initializing():
             if not self._store.identity.cluster_id:
                 await self._store.join(cluster_id, lineage)
                 _log.info("cluster_joined", cluster_id=cluster_id, lineage=lineage)
 
     @asynccontextmanager
-    async def _joins(self) -> AsyncIterator[None]:
+    async def _initializing(self) -> AsyncIterator[None]:
         """This node ends if its disk refuses it."""
         async with self._one_at_a_time:
             try:
@@ -93,21 +93,21 @@ class Bootstrapper:
                 self._replica.fail(error)
                 raise
 
-    async def look_around(self) -> None:
+    async def discover(self) -> None:
         """Ask the configured peers every few seconds, for as long as the node waits.
 
         Nothing but a better hint comes of being listed. Who can be dialled nowhere is a single
         node, and waits for nobody.
         """
-        if not self._neighbourhood.me().address:
+        if not self._prober.me().address:
             return
         if self.is_waiting:
             _log.info("waiting_to_be_added", hint=self.hint)
         while self.is_waiting:
-            answers = await self._neighbourhood.ask()
-            told, self.hint = self.hint, self._neighbourhood.hint(answers)
-            if self.hint != told:
-                event = "cluster_found" if neighbours(answers) else "waiting_to_be_added"
+            answers = await self._prober.ask()
+            previous, self.hint = self.hint, self._prober.hint(answers)
+            if self.hint != previous:
+                event = "cluster_found" if clustered_peers(answers) else "waiting_to_be_added"
                 _log.info(event, hint=self.hint)
             await sleep(self._clock, DISCOVERY_SECONDS)
 
@@ -123,23 +123,23 @@ def first_configuration(
     first = Member(
         identity.node_id, address, voter=True, instance=identity.instance_id, features=features
     )
-    return Configuration((first,), Note(FOUNDED, identity.node_id, utc_ms=utc_ms))
+    return Configuration((first,), Note(BOOTSTRAPPED, identity.node_id, utc_ms=utc_ms))
 
 
-async def found_cluster(store: LogStore, first: Configuration) -> str:
+async def bootstrap_cluster(store: LogStore, first: Configuration) -> str:
     """Make this node a cluster of its own, as `first` says; returns the cluster's id.
 
     Raises AlreadyInitialized and DiskFailed. A crash between the two steps leaves an entry without
     a cluster id: `join_own_cluster` completes that.
     """
-    require_none(store)
+    require_uninitialized(store)
     if not (await store.load(0)).last_index:
         entry = Entry(1, BOOTSTRAP_ENTRY_TERM, first)
         await store.write(Write(1, HardState(BOOTSTRAP_ENTRY_TERM), (entry,)))
-    return await join_own_cluster(store)
+    return await assign_cluster_id(store)
 
 
-def require_none(store: LogStore) -> None:
+def require_uninitialized(store: LogStore) -> None:
     """Raises AlreadyInitialized if this node belongs to a cluster."""
     if store.identity.cluster_id:
         raise AlreadyInitialized(
@@ -150,7 +150,7 @@ def require_none(store: LogStore) -> None:
         )
 
 
-async def join_own_cluster(store: LogStore) -> str:
+async def assign_cluster_id(store: LogStore) -> str:
     """Give the cluster of which this node's log has the first entry an id; returns it."""
     cluster_id = secrets.token_hex(CLUSTER_ID_BYTES)
     await store.join(cluster_id)

@@ -10,11 +10,11 @@ from attrs import field, frozen
 
 from nefia.base.errors import NefiaError, OtherCluster, TLSFailed
 from nefia.config import PeerConfig
-from nefia.net.handshake import Claim, LocalIdentity, Unproved, View, Welcome
+from nefia.net.handshake import ClusterClaim, ClusterView, LocalIdentity, UnverifiedClaim, Welcome
 from nefia.raft.quorum import majority
 
 MAX_MET = 16
-LOOK_SECONDS = 2.0
+PROBE_SECONDS = 2.0
 """How long the peers have to answer, all of them together."""
 UNLESS_JOINED = "after nefia cluster join this node is added by itself; otherwise"
 """Only the member that has invited a node knows whether it still looks for it."""
@@ -28,15 +28,15 @@ class PeerAnswer:
     """`said` is its welcome, or why there is none."""
 
     peer: PeerConfig
-    said: Welcome | NefiaError
+    result: Welcome | NefiaError
 
     @property
-    def claim(self) -> Claim | None:
+    def claim(self) -> ClusterClaim | None:
         """What speaks for its cluster, if it has told."""
-        match self.said:
-            case Welcome(cluster_id=cluster_id, view=View() as view):
-                return Claim.of(cluster_id, view)
-            case Unproved(claim=claim):
+        match self.result:
+            case Welcome(cluster_id=cluster_id, view=ClusterView() as view):
+                return ClusterClaim.of(cluster_id, view)
+            case UnverifiedClaim(claim=claim):
                 return claim
         return None
 
@@ -49,8 +49,8 @@ class ClusteredPeer:
     """
 
     id: str
-    claim: Claim
-    view: View | None
+    claim: ClusterClaim
+    view: ClusterView | None
 
     @property
     def cluster_id(self) -> str:
@@ -83,33 +83,33 @@ class PeerProber:
     async def ask(self) -> tuple[PeerAnswer, ...]:
         """The answers of all others, in their order, within `LOOK_SECONDS`."""
         others = self.others  # another may come by while these are asked
-        said: dict[str, Welcome | NefiaError] = {}
+        result: dict[str, Welcome | NefiaError] = {}
 
         async def ask(peer: PeerConfig) -> None:
             try:
-                said[peer.id] = await self.look(peer.address, peer.id, LOOK_SECONDS)
+                result[peer.id] = await self.look(peer.address, peer.id, PROBE_SECONDS)
             except NefiaError as error:
-                said[peer.id] = error
+                result[peer.id] = error
 
         async with trio.open_nursery() as nursery:
             for peer in others:
                 nursery.start_soon(ask, peer)
-        return tuple(PeerAnswer(peer, said[peer.id]) for peer in others)
+        return tuple(PeerAnswer(peer, result[peer.id]) for peer in others)
 
     async def require_no_cluster(self) -> None:
         """Raises OtherCluster where a peer has a cluster already, and TLSFailed where it answers
         and does not tell."""
         answers = await self.ask()
-        if found := neighbours(answers):
+        if found := clustered_peers(answers):
             raise OtherCluster(
                 f"{found[0].id} belongs to the cluster {found[0].cluster_id} already, and a second "
                 "one beside it would run the same services",
-                hint=way_in(self.me(), found[0]),
+                hint=join_instructions(self.me(), found[0]),
                 cluster_id=found[0].cluster_id,
             )
         for answer in answers:
-            if isinstance(answer.said, TLSFailed) and answer.claim is None:
-                raise answer.said
+            if isinstance(answer.result, TLSFailed) and answer.claim is None:
+                raise answer.result
 
     def hint(self, answers: Sequence[PeerAnswer] = ()) -> str:
         """What a node that waits should have done for it; no answers: before the first round.
@@ -117,40 +117,41 @@ class PeerProber:
         A new cluster is proposed only where no peer can have one: all have answered, and none has.
         """
         me = self.me()
-        if found := neighbours(answers):
+        if found := clustered_peers(answers):
             belongs = f"{found[0].id} belongs to the cluster {found[0].cluster_id}"
             if view := found[0].view:
                 members = ", ".join(each.id for each in view.members)
                 leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
-                way = way_in(me, found[0])
+                way = join_instructions(me, found[0])
                 if all(each.id != me.node_id for each in view.members):
                     way = f"{UNLESS_JOINED}, {way}"
                 return f"{belongs} ({members}; {leads}): {way}"
-            [why] = [a.said for a in answers if a.peer.id == found[0].id]
-            return f"{belongs} and does not accept this node ({why}): {way_in(me, found[0])}"
+            [why] = [a.result for a in answers if a.peer.id == found[0].id]
+            way = join_instructions(me, found[0])
+            return f"{belongs} and does not accept this node ({why}): {way}"
         for answer in answers:
-            if isinstance(answer.said, TLSFailed):
-                return f"{answer.peer.id} does not accept this node: {answer.said.message}"
+            if isinstance(answer.result, TLSFailed):
+                return f"{answer.peer.id} does not accept this node: {answer.result.message}"
         waits = (
             f"this node waits for a cluster: {UNLESS_JOINED}, on the leader, run {add_command(me)}"
         )
-        answered = {answer.peer.id for answer in answers if isinstance(answer.said, Welcome)}
+        answered = {answer.peer.id for answer in answers if isinstance(answer.result, Welcome)}
         if silent := [peer.id for peer in self.others if peer.id not in answered]:
             return f"{waits}; whether {', '.join(silent)} has one is not known yet"
         return f"{waits}; or, for a new cluster, run nefia cluster init here"
 
 
-def neighbours(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
+def clustered_peers(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
     """Those that are proved first."""
     found = [
-        ClusteredPeer(peer.id, claim, said.view if isinstance(said, Welcome) else None)
-        for peer, said, claim in ((each.peer, each.said, each.claim) for each in answers)
+        ClusteredPeer(peer.id, claim, result.view if isinstance(result, Welcome) else None)
+        for peer, result, claim in ((each.peer, each.result, each.claim) for each in answers)
         if claim and claim.cluster_id
     ]
     return sorted(found, key=lambda each: each.view is None)
 
 
-def way_in(me: LocalIdentity, cluster: ClusteredPeer) -> str:
+def join_instructions(me: LocalIdentity, cluster: ClusteredPeer) -> str:
     """How this node comes into the cluster that `cluster` belongs to: a clause."""
     add, view = add_command(me), cluster.view
     if view is None:
@@ -180,5 +181,5 @@ def add_command(me: LocalIdentity) -> str:
     return f"nefia cluster add-peer --id {me.node_id} --addr {me.address}"
 
 
-def _leader(view: View) -> str:
+def _leader(view: ClusterView) -> str:
     return f"{view.leader_id} at {view.leader_addr}"

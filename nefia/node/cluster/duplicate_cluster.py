@@ -19,13 +19,13 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError, TLSFailed
-from nefia.net.handshake import Claim, Welcome
+from nefia.net.handshake import ClusterClaim, Welcome
 from nefia.node.cluster.discovery import (
     ClusteredPeer,
     PeerAnswer,
     PeerProber,
-    neighbours,
-    way_in,
+    clustered_peers,
+    join_instructions,
 )
 from nefia.node.leader_tasks import LeaderServices
 from nefia.node.replication.replica import Replica
@@ -40,16 +40,16 @@ CLUSTERS = "nefia.clusters"
 """What is remembered under this name: by the id of another cluster, one of the two below."""
 AHEAD, SETTLED = "ahead", "settled"
 """This cluster gives way to that one; it stays, since that one gave way or an operator said so."""
-HEARSAY = "hearsay"
+UNVERIFIED = "hearsay"
 """In place of the id of any cluster that is not proved: a liar can invent many."""
 
 _log = structlog.get_logger("nefia.node")
 
 
-def _doubt(answer: PeerAnswer) -> str:
+def _uncertainty(answer: PeerAnswer) -> str:
     """Why who answers there is not asked, or not believed."""
-    assert isinstance(answer.said, NefiaError)
-    peer, why = answer.peer.id, answer.said.message
+    assert isinstance(answer.result, NefiaError)
+    peer, why = answer.peer.id, answer.result.message
     if answer.claim is None:
         return f"whether {peer} has a cluster of its own cannot be asked: {why}"
     return f"{peer} says that it has a cluster of its own, and cannot prove it: {why}"
@@ -57,7 +57,7 @@ def _doubt(answer: PeerAnswer) -> str:
 
 def _name(other: ClusteredPeer) -> str:
     """Under which it is remembered."""
-    return HEARSAY if other.view is None else other.cluster_id
+    return UNVERIFIED if other.view is None else other.cluster_id
 
 
 class DuplicateClusterResolver:
@@ -67,18 +67,18 @@ class DuplicateClusterResolver:
         self,
         replica: Replica,
         clock: NodeClock,
-        neighbourhood: PeerProber,
+        prober: PeerProber,
         services: Callable[[], LeaderServices],
     ) -> None:
         self._replica = replica
         self._clock = clock
-        self._neighbourhood = neighbourhood
+        self._prober = prober
         self._services = services
         self.leaving = False
         """Set when this node stops as planned: services that wait here begin no more."""
         self._asked = False
-        self._way_in = ""
-        self._doubt: str | None = None
+        self._join_instructions = ""
+        self._uncertainty: str | None = None
         """Of a peer that may have a cluster of its own."""
         self._changed = trio.Event()
 
@@ -90,21 +90,21 @@ class DuplicateClusterResolver:
     def warning(self) -> str | None:
         """For the status: that this cluster gives way, or may have to."""
         if not self.gives_way:
-            return self._doubt if self._is_alone else None
-        own, other = self._neighbourhood.me().cluster_id, self._ahead[0]
-        how = self._way_in or "none of its nodes answers now"
-        begin_anew = "stop this daemon, empty its data directory and start it again"
-        if other == HEARSAY:
+            return self._uncertainty if self._is_alone else None
+        own, other = self._prober.me().cluster_id, self._ahead[0]
+        how = self._join_instructions or "none of its nodes answers now"
+        reset = "stop this daemon, empty its data directory and start it again"
+        if other == UNVERIFIED:
             other = "with another authority"
-            begin_anew = "stop this daemon, move its data, nefia.yaml and certificates away"
+            reset = "stop this daemon, move its data, nefia.yaml and certificates away"
         return (
             f"a peer belongs to another cluster, {other}, and of the two this one, {own}, gives "
-            f"way: its services do not run. To join the other, {begin_anew}; {how}"
+            f"way: its services do not run. To join the other, {reset}; {how}"
         )
 
     async def serve(self, term: int) -> None:
         """Run the services, but not while this cluster gives way to another."""
-        while self._is_alone and not await self._is_level():
+        while self._is_alone and not await self._is_caught_up():
             await sleep(self._clock, RETRY_SECONDS)
         while self.leaving or self.gives_way or self._has_to_ask:
             await self._changed.wait()
@@ -113,10 +113,10 @@ class DuplicateClusterResolver:
     async def run(self) -> None:
         """In the leadership scope."""
         while True:
-            if self._is_alone and self._neighbourhood.others:
-                await self._heed(await self._neighbourhood.ask())
+            if self._is_alone and self._prober.others:
+                await self._evaluate(await self._prober.ask())
                 self._asked = True
-            self._tell()
+            self._notify()
             await sleep(self._clock, ASK_SECONDS)
 
     async def confirm(self) -> str:
@@ -125,23 +125,25 @@ class DuplicateClusterResolver:
         Its id; "" if there are none.
         """
         ahead = self._ahead
-        for cluster_id in {*ahead, HEARSAY} if ahead else ():
+        for cluster_id in {*ahead, UNVERIFIED} if ahead else ():
             await self._remember(cluster_id, SETTLED)
-        self._tell()
-        return self._neighbourhood.me().cluster_id if ahead else ""
+        self._notify()
+        return self._prober.me().cluster_id if ahead else ""
 
-    async def _heed(self, answers: Sequence[PeerAnswer]) -> None:
-        own, known = self._neighbourhood.me().cluster_id, self._known
-        self._doubt = next((_doubt(each) for each in answers if self._is_doubtful(each)), None)
-        others = [each for each in neighbours(answers) if each.cluster_id != own]
+    async def _evaluate(self, answers: Sequence[PeerAnswer]) -> None:
+        own, known = self._prober.me().cluster_id, self._known
+        self._uncertainty = next(
+            (_uncertainty(each) for each in answers if self._is_uncertain(each)), None
+        )
+        others = [each for each in clustered_peers(answers) if each.cluster_id != own]
         # The greatest claim last: what it comes to is what all hearsay comes to.
         others.sort(key=lambda each: each.claim)
-        verdicts = {_name(each): self._judge(each) for each in others}
+        verdicts = {_name(each): self._verdict(each) for each in others}
         # Those of before are gone once all peers have told of themselves, and proved it.
-        if all(isinstance(answer.said, Welcome) for answer in answers):
+        if all(isinstance(answer.result, Welcome) for answer in answers):
             verdicts = dict.fromkeys(self._ahead, "") | verdicts
-        elif all(answer.claim for answer in answers) and known.get(HEARSAY) == AHEAD:
-            verdicts = {HEARSAY: ""} | verdicts
+        elif all(answer.claim for answer in answers) and known.get(UNVERIFIED) == AHEAD:
+            verdicts = {UNVERIFIED: ""} | verdicts
         ahead = [each for each in others if verdicts[_name(each)] == AHEAD]
         begins = bool(ahead) and AHEAD not in known.values()
         stopped = begins and await self._services().stand_down("another cluster was there before")
@@ -149,42 +151,44 @@ class DuplicateClusterResolver:
             if verdict != known.get(cluster_id, ""):
                 await self._remember(cluster_id, verdict)
         if ahead:
-            self._way_in = way_in(self._neighbourhood.me(), ahead[-1])
+            self._join_instructions = join_instructions(self._prober.me(), ahead[-1])
         if begins:
             _log.error("gives_way", hint=self.warning)
         if stopped:
             # In each term services begin once; in the next they wait in `serve`.
             self._replica.resign("this cluster gives way to another")
 
-    def _judge(self, other: ClusteredPeer) -> str:
+    def _verdict(self, other: ClusteredPeer) -> str:
         """What is to be remembered of another cluster."""
-        known, is_proved = self._known.get(_name(other)), other.view is not None
+        known, is_verified = self._known.get(_name(other)), other.view is not None
         if known == SETTLED:
             return SETTLED
-        if not (is_proved or self._heeds_hearsay):
+        if not (is_verified or self._accepts_unverified):
             return ""
-        own, entries = self._neighbourhood.me().cluster_id, self._replica.raft.log.last_index
-        if other.claim > Claim(stands=known != AHEAD, members=1, entries=entries, cluster_id=own):
+        own, entries = self._prober.me().cluster_id, self._replica.raft.log.last_index
+        if other.claim > ClusterClaim(
+            stands=known != AHEAD, members=1, entries=entries, cluster_id=own
+        ):
             return AHEAD
-        return SETTLED if is_proved and not other.claim.stands else ""
+        return SETTLED if is_verified and not other.claim.stands else ""
 
-    def _is_doubtful(self, answer: PeerAnswer) -> bool:
+    def _is_uncertain(self, answer: PeerAnswer) -> bool:
         """Whether an operator should look at what this peer may be: nobody else can decide it."""
         if answer.claim is None:
-            return isinstance(answer.said, TLSFailed)
-        is_another = answer.claim.cluster_id not in ("", self._neighbourhood.me().cluster_id)
-        is_settled = self._known.get(HEARSAY) == SETTLED
+            return isinstance(answer.result, TLSFailed)
+        is_another = answer.claim.cluster_id not in ("", self._prober.me().cluster_id)
+        is_settled = self._known.get(UNVERIFIED) == SETTLED
         return (
             is_another
-            and not isinstance(answer.said, Welcome)
-            and not (is_settled or self._heeds_hearsay)
+            and not isinstance(answer.result, Welcome)
+            and not (is_settled or self._accepts_unverified)
         )
 
     @property
-    def _heeds_hearsay(self) -> bool:
+    def _accepts_unverified(self) -> bool:
         return self._replica.applier.machine.is_of_one_member
 
-    async def _is_level(self) -> bool:
+    async def _is_caught_up(self) -> bool:
         """Whether all is applied that was committed before: what is remembered is known then."""
         try:
             await self._replica.read()
@@ -203,13 +207,13 @@ class DuplicateClusterResolver:
                 _log.info("event_not_recorded", kind=CLUSTERS, reason=error.message)
             await sleep(self._clock, RETRY_SECONDS)
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
     @property
     def _has_to_ask(self) -> bool:
-        return self._is_alone and not self._asked and bool(self._neighbourhood.others)
+        return self._is_alone and not self._asked and bool(self._prober.others)
 
     @property
     def _is_alone(self) -> bool:

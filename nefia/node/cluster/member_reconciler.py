@@ -17,7 +17,7 @@ from nefia.raft.configuration import MET, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft
 from nefia.raft.timing import first_of_epoch
 
-LOOK_SECONDS = 0.5
+CHECK_SECONDS = 0.5
 """How often the leader looks at its members."""
 LAG_SAMPLES = 20
 """Looks at a learner's lag from which it is estimated when it has caught up."""
@@ -43,13 +43,13 @@ class MemberReconciler:
         """What cannot be done now is tried at the next look."""
         self._lags.clear()
         while True:
-            self.membership.replica.post(self._look)
-            await sleep(self.membership.clock, LOOK_SECONDS)
+            self.membership.replica.post(self._reconcile)
+            await sleep(self.membership.clock, CHECK_SECONDS)
             if self._epoch_is_due:
                 await self.membership.services().stand_down("another state was restored")
                 self.membership.replica.post(self._begin_epoch)
 
-    def _look(self, now: float) -> None:
+    def _reconcile(self, now: float) -> None:
         self._sample_lags(now)
         self.record_met(now)
         self._remove_dead(now)
@@ -80,15 +80,15 @@ class MemberReconciler:
         keys that it shows, for the day on which they are to be locked out.
         """
         for member in self._configuration.members:
-            known = self._as_met(member)
+            known = self._as_connected(member)
             if known != member:
                 # New keys come by themselves, and are no news.
-                is_news = evolve(known, keys=member.keys, named=member.named) != member
-                note = Note(MET, member.id) if is_news else Note()
+                is_notable = evolve(known, keys=member.keys, named=member.named) != member
+                note = Note(MET, member.id) if is_notable else Note()
                 self._change(now, self._configuration.with_member(known, note))
                 return
 
-    def _as_met(self, member: Member) -> Member:
+    def _as_connected(self, member: Member) -> Member:
         shown = self.membership.shown_by(member.id)
         in_force = self._configuration.features if member.voter else 0
         if member.id == self._raft.node_id:
@@ -99,7 +99,7 @@ class MemberReconciler:
                 return member  # not there, or another data directory under its name
             features = max(in_force, welcome.features)
             known = evolve(member, instance=welcome.instance_id, features=features)
-        return known.showing(shown.key, named=bool(shown.node_ids)) if shown else known
+        return known.with_key(shown.key, named=bool(shown.node_ids)) if shown else known
 
     def _change(self, now: float, configuration: Configuration) -> None:
         leader = self._raft.leader

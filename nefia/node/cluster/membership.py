@@ -31,11 +31,11 @@ from nefia.base.text import parse_address
 from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import Welcome
 from nefia.node.leader_tasks import TRANSFER, EventRecorder, LeaderServices
-from nefia.node.replication.proposals import overtaken
+from nefia.node.replication.proposals import entry_replaced
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import (
     ADDED,
-    MAX_LOCKS,
+    MAX_REVOCATIONS,
     MET,
     MOVED,
     REMOVED,
@@ -81,7 +81,7 @@ class Membership:
     met: Callable[[str], Welcome | None]
     shown_by: Callable[[str], PeerCertificate | None]
     utc_ms: Callable[[], int]
-    chronicle: EventRecorder
+    history: EventRecorder
     services: Callable[[], LeaderServices]
 
     # Adding.
@@ -225,7 +225,7 @@ class Membership:
                 f"{node_id} is no member of this cluster",
                 hint="see nefia cluster members",
             )
-        keys = self._configuration.keys_of_none_but(node_id)
+        keys = self._configuration.exclusive_keys(node_id)
         if revoke:
             self._check_revocable(member, keys)
 
@@ -236,7 +236,7 @@ class Membership:
             new = self._configuration.without(node_id, note)
             if not revoke:
                 return new
-            new = new.locking(keys, raft.log.last_index + 1, raft.term)
+            new = new.revoking_keys(keys, raft.log.last_index + 1, raft.term)
             return self._locking_name(new, node_id, self.utc_ms() // 1000)
 
         if dry_run or node_id == raft.node_id:  # before services are stopped for it
@@ -260,16 +260,17 @@ class Membership:
                 f"{member.id} has no key that could be locked out: there is no TLS",
                 hint="remove it without --revoke, and keep it from reaching the other nodes",
             )
-        if len(self._configuration.locks) + len(keys) > MAX_LOCKS:
+        if len(self._configuration.revoked_keys) + len(keys) > MAX_REVOCATIONS:
             raise InvalidArgument(
-                f"{len(self._configuration.locks)} keys are locked out already, of {MAX_LOCKS}",
+                f"{len(self._configuration.revoked_keys)} keys are locked out already, "
+                f"of {MAX_REVOCATIONS}",
                 hint="replace the authority (docs/tls.md), or do it without --revoke",
             )
 
     def _locking_name(self, new: Configuration, node_id: str, first_second: int) -> Configuration:
         """`new`, which is to be the next entry, takes no earlier certificate of `node_id`."""
         raft = self.replica.raft
-        return new.locking_name(node_id, first_second, raft.log.last_index + 1, raft.term)
+        return new.revoking_name(node_id, first_second, raft.log.last_index + 1, raft.term)
 
     def check_quorum_without(self, node_id: str, now: float, *, force: bool) -> None:
         """Raises WouldLoseQuorum if the cluster cannot, or should not, do without that member."""
@@ -321,7 +322,7 @@ class Membership:
     def counting(self, now: float) -> frozenset[str]:
         """Of those the ones whose answers count: not who has forgotten its votes and heals."""
         leader = self.replica.raft.leader
-        return frozenset(filter(leader.healer.counts, self.answering(now)) if leader else ())
+        return frozenset(filter(leader.repairs.counts, self.answering(now)) if leader else ())
 
     def _preview(self, new: Configuration) -> dict[str, Any]:
         """What a change would come to: {"changed": False, "before": {...}, "after": {...}}."""
@@ -379,7 +380,7 @@ class Membership:
         _, enough = await self.require_successor(to, able=not leaves)
         asked = self.clock.now()
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
-            await self.chronicle.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
+            await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
         self.replica.require_leader()
         recorded = self.clock.now()
         async with self._stood_down(reason or "leadership is handed over"):
@@ -418,16 +419,16 @@ class Membership:
         fit = self._able(enough)
         if able and fit and target not in fit:
             raise CannotServe(
-                f"{target} could not run the services: {raft.fitness[target].reason}",
+                f"{target} could not run the services: {raft.eligibility[target].reason}",
                 hint="see nefia cluster members -o wide",
             )
         return target, enough
 
     def _is_there(self, to: str | None, enough: int) -> bool:
         """Whether `to` has the log up to `enough`; None: one as good as the best that answers."""
-        level, fitness = self.level(self.clock.now(), enough), self.replica.raft.fitness
+        level, eligibility = self.level(self.clock.now(), enough), self.replica.raft.eligibility
         if to is None and (best := self._successor(0)):
-            return any(rank(each, fitness) == rank(best, fitness) for each in level)
+            return any(rank(each, eligibility) == rank(best, eligibility) for each in level)
         return to in level
 
     def _why_not_level(self, to: str | None) -> str:
@@ -451,7 +452,7 @@ class Membership:
             node_id
             for node_id, progress in leader.progress.items()
             if node_id in self._configuration.voters
-            and leader.healer.counts(node_id)
+            and leader.repairs.counts(node_id)
             and progress.heard_at is not None
             and progress.heard_at >= since
             and progress.match_index >= enough
@@ -461,12 +462,14 @@ class Membership:
         """Who can run the services, of those that are `level` and this node."""
         raft = self.replica.raft
         there = self.level(self.clock.now(), enough) | {raft.node_id}
-        return {voter for voter in there if raft.fitness.get(voter, UNKNOWN).ability.can_serve}
+        return {
+            voter for voter in there if raft.eligibility.get(voter, UNKNOWN).ability.is_eligible
+        }
 
     def _successor(self, enough: int) -> str | None:
         """The best of them (`raft.leader_preference`)."""
         level = self.level(self.clock.now(), enough)
-        return next(iter(best_first(level, self.replica.raft.fitness)), None)
+        return next(iter(best_first(level, self.replica.raft.eligibility)), None)
 
     @asynccontextmanager
     async def _stood_down(self, reason: str) -> AsyncIterator[None]:
@@ -494,7 +497,7 @@ class Membership:
         target = await self.replica.ask(lambda now: raft.transfer(now, to))
 
         def decided() -> bool:
-            return raft.leader is None or raft.leader.handed_over or not raft.leader.transferring
+            return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring
 
         def elected() -> bool:
             return raft.term > term and raft.leader_id is not None
@@ -555,7 +558,7 @@ class Membership:
                 hint="see nefia cluster members before trying again",
             )
         if raft.log.term_at(index) != term:
-            raise overtaken()
+            raise entry_replaced()
 
     async def until(self, done: Callable[[], bool], seconds: float) -> bool:
         """Wait for `done()`, looked at whenever `Replica.changed`."""

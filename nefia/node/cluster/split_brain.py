@@ -10,7 +10,7 @@ import structlog
 from attrs import evolve
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.net.handshake import View, Welcome
+from nefia.net.handshake import ClusterView, Welcome
 from nefia.node.cluster.discovery import PeerAnswer, PeerProber
 from nefia.raft.core import Raft
 
@@ -23,17 +23,17 @@ _log = structlog.get_logger("nefia.node")
 class SplitBrainDetector:
     """For a node of a recovered cluster. `warning` is for the status; empty if all is well."""
 
-    def __init__(self, raft: Raft, clock: NodeClock, neighbourhood: PeerProber) -> None:
+    def __init__(self, raft: Raft, clock: NodeClock, prober: PeerProber) -> None:
         self.warning = ""
         self._raft = raft
         self._clock = clock
-        self._neighbourhood = neighbourhood
+        self._prober = prober
 
     async def run(self) -> None:
         while True:
             members = self._raft.log.configuration.ids
-            outside = tuple(peer for peer in self._neighbourhood.peers if peer.id not in members)
-            answers = await evolve(self._neighbourhood, peers=outside, met={}).ask()
+            outside = tuple(peer for peer in self._prober.peers if peer.id not in members)
+            answers = await evolve(self._prober, peers=outside, met={}).ask()
             apart = [answer.peer.id for answer in answers if self._is_led_apart(answer)]
             before, self.warning = self.warning, _warning(apart) if apart else ""
             if self.warning and not before:
@@ -42,9 +42,11 @@ class SplitBrainDetector:
 
     def _is_led_apart(self, answer: PeerAnswer) -> bool:
         """Whether it knows a leader, in another lineage of this cluster."""
-        me = self._neighbourhood.me()
-        match answer.said:
-            case Welcome(cluster_id=me.cluster_id, lineage=lineage, view=View(leader_id=str())):
+        me = self._prober.me()
+        match answer.result:
+            case Welcome(
+                cluster_id=me.cluster_id, lineage=lineage, view=ClusterView(leader_id=str())
+            ):
                 return lineage != me.lineage
         return False
 

@@ -18,7 +18,7 @@ from nefia.net.handshake import Welcome
 from nefia.node.cluster.peers import part_of
 from nefia.node.settings import digest_of
 
-LOOK_SECONDS = 5.0
+CHECK_SECONDS = 5.0
 
 _log = structlog.get_logger("nefia.node")
 
@@ -33,7 +33,7 @@ class DriftMonitor:
     def __init__(
         self,
         clock: NodeClock,
-        alike: Mapping[str, str],
+        digests: Mapping[str, str],
         machine: str,
         leader: Callable[[], Welcome | None],
         ask: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
@@ -44,21 +44,21 @@ class DriftMonitor:
         self._ask = ask
         self._compared = ("", "")
         self._keys: list[str] = []
-        self.take(alike)
+        self.update(digests)
 
-    def take(self, alike: Mapping[str, str]) -> None:
+    def update(self, digests: Mapping[str, str]) -> None:
         """A digest for each key, of settings that were reloaded too."""
-        self.alike = dict(alike)
+        self.digests = dict(digests)
         own = f"/{self._machine}" if self._machine else ""
-        self.digest = digest_of(sorted(self.alike.items())) + own
+        self.digest = digest_of(sorted(self.digests.items())) + own
 
-    def take_files(self, files: Mapping[str, str]) -> None:
+    def update_files(self, files: Mapping[str, str]) -> None:
         """Digests by absolute paths, in place of those so far."""
-        self.take({key: it for key, it in self.alike.items() if key[0] != "/"} | dict(files))
+        self.update({key: it for key, it in self.digests.items() if key[0] != "/"} | dict(files))
 
     async def run(self) -> None:
         while True:
-            await sleep(self._clock, LOOK_SECONDS)
+            await sleep(self._clock, CHECK_SECONDS)
             leader = self._leader()
             if leader is not None and leader.settings != self.digest:
                 await self._compare(leader)
@@ -72,7 +72,7 @@ class DriftMonitor:
         except NefiaError as error:
             _log.debug("settings_not_compared", leader=leader.node_id, reason=error.message)
             return
-        keys = differing(self.alike, theirs)
+        keys = differing(self.digests, theirs)
         if keys and keys != self._keys:
             _log.warning("settings_differ", leader=leader.node_id, keys=keys)
         self._compared, self._keys = now, keys

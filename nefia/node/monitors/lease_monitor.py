@@ -12,11 +12,11 @@ from collections import deque
 from nefia.base.text import format_duration
 from nefia.raft.timing import Options
 
-CLOSE_SHARE = 0.3
+CLOSE_FRACTION = 0.3
 """Of the lease. A timely renewal finds 0.8 left, so with less than this it is half a lease late."""
 ONE_PAUSE_SECONDS = 1.0
 """Late renewals within so long have one cause."""
-TOO_MANY = 3
+WARN_AFTER = 3
 WINDOW_SECONDS = 600.0
 
 
@@ -25,11 +25,11 @@ class LeaseMonitor:
 
     def __init__(self, lease_seconds: float) -> None:
         self._lease_seconds = lease_seconds
-        self._times = deque([-math.inf] * TOO_MANY, maxlen=TOO_MANY)
+        self._times = deque([-math.inf] * WARN_AFTER, maxlen=WARN_AFTER)
 
     def lease_replaced(self, now: float, lease_end: float) -> None:
         """The lease that had this end, -infinity if there was none, is renewed or given up."""
-        is_close = -math.inf < lease_end < now + CLOSE_SHARE * self._lease_seconds
+        is_close = -math.inf < lease_end < now + CLOSE_FRACTION * self._lease_seconds
         if is_close and now >= self._times[-1] + ONE_PAUSE_SECONDS:
             self._times.append(now)
 
@@ -40,7 +40,7 @@ class LeaseMonitor:
             return ""
         return (
             f"leader_lease ({format_duration(self._lease_seconds)}) is too short for this machine "
-            f"or network: it ran out, or nearly, {TOO_MANY} times within "
+            f"or network: it ran out, or nearly, {WARN_AFTER} times within "
             f"{format_duration(WINDOW_SECONDS)}, and services stop whenever it does: make the "
             "timeouts longer on all nodes"
         )

@@ -73,16 +73,16 @@ class DigestChecker:
 
     def __init__(
         self,
-        chronicle: EventRecorder,
+        history: EventRecorder,
         snapshots: SnapshotStore,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
     ) -> None:
-        self.doubts = ""
-        self._replica = chronicle.replica
+        self.warning = ""
+        self._replica = history.replica
         self._snapshots = snapshots
-        self._clock = chronicle.clock
+        self._clock = history.clock
         self._ask = ask
-        self._chronicle = chronicle
+        self._history = history
         self._others: dict[str, int] = {}
         """Who has asked this leader with another digest, and at which index."""
 
@@ -98,22 +98,22 @@ class DigestChecker:
                 continue
             compared_index = own.known[-1].index
             voters = raft.log.configuration.voters
-            others = await self._asked(sorted(voters - {raft.node_id}), own)
-            self.doubts = _doubts(own, others)
+            others = await self._ask_voters(sorted(voters - {raft.node_id}), own)
+            self.warning = _warning(own, others)
             index = differing(own, others.values(), majority(voters))
             if index is not None:
-                await self._begin_anew(index)
+                await self._discard_state(index)
                 return
 
     def _own(self) -> Digests:
         """Nothing while the state is made anew anyway."""
         applier = self._replica.applier
-        if applier.failure is not None or self._replica.raft.hard_state.healing is not None:
+        if applier.failure is not None or self._replica.raft.hard_state.repair is not None:
             return Digests(VERSION, ())
         now = (applier.machine.applied_index, applier.machine.digest())
         return Digests(VERSION, tuple(StateDigest(*each) for each in (*applier.digests, now)))
 
-    async def _asked(self, voters: Iterable[str], own: Digests) -> dict[str, Digests]:
+    async def _ask_voters(self, voters: Iterable[str], own: Digests) -> dict[str, Digests]:
         answers: dict[str, Digests] = {}
         for peer in voters:
             try:
@@ -123,7 +123,7 @@ class DigestChecker:
                 _log.debug("state_not_compared", peer=peer, reason=str(error))
         return answers
 
-    async def _begin_anew(self, index: int) -> None:
+    async def _discard_state(self, index: int) -> None:
         raft = self._replica.raft
         error = DataDamaged(
             f"the state of this node differs from that of a majority at entry {index}, and is "
@@ -139,10 +139,10 @@ class DigestChecker:
     async def _record(self, differ: Mapping[str, int]) -> None:
         if self._replica.raft.leader is not None:
             for node_id, index in sorted(differ.items()):
-                await self._chronicle.record(STATE_DIFFERS, node_id, f"at entry {index}")
+                await self._history.record(STATE_DIFFERS, node_id, f"at entry {index}")
 
     @staticmethod
-    def is_question(request: bytes) -> bool:
+    def handles(request: bytes) -> bool:
         """Whether it is one of `run`, and not a line of the admin protocol."""
         return request[:1] == b"\x02"
 
@@ -155,7 +155,7 @@ class DigestChecker:
         return _DIGESTS.encode(own)
 
 
-def _doubts(own: Digests, others: Mapping[str, Digests]) -> str:
+def _warning(own: Digests, others: Mapping[str, Digests]) -> str:
     differ = [peer for peer, theirs in others.items() if differing(own, [theirs], 1) is not None]
     if not differ:
         return ""

@@ -61,15 +61,15 @@ class StateLimiter:
 
     def __init__(
         self,
-        chronicle: EventRecorder,
-        roster: MemberHealth,
+        history: EventRecorder,
+        member_health: MemberHealth,
         configured: int | None,
         read_memory: Callable[[], int | None],
     ) -> None:
-        self._chronicle = chronicle
-        self._replica = chronicle.replica
-        self._clock = chronicle.clock
-        self._roster = roster
+        self._history = history
+        self._replica = history.replica
+        self._clock = history.clock
+        self._member_health = member_health
         self._configured = configured
         self._was_reloaded = False
         """Whether an operator has changed the configured value while this node leads."""
@@ -83,7 +83,7 @@ class StateLimiter:
         """Take the value of a reloaded nefia.yaml."""
         if limit_bytes != self._configured:
             self._configured, self._was_reloaded = limit_bytes, True
-            self._roster.stir()
+            self._member_health.notify()
 
     @property
     def _in_force(self) -> int | None:
@@ -106,7 +106,7 @@ class StateLimiter:
         """Keep the wanted limit in force until cancelled."""
         self._was_reloaded = False
         while True:
-            changed = self._roster.changed
+            changed = self._member_health.changed
             with suppress(NefiaError):  # the leader is busy; it is tried again
                 await self._set_limit()
             with self._clock.deadline_scope(self._clock.now() + RETRY_SECONDS):
@@ -125,7 +125,7 @@ class StateLimiter:
         _log.info("state_limit_set", bytes=wanted, former_bytes=former)
         if former is not None or not self._is_new_cluster:
             detail = f"set to {format_size(wanted)}"
-            await self._chronicle.record(STATE_LIMIT, self._replica.raft.node_id, detail)
+            await self._history.record(STATE_LIMIT, self._replica.raft.node_id, detail)
 
     def _wanted(self) -> int | None:
         """The limit to propose; None if the one in force stays."""
@@ -148,15 +148,15 @@ class StateLimiter:
     def _voters_agree(self, limit_bytes: int) -> bool:
         raft = self._replica.raft
         others = raft.log.configuration.voters - {raft.node_id}
-        return all(self._trouble_of(voter, LIMIT_DIFFERS) == str(limit_bytes) for voter in others)
+        return all(self._problem_of(voter, LIMIT_DIFFERS) == str(limit_bytes) for voter in others)
 
-    def _trouble_of(self, node_id: str, kind: str) -> str:
-        readiness = self._roster.readiness_of(node_id)
-        return readiness.troubles.get(kind, "") if readiness else ""
+    def _problem_of(self, node_id: str, kind: str) -> str:
+        report = self._member_health.report_of(node_id)
+        return report.problems.get(kind, "") if report else ""
 
     # What a node says.
 
-    def troubles(self) -> Iterator[tuple[str, str]]:
+    def problems(self) -> Iterator[tuple[str, str]]:
         """Kind and detail, for the other members."""
         if lack := self._lack_of_memory():
             yield MEMORY_LOW, lack
@@ -203,7 +203,7 @@ class StateLimiter:
         raft = self._replica.raft
         for node_id in sorted(raft.log.configuration.ids):
             is_own = node_id == raft.node_id
-            if lack := self._lack_of_memory() if is_own else self._trouble_of(node_id, MEMORY_LOW):
+            if lack := self._lack_of_memory() if is_own else self._problem_of(node_id, MEMORY_LOW):
                 yield f"{node_id} is too small: {lack}. Give it more memory or lower state_limit"
         yield self._drift()
         yield self._lack_of_limit()

@@ -15,7 +15,7 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.commitment import PLEDGE_CHARACTERS, SECRET_BYTES, pledge_of
 from nefia.base.text import format_duration
-from nefia.net.datagrams import hear
+from nefia.net.datagrams import receive_datagrams
 from nefia.node.replication.replica import Replica
 
 GREETING_SECONDS = 10.0
@@ -36,26 +36,28 @@ class FenceProofs:
         self._replica = replica
         self._clock = clock
         self._greeted_at = clock.now()
-        self._trouble = ""
+        self._problem = ""
         self._proven = ""
         self._early: deque[str] = deque(maxlen=MAX_EARLY)
-        self._came = trio.Event()
+        self._arrived = trio.Event()
 
-    async def hear(self, bind_addr: str) -> None:
+    async def listen(self, bind_addr: str) -> None:
         """Until cancelled. A port that cannot be had is waited for."""
         while True:
             try:
-                await hear(bind_addr, self._clock, self.take, max(PLEDGE_CHARACTERS, SECRET_BYTES))
+                await receive_datagrams(
+                    bind_addr, self._clock, self.on_datagram, max(PLEDGE_CHARACTERS, SECRET_BYTES)
+                )
             except OSError as error:
-                trouble = f"UDP {bind_addr} cannot be had: {error.strerror or error}"
-                if trouble != self._trouble:
-                    _log.warning("no_proofs", reason=trouble)
-                self._trouble = trouble
+                problem = f"UDP {bind_addr} cannot be had: {error.strerror or error}"
+                if problem != self._problem:
+                    _log.warning("no_proofs", reason=problem)
+                self._problem = problem
             await sleep(self._clock, BIND_AGAIN_SECONDS)
 
-    def take(self, data: bytes) -> None:
+    def on_datagram(self, data: bytes) -> None:
         """A datagram, from anybody."""
-        self._trouble = ""
+        self._problem = ""
         pledge = self._replica.applier.machine.succession.pledge
         if pledge and data == pledge.encode():
             self._greeted_at = self._clock.now()
@@ -65,13 +67,13 @@ class FenceProofs:
                 self._proven = shown
             else:
                 self._early.append(shown)
-            self._came.set()
-            self._came = trio.Event()
+            self._arrived.set()
+            self._arrived = trio.Event()
 
-    async def proof_of(self, pledge: str) -> None:
+    async def wait_for_proof(self, pledge: str) -> None:
         """Return once its secret has come; for ever, if there is no pledge."""
         while not pledge or pledge not in (self._proven, *self._early):
-            await self._came.wait()
+            await self._arrived.wait()
 
     @property
     def warning(self) -> str:
@@ -82,8 +84,8 @@ class FenceProofs:
             return ""
         now = self._clock.now()
         tenure_seconds = (self._replica.cluster_ms(now) - succession.acquired_ms) / 1000
-        if self._trouble:
-            why = self._trouble
+        if self._problem:
+            why = self._problem
         elif min(now - self._greeted_at, tenure_seconds) > SILENCE_SECONDS:
             why = f"UDP from {raft.leader_id} to this node's Raft port does not arrive"
         else:

@@ -22,23 +22,23 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
-from nefia.raft.leader_preference import DEFAULT_PRIORITY, Ability, Fitness
+from nefia.raft.leader_preference import DEFAULT_PRIORITY, Ability, Eligibility
 from nefia.state.cluster.placement import PlacementState
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.codec import Codec, Malformed
 
-TELL_SECONDS = 2.0
+SEND_SECONDS = 2.0
 RETRY_SECONDS = 0.5
 MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
-MAX_READINESS_BYTES = 16 * 1024
-MAX_TROUBLES = 8
+MAX_REPORT_BYTES = 16 * 1024
+MAX_PROBLEMS = 8
 
 _log = structlog.get_logger("nefia.node")
 
 
 @frozen(kw_only=True)
-class Readiness:
+class HealthReport:
     """What a node says of itself. `reason`: why it could not run its services now; "" if it could,
     or has not found out yet (`is_examined`): that is no reason to make way, nor to take over.
 
@@ -50,11 +50,11 @@ class Readiness:
     priority: int = DEFAULT_PRIORITY
     may_lead: bool = True
     services: tuple[str, ...] = ()
-    troubles: dict[str, str] = field(factory=dict)
+    problems: dict[str, str] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        texts = (self.reason, *self.troubles, *self.troubles.values())
-        too_many = len(self.services) > MAX_SERVICES or len(self.troubles) > MAX_TROUBLES
+        texts = (self.reason, *self.problems, *self.problems.values())
+        too_many = len(self.services) > MAX_SERVICES or len(self.problems) > MAX_PROBLEMS
         if too_many or max(map(len, texts)) > MAX_REASON_CHARACTERS:
             raise ValueError("more than a node has to say")
         if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
@@ -63,7 +63,7 @@ class Readiness:
             raise ValueError("nothing that could be shown to people")
 
 
-_CODEC: Codec[Readiness] = Codec({3: Readiness}, MAX_READINESS_BYTES)
+_CODEC: Codec[HealthReport] = Codec({3: HealthReport}, MAX_REPORT_BYTES)
 
 
 class MemberHealth:
@@ -75,29 +75,29 @@ class MemberHealth:
         clock: NodeClock,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
         met: Callable[[str], object | None],
-        own: Readiness,
+        own: HealthReport,
     ) -> None:
         self.own = own
-        self.duty = PlacementState()
+        self.placement = PlacementState()
         self.changed = trio.Event()
-        self.duty_changed = trio.Event()
+        self.placement_changed = trio.Event()
         """The same for `duty`."""
-        self.tell: Callable[[str, Fitness], None] = lambda node_id, fitness: None
+        self.tell: Callable[[str, Eligibility], None] = lambda node_id, eligibility: None
         """Called with each member whose fitness has changed."""
         self._replica = replica
         self._clock = clock
         self._ask = ask
         self._met = met
-        self._said: dict[str, Readiness] = {}
-        self._told: dict[str, Readiness] = {}
+        self._reports: dict[str, HealthReport] = {}
+        self._sent: dict[str, HealthReport] = {}
         """What each member has heard last of this node, on the present connection."""
-        self._telling: set[str] = set()
+        self._sending: set[str] = set()
         self._wake = trio.Event()
         self._seen: tuple[ServiceLease, int, Configuration] | None = None
 
     # What happens.
 
-    def say(self, **changes: Any) -> None:
+    def update(self, **changes: Any) -> None:
         """Something of this node's own readiness has changed."""
         own = evolve(self.own, **changes)
         if own != self.own:
@@ -105,147 +105,149 @@ class MemberHealth:
                 _log.info("fitness_changed", reason=own.reason or "this node could serve")
             self.own = own
             self._refresh()
-            self.stir()
+            self.notify()
             self._wake.set()
 
-    def meet(self, peer: str) -> None:
+    def peer_connected(self, peer: str) -> None:
         """A connection to `peer` is new: it may have begun anew and know nothing."""
-        self._told.pop(peer, None)
+        self._sent.pop(peer, None)
         self._wake.set()
 
-    def look(self) -> None:
+    def reload_state(self) -> None:
         """Whenever something was committed: whether it matters here."""
         succession = self._replica.applier.machine.succession
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
             if self._seen and self._seen[-1] is not seen[-1]:
-                self.stir()  # a learner that has become a voter is as fit as before
+                self.notify()  # a learner that has become a voter is as fit as before
             self._seen = seen
-            self.duty = PlacementState.of(succession)
-            self.duty_changed.set()
-            self.duty_changed = trio.Event()
+            self.placement = PlacementState.of(succession)
+            self.placement_changed.set()
+            self.placement_changed = trio.Event()
             self._refresh()
             self._wake.set()
 
     def is_examined(self, node_id: str) -> bool:
         """Whether it has found out since its start if it could serve, and has said so."""
-        readiness = self.readiness_of(node_id)
-        return readiness is not None and readiness.is_examined
+        report = self.report_of(node_id)
+        return report is not None and report.is_examined
 
-    def left_out_by(self, readiness: Readiness) -> list[str]:
+    def missing_services(self, report: HealthReport) -> list[str]:
         """Services that the last fit leader ran."""
-        return [name for name in self.duty.services if name not in readiness.services]
+        return [name for name in self.placement.services if name not in report.services]
 
     def has_failed(self, node_id: str) -> bool:
         """Whether it says itself that something is wrong."""
-        readiness = self.readiness_of(node_id)
-        return readiness is not None and bool(readiness.reason)
+        report = self.report_of(node_id)
+        return report is not None and bool(report.reason)
 
     def all_have(self, services: tuple[str, ...]) -> bool:
         """Whether all voters that may lead have the same services, as far as all have said so."""
         voters = self._replica.raft.log.configuration.voters
-        said = [self.readiness_of(voter) for voter in voters]
-        return all(c is not None and (c.services == services or not c.may_lead) for c in said)
+        reports = [self.report_of(voter) for voter in voters]
+        return all(c is not None and (c.services == services or not c.may_lead) for c in reports)
 
-    def readiness_of(self, node_id: str) -> Readiness | None:
+    def report_of(self, node_id: str) -> HealthReport | None:
         is_own = node_id == self._replica.raft.node_id
-        return self.own if is_own else self._said.get(node_id)
+        return self.own if is_own else self._reports.get(node_id)
 
     # Telling.
 
     async def run(self) -> None:
-        self._replica.observers.append(self.look)
-        self.look()
+        self._replica.observers.append(self.reload_state)
+        self.reload_state()
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
-                for peer in self._untold():
-                    self._telling.add(peer)
-                    nursery.start_soon(self._tell, peer, self.own)
+                for peer in self._outdated_peers():
+                    self._sending.add(peer)
+                    nursery.start_soon(self._send, peer, self.own)
                 with self._clock.deadline_scope(self._next_change()):
                     await self._wake.wait()
                 self._refresh()
 
-    def _untold(self) -> list[str]:
+    def _outdated_peers(self) -> list[str]:
         """The members that are there and do not know this node's readiness yet."""
         raft = self._replica.raft
-        others = raft.log.configuration.ids - {raft.node_id} - self._telling
-        return [p for p in sorted(others) if self._met(p) and self._told.get(p) != self.own]
+        others = raft.log.configuration.ids - {raft.node_id} - self._sending
+        return [p for p in sorted(others) if self._met(p) and self._sent.get(p) != self.own]
 
-    async def _tell(self, peer: str, readiness: Readiness) -> None:
+    async def _send(self, peer: str, report: HealthReport) -> None:
         try:
-            answer = await self._ask(peer, _CODEC.encode(readiness), TELL_SECONDS)
-            self._heed(peer, _CODEC.decode(answer))
-            self._told[peer] = readiness
+            answer = await self._ask(peer, _CODEC.encode(report), SEND_SECONDS)
+            self._store(peer, _CODEC.decode(answer))
+            self._sent[peer] = report
         except (NefiaError, Malformed) as error:
             _log.debug("fitness_not_told", peer=peer, reason=str(error))
             await sleep(self._clock, RETRY_SECONDS)
         finally:
-            self._telling.discard(peer)
+            self._sending.discard(peer)
             self._wake.set()
 
     @staticmethod
-    def is_question(request: bytes) -> bool:
+    def handles(request: bytes) -> bool:
         return request[:1] == b"\x03"
 
     def answer(self, peer: str, request: bytes) -> bytes:
         """This node's readiness, for that of `peer`. Raises Malformed."""
-        self._heed(peer, _CODEC.decode(request))
+        self._store(peer, _CODEC.decode(request))
         return _CODEC.encode(self.own)
 
-    def _heed(self, peer: str, readiness: Readiness) -> None:
-        if self._said.get(peer) != readiness:
-            self._said[peer] = readiness
+    def _store(self, peer: str, report: HealthReport) -> None:
+        if self._reports.get(peer) != report:
+            self._reports[peer] = report
             self._refresh()
-            self.stir()
+            self.notify()
 
     # What follows.
 
     def _refresh(self) -> None:
         raft = self._replica.raft
-        fitness = {node_id: self._fitness_of(node_id) for node_id in raft.log.configuration.ids}
-        if fitness != raft.fitness:
-            before, raft.fitness = raft.fitness, fitness
-            self.stir()
-            for node_id in sorted(fitness):
-                if fitness[node_id] != before.get(node_id):
-                    self.tell(node_id, fitness[node_id])
+        eligibility = {
+            node_id: self._eligibility_of(node_id) for node_id in raft.log.configuration.ids
+        }
+        if eligibility != raft.eligibility:
+            before, raft.eligibility = raft.eligibility, eligibility
+            self.notify()
+            for node_id in sorted(eligibility):
+                if eligibility[node_id] != before.get(node_id):
+                    self.tell(node_id, eligibility[node_id])
 
-    def stir(self) -> None:
+    def notify(self) -> None:
         """Have whoever waits for a change look again."""
         self.changed.set()
         self.changed = trio.Event()
 
-    def _fitness_of(self, node_id: str) -> Fitness:
-        readiness = self.readiness_of(node_id)
-        if readiness is None:
-            return Fitness(Ability.UNFIT, reason="it has not said yet whether it could serve")
-        ability, reason = self._judge(node_id, readiness)
-        return Fitness(ability, readiness.priority, reason)
+    def _eligibility_of(self, node_id: str) -> Eligibility:
+        report = self.report_of(node_id)
+        if report is None:
+            return Eligibility(Ability.UNFIT, reason="it has not said yet whether it could serve")
+        ability, reason = self._assess(node_id, report)
+        return Eligibility(ability, report.priority, reason)
 
-    def _judge(self, node_id: str, readiness: Readiness) -> tuple[Ability, str]:
-        duty = self.duty
-        left_out = self.left_out_by(readiness)
-        if not readiness.may_lead:
+    def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, str]:
+        placement = self.placement
+        missing = self.missing_services(report)
+        if not report.may_lead:
             return Ability.WITNESS, "it is a witness (may_lead: false)"
-        if node_id in duty.drained:
+        if node_id in placement.drained:
             return Ability.DRAINED, "an operator has drained it"
-        if readiness.reason:
-            return Ability.UNFIT, readiness.reason
-        if left_out:
-            return Ability.UNFIT, f"its services: leave out {', '.join(left_out)}"
+        if report.reason:
+            return Ability.UNFIT, report.reason
+        if missing:
+            return Ability.UNFIT, f"its services: leave out {', '.join(missing)}"
         if self._suspect_seconds(node_id) > 0:
             return Ability.SUSPECT, "it has failed lately"
         return Ability.FIT, ""
 
     def _suspect_seconds(self, node_id: str) -> float:
         """For how long it still is."""
-        faults = self.duty.faults.get(node_id)
+        faults = self.placement.faults.get(node_id)
         if faults is None:
             return 0.0
         return (faults.suspect_until_ms - self._replica.cluster_ms(self._clock.now())) / 1000
 
     def _next_change(self) -> float:
         """When the next suspicion ends, on the node's clock."""
-        left = (self._suspect_seconds(node_id) for node_id in self.duty.faults)
+        left = (self._suspect_seconds(node_id) for node_id in self.placement.faults)
         return self._clock.now() + min((each for each in left if each > 0), default=math.inf)

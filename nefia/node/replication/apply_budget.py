@@ -20,25 +20,25 @@ MAX_EFFORT = 2048
 """With the last command it may be more; some tens of milliseconds."""
 SESSION_EFFORT = 8
 """Of one with all the labels that it may have."""
-SHELF_EFFORT = 8
+QUEUE_EFFORT = 8
 """Of a queue or host that may be new."""
 RESTORED_RECORD_BYTES = 32
 """At least."""
 
 
-def _push(command: commands.PushTasks, task: int) -> int:
+def _push(command: commands.PushTasks, task_effort: int) -> int:
     """With a key, it may be answered with a task that is there."""
     total = 0
     if len(command.tasks) > 1:
-        total = SHELF_EFFORT * len({(new.queue, new.host) for new in command.tasks})
+        total = QUEUE_EFFORT * len({(new.queue, new.host) for new in command.tasks})
     for new in command.tasks:
-        total += task if new.key else 1
+        total += task_effort if new.key else 1
     return total
 
 
-def _claim(command: Command, task: int) -> int:
+def _claim(command: Command, task_effort: int) -> int:
     """Its tasks fit into one answer."""
-    return min(command.weight * task, command.weight + effort(MAX_ANSWER_BYTES))
+    return min(command.weight * task_effort, command.weight + effort(MAX_ANSWER_BYTES))
 
 
 _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
@@ -49,9 +49,9 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.RestorePart: lambda part, _: (
         1 + len(part.tasks + part.sessions) // RESTORED_RECORD_BYTES
     ),
-    commands.TouchSession: lambda _, task: SESSION_EFFORT,
-    commands.UpdateSession: lambda _, task: SESSION_EFFORT,
-    commands.CloseSession: lambda _, task: SESSION_EFFORT,
+    commands.TouchSession: lambda _, task_effort: SESSION_EFFORT,
+    commands.UpdateSession: lambda _, task_effort: SESSION_EFFORT,
+    commands.CloseSession: lambda _, task_effort: SESSION_EFFORT,
 }
 """Of a command, given that of the largest task. Any other counts its `weight` in such tasks."""
 
@@ -68,7 +68,7 @@ class ApplyBudget:
         """For the entry that is being made."""
         self._expiries = 0
         """What each command brings with it while much is overdue."""
-        self._task = 1
+        self._task_effort = 1
         """The effort of the largest task that there may be by the end of those entries."""
 
     def slide(self, term: int, applied_index: int, machine: Machine, time_ms: int) -> bool:
@@ -78,20 +78,22 @@ class ApplyBudget:
             self.left += entries.popleft()[1]
         self._term = term
         known = effort(machine.largest_task_bytes)
-        self._task = max(self._task, known) if entries else known
+        self._task_effort = max(self._task_effort, known) if entries else known
         self._expiries = MAX_EXPIRIES_PER_APPLY if machine.has_backlog(time_ms) else 0
         return self.left > 0
 
     def take(self, command: Command, size_bytes: int) -> None:
         """It goes into the next entry, where it has this size."""
         estimate = _EFFORTS.get(type(command))
-        taken = estimate(command, self._task) if estimate else command.weight * self._task
+        taken = (
+            estimate(command, self._task_effort) if estimate else command.weight * self._task_effort
+        )
         taken += self._expiries
         if size_bytes >= EFFORT_BYTES:
             taken += effort(size_bytes)
             if isinstance(command, commands.PushTasks):
                 size_bytes = max([len(new.payload) for new in command.tasks])
-            self._task = max(self._task, effort(size_bytes))
+            self._task_effort = max(self._task_effort, effort(size_bytes))
         self._taken += taken
         self.left -= taken
 

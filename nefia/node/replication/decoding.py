@@ -31,7 +31,7 @@ class PayloadDecoder:
         """By the index of the entry: its payload, and the changes in it."""
         self._decoded_bytes = 0
 
-    def why_unknown(self, index: int, payload: Payload) -> str:
+    def why_unsupported(self, index: int, payload: Payload) -> str:
         """A clause; empty if this node can go on with such an entry. For `Raft.why_unknown`."""
         try:
             if isinstance(payload, bytes):

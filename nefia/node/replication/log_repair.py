@@ -17,12 +17,12 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
 from nefia.node.replication.replica import FETCH_BYTES, Replica
 from nefia.raft.entries import Entry, Gap
-from nefia.raft.repair import gap_before
-from nefia.raft.validation import why_unknown
+from nefia.raft.repair import tail_gap
+from nefia.raft.validation import why_unsupported
 from nefia.state.codec import Codec, Malformed, decode_entries, encode_entries
 from nefia.storage.interface import LogStore
 
-PATIENCE_SECONDS = 3.0
+LEADER_WAIT_SECONDS = 3.0
 """So long a leader has to come; then the members are asked, and again each time."""
 ASK_SECONDS = 5.0
 MAX_FILL_BYTES = 64 * 1024 * 1024
@@ -40,9 +40,9 @@ class MissingEntries:
     term: int
 
 
-MAX_QUESTION_BYTES = 64
+MAX_REQUEST_BYTES = 64
 
-_QUESTIONS: Codec[MissingEntries] = Codec({1: MissingEntries}, MAX_QUESTION_BYTES)
+_REQUESTS: Codec[MissingEntries] = Codec({1: MissingEntries}, MAX_REQUEST_BYTES)
 
 
 class LogRepair:
@@ -70,22 +70,22 @@ class LogRepair:
     async def run(self) -> None:
         """Until there is no gap, or it was filled: then `Replica.run` ends, to read it anew."""
         raft = self._replica.raft
-        while raft.hard_state.healing is not None:
-            await sleep(self._clock, PATIENCE_SECONDS)
-            if raft.election.hears_leader or raft.write_is_out:
+        while raft.hard_state.repair is not None:
+            await sleep(self._clock, LEADER_WAIT_SECONDS)
+            if raft.election.hears_leader or raft.write_in_flight:
                 continue
             end = raft.log.last_index, raft.log.last_term
             stored = await self._store.load(0)
-            if stored.last_index > end[0] and await self._stop(end):
+            if stored.last_index > end[0] and await self._halt(end):
                 self._replica.end(DataDamaged("a snapshot has closed the gap; reloading the log"))
                 return
             gap = stored.damage
             if not isinstance(gap, Gap):
-                gap = gap_before(raft.hard_state.healing, end[0])
+                gap = tail_gap(raft.hard_state.repair, end[0])
             peers = {*raft.log.configuration.ids, *self._linked()} - {raft.node_id}
             for peer in sorted(peers):
                 entries = await self._missing(peer, gap, end) if gap else []
-                if entries and await self._stop(end):
+                if entries and await self._halt(end):
                     await self._fill(peer, entries)
                     return
             self.unfilled_index = end[0] + 1
@@ -111,33 +111,33 @@ class LogRepair:
         found: list[Entry] = []
         size_bytes = 0
         while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= last:
-            question = _QUESTIONS.encode(MissingEntries(first, last, term))
+            request = _REQUESTS.encode(MissingEntries(first, last, term))
             try:
-                entries = decode_entries(await self._ask(peer, question, ASK_SECONDS))
+                entries = decode_entries(await self._ask(peer, request, ASK_SECONDS))
             except (NefiaError, Malformed) as error:
                 _log.info("gap_not_filled", peer=peer, reason=str(error))
                 break
             if not entries or entries[0].index != first:
                 break
-            if why := why_unknown(entries, self._replica.raft):
+            if why := why_unsupported(entries, self._replica.raft):
                 _log.warning("gap_not_filled", peer=peer, reason=f"{peer} answers with {why}")
                 break
             found += entries
             size_bytes += sum(entry.size_bytes for entry in entries)
         return found
 
-    async def _stop(self, end: tuple[int, int]) -> bool:
+    async def _halt(self, end: tuple[int, int]) -> bool:
         """From here on the core writes nothing. False if it has written, so that what is missing
         may be something else: its log no longer ends with `end`, an index and its term."""
         raft = self._replica.raft
 
-        def stop(now: float) -> bool:
-            if raft.write_is_out or end != (raft.log.last_index, raft.log.last_term):
+        def halt(now: float) -> bool:
+            if raft.write_in_flight or end != (raft.log.last_index, raft.log.last_term):
                 return False
             raft.write_failed(now)
             return True
 
-        return await self._replica.ask(stop)
+        return await self._replica.ask(halt)
 
     async def _fill(self, peer: str, entries: list[Entry]) -> None:
         await self._store.fill(entries)
@@ -145,13 +145,13 @@ class LogRepair:
         self._replica.end(DataDamaged(f"{peer} had what the log lacked, which is read anew now"))
 
     @staticmethod
-    def is_question(request: bytes) -> bool:
+    def handles(request: bytes) -> bool:
         """Whether it is one of `run`, and not a line of the admin protocol."""
         return request[:1] == b"\x01"
 
     async def answer(self, request: bytes) -> bytes:
         """The first of the entries that are missing there; none where this log is another."""
-        wanted, log = _QUESTIONS.decode(request), self._replica.raft.log
+        wanted, log = _REQUESTS.decode(request), self._replica.raft.log
         entries: tuple[Entry, ...] = ()
         try:
             entries = await self._store.read(wanted.first, wanted.last, FETCH_BYTES)
@@ -160,6 +160,6 @@ class LogRepair:
         except (DiskFailed, DataDamaged) as error:
             self._replica.fail(error)
         # The disk may still hold what has just been replaced.
-        places = [(wanted.last, wanted.term), *[(each.index, each.term) for each in entries]]
-        is_same = all(log.term_at(index) == term for index, term in places)
+        positions = [(wanted.last, wanted.term), *[(each.index, each.term) for each in entries]]
+        is_same = all(log.term_at(index) == term for index, term in positions)
         return encode_entries(entries if is_same else ())

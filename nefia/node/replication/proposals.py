@@ -45,12 +45,12 @@ MAX_BATCH_CHANGES = 1024
 MAX_BATCH_BYTES = 1024 * 1024
 """Of the changes of one entry; at least one is taken."""
 
-MARK_ENTRIES = 1024
-MAX_MARKS = 32
+DIGEST_INTERVAL_ENTRIES = 1024
+MAX_DIGESTS = 32
 
 MAX_TRACE_CHARACTERS = 4_000
 
-_WAITED = NoQuorum(
+_NEVER_PROPOSED = NoQuorum(
     "the change waited for others, a transfer of leadership, or the disk; it was not made"
 )
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
@@ -112,8 +112,8 @@ class Proposals:
     """
 
     def __init__(self) -> None:
-        self.window = ApplyBudget()
-        self._lines: OrderedDict[Hashable, deque[Proposal]] = OrderedDict()
+        self.budget = ApplyBudget()
+        self._queues: OrderedDict[Hashable, deque[Proposal]] = OrderedDict()
         """By client; none is empty, and the first has its turn."""
         self._waiting = 0
         self._unsettled: deque[Proposal] = deque()
@@ -121,7 +121,7 @@ class Proposals:
 
     def __bool__(self) -> bool:
         """Whether any is to be proposed."""
-        return bool(self._lines)
+        return bool(self._queues)
 
     @property
     def deadline(self) -> float:
@@ -137,59 +137,59 @@ class Proposals:
         client: Hashable = None,
     ) -> None:
         """Raises Overloaded, but not yet for a client that has less than its share."""
-        line = self._lines.get(client) or deque()
+        queue = self._queues.get(client) or deque()
         if self._waiting >= MAX_WAITING and (
-            len(line) >= MAX_WAITING // len(self._lines) or self._waiting >= 2 * MAX_WAITING
+            len(queue) >= MAX_WAITING // len(self._queues) or self._waiting >= 2 * MAX_WAITING
         ):
             raise Overloaded(f"{self._waiting} changes wait already", hint="try again later")
         proposal = Proposal(command, request_id, settle, deadline, client)
-        line.append(proposal)
-        self._lines[client] = line
+        queue.append(proposal)
+        self._queues[client] = queue
         self._waiting += 1
         self._unsettled.append(proposal)
 
     def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
         """Take what goes into one entry, stamped with the cluster time; its payload first."""
-        lines, window = self._lines, self.window
+        queues, budget = self._queues, self.budget
         parts: list[bytes] = []
         batch: list[tuple[Change, Proposal]] = []
         size_bytes = 0
-        while lines and len(batch) < MAX_BATCH_CHANGES and window.left > 0:
-            line = lines[next(iter(lines))]
-            proposal = line[0]
+        while queues and len(batch) < MAX_BATCH_CHANGES and budget.left > 0:
+            queue = queues[next(iter(queues))]
+            proposal = queue[0]
             change = Change(time_ms, proposal.request_id, proposal.command)
             part = encode_change(change)
             size_bytes += len(part)
             if batch and size_bytes > MAX_BATCH_BYTES:
                 break
-            lines.move_to_end(proposal.client)
-            self._take_first(line)
-            window.take(proposal.command, len(part))
+            queues.move_to_end(proposal.client)
+            self._take_first(queue)
+            budget.take(proposal.command, len(part))
             parts.append(part)
             batch.append((change, proposal))
         return batch_of(parts), batch
 
     def fail_waiting(self, error: NefiaError) -> None:
         """Nothing was changed: what is not in the log yet will never be."""
-        while self._lines:
-            self._take_first(next(iter(self._lines.values()))).end(error)
+        while self._queues:
+            self._take_first(next(iter(self._queues.values()))).end(error)
 
     def expire(self, now: float) -> None:
         """End those whose time is up, according to whether they have come into the log."""
         self._forget_settled()
         while self.deadline <= now:
             proposal = self._unsettled.popleft()
-            line = self._lines.get(proposal.client)
-            if line and line[0] is proposal:
-                self._take_first(line).end(_WAITED)
+            queue = self._queues.get(proposal.client)
+            if queue and queue[0] is proposal:
+                self._take_first(queue).end(_NEVER_PROPOSED)
             elif not proposal.settled:
-                proposal.end(may_still_happen(_UNCONFIRMED, proposal.request_id))
+                proposal.end(outcome_unknown(_UNCONFIRMED, proposal.request_id))
 
-    def _take_first(self, line: deque[Proposal]) -> Proposal:
-        proposal = line.popleft()
+    def _take_first(self, queue: deque[Proposal]) -> Proposal:
+        proposal = queue.popleft()
         self._waiting -= 1
-        if not line:
-            del self._lines[proposal.client]
+        if not queue:
+            del self._queues[proposal.client]
         return proposal
 
     def _forget_settled(self) -> None:
@@ -214,11 +214,11 @@ class Applier:
 
     def __init__(self, machine: Machine, features: int) -> None:
         self.machine = machine
-        self.took: Callable[[float], None] = lambda seconds: None
+        self.on_applied: Callable[[float], None] = lambda seconds: None
         """Told how long it took to apply what was committed together."""
         self.decoder = PayloadDecoder(features)
         self.applied = trio.Event()
-        self.digests: deque[tuple[int, str]] = deque(maxlen=MAX_MARKS)
+        self.digests: deque[tuple[int, str]] = deque(maxlen=MAX_DIGESTS)
         """Of the state behind each `MARK_ENTRIES`th entry, with its index: see `digests`."""
         self.failure: CommandFailed | None = None
         """While there is one, `machine` is half changed and nothing is applied: see `mending`."""
@@ -236,24 +236,24 @@ class Applier:
         """The proposals get the outcomes of the entry at `index`, if it has this term."""
         self._proposed[index] = _Proposed(term, batch)
 
-    def give_up(self, why: str) -> None:
+    def abandon_proposals(self, why: str) -> None:
         """This node stops: tell those who wait for a change that they will not learn of it here."""
         told = f"{why}, before the change was confirmed"
         for proposed in self._proposed.values():
             for _, proposal in proposed.batch:
-                proposal.end(may_still_happen(told, proposal.request_id))
+                proposal.end(outcome_unknown(told, proposal.request_id))
         self._proposed.clear()
 
     def restore(self, machine: Machine) -> None:
         """Go on with the state of a snapshot, which holds what was still to be applied here."""
-        self.give_up("another node leads and has sent a snapshot")
+        self.abandon_proposals("another node leads and has sent a snapshot")
         self.committed_index = max(self.committed_index, machine.applied_index)
-        self.go_on_with(machine)
+        self.replace_machine(machine)
 
-    def go_on_with(self, machine: Machine) -> None:
+    def replace_machine(self, machine: Machine) -> None:
         self.machine.retire()
         self.machine, self.failure = machine, None
-        self._have_applied()
+        self._notify_applied()
 
     def close(self) -> None:
         """Free the state of a node that has ended. Reads that are still under way fail."""
@@ -278,10 +278,10 @@ class Applier:
         except CommandFailed as failure:
             self.fail(failure)
             return
-        self.took(time.perf_counter() - began)
-        self._have_applied()
+        self.on_applied(time.perf_counter() - began)
+        self._notify_applied()
 
-    async def whole(self) -> Machine:
+    async def consistent_machine(self) -> Machine:
         """The machine as it is here, once it is not half changed. Raises NoLeader after `close`."""
         while self.failure is not None:
             await self.applied.wait()
@@ -317,7 +317,7 @@ class Applier:
         else:
             self.decoder.require_known(entry.payload.features)
             machine.configure(entry.index, entry.term, entry.payload)
-        if not entry.index % MARK_ENTRIES:
+        if not entry.index % DIGEST_INTERVAL_ENTRIES:
             self.digests.append((entry.index, machine.digest()))
         if proposed is None:
             return
@@ -327,9 +327,9 @@ class Applier:
                 proposal.end(outcome)
         else:
             for _, proposal in proposed.batch:
-                proposal.end(overtaken())
+                proposal.end(entry_replaced())
 
-    def _have_applied(self) -> None:
+    def _notify_applied(self) -> None:
         self._answer_reads()
         self.applied.set()
         self.applied = trio.Event()
@@ -341,7 +341,7 @@ class Applier:
             heapq.heappop(self._reads)[2].settle(self.machine)
 
 
-def overtaken() -> NotLeader:
+def entry_replaced() -> NotLeader:
     """The error for an entry of ours at whose index another one is committed."""
     return NotLeader(
         "another node took over before the change was committed, and dropped it",
@@ -351,7 +351,7 @@ def overtaken() -> NotLeader:
     )
 
 
-def may_still_happen(what: str, request_id: str) -> OutcomeUnknown:
+def outcome_unknown(what: str, request_id: str) -> OutcomeUnknown:
     """The error for a change that is in the log, and that nobody here will learn the end of."""
     return OutcomeUnknown(
         f"{what}; it may still happen",

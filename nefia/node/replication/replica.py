@@ -36,17 +36,17 @@ from nefia.raft.effects import (
     ConfigurationChanged,
     Effects,
     Fetch,
-    HandedOver,
     LeaderChanged,
-    LogDamaged,
-    LogWhole,
     Notice,
     Removed,
+    RepairFinished,
+    RepairStarted,
     RoleChanged,
     SendSnapshot,
-    TransferEnded,
+    TransferAborted,
+    TransferSent,
 )
-from nefia.raft.entries import NOTHING
+from nefia.raft.entries import EMPTY_BASE
 from nefia.raft.messages import AppendEntries, InstallSnapshot, Message
 from nefia.raft.validation import ProtocolViolation
 from nefia.state.cluster.clock import ClusterClock
@@ -57,7 +57,7 @@ from nefia.storage.interface import LogStore
 
 MAX_PENDING_READS = 16_384
 FETCH_BYTES = 1024 * 1024
-FAREWELL_SECONDS = 0.2
+EXIT_DELAY_SECONDS = 0.2
 """What a node with a failed disk leaves its last message, which hands leadership over."""
 
 _log = structlog.get_logger("nefia.node")
@@ -89,7 +89,7 @@ class Replica:
         on_configuration: Callable[[Configuration], None],
     ) -> None:
         self.raft = raft
-        raft.why_unknown = applier.decoder.why_unknown
+        raft.why_unsupported = applier.decoder.why_unsupported
         self.applier = applier
         self.cluster_clock = cluster_clock
         self.apply_timeout = apply_timeout
@@ -103,7 +103,7 @@ class Replica:
         self.observers: list[Callable[[], None]] = []
         """Called then, and when a snapshot has taken the place of the state."""
         self.notice_observers: list[Callable[[Notice], None]] = []
-        self.close_calls = LeaseMonitor(raft.options.leader_lease)
+        self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
         self._store = store
         self._installer = installer
         self._clock = clock
@@ -114,7 +114,7 @@ class Replica:
         self._timer = trio.CancelScope()
         self._due = math.inf
         """When the timer wakes the loop, at the latest."""
-        self._broken: Exception | None = None
+        self._fatal: Exception | None = None
         self._messages: list[Message] = []
         self._violation: ProtocolViolation | None = None
         self._inputs: list[Callable[[float], None]] = []
@@ -140,7 +140,7 @@ class Replica:
         """
         self._violation = None
         self._messages.extend(messages)
-        self._turn()
+        self._run_pass()
         if self._violation is not None:
             raise self._violation
 
@@ -209,8 +209,8 @@ class Replica:
 
     def proceed(self) -> None:
         """Whoever has proposed has no more that could go into the same entry."""
-        if self._proposals and not self.raft.write_is_out:  # else its end brings the next turn
-            self._turn()
+        if self._proposals and not self.raft.write_in_flight:  # else its end brings the next turn
+            self._run_pass()
 
     async def change(
         self, command: Command, request_id: str = "", client: Hashable = None
@@ -297,23 +297,23 @@ class Replica:
 
     async def _run(self) -> None:
         self._follow_configuration()
-        while self._broken is None:
+        while self._fatal is None:
             self._due = self._next_deadline()
             with self._clock.deadline_scope(self._due) as self._timer:
                 await self._wake.wait()
             self._wake = trio.Event()
-            self._turn()
-        raise self._broken
+            self._run_pass()
+        raise self._fatal
 
     def _next_deadline(self) -> float:
         return min(self.raft.deadline, self._proposals.deadline)
 
-    def _turn(self) -> None:
+    def _run_pass(self) -> None:
         """One pass, done by whoever brings news: to wake the loop for it would cost a tick of trio.
 
         What fails in it is nobody's fault but ours, or the disk's, and ends `run`.
         """
-        if self._broken is not None or self._nursery is None:
+        if self._fatal is not None or self._nursery is None:
             return
         try:
             self._pass(self._clock.now(), self._nursery)
@@ -327,7 +327,7 @@ class Replica:
 
     def end(self, error: Exception) -> None:
         """Have `run` raise `error`."""
-        self._broken = error
+        self._fatal = error
         self._timer.cancel()
 
     def _pass(self, now: float, nursery: trio.Nursery) -> None:
@@ -336,7 +336,7 @@ class Replica:
         self.raft.cluster_ms = self.cluster_ms(now)
         for message in messages:
             try:
-                self._hear(now, message)
+                self._step(now, message)
             except ProtocolViolation as violation:
                 self._violation = violation
         for action in inputs:
@@ -350,7 +350,7 @@ class Replica:
         if self._proposals and self._may_propose():
             self._wake.set()  # what was applied has made room
 
-    def _hear(self, now: float, message: Message) -> None:
+    def _step(self, now: float, message: Message) -> None:
         match message:
             case InstallSnapshot() if not self._installer.may_install(message.snapshot):
                 return
@@ -370,14 +370,14 @@ class Replica:
             payload, batch = self._proposals.next_batch(self.cluster_ms(now))
             index = self.raft.propose(now, [payload])
             self.applier.expect(index, self.raft.term, batch)
-            self._proposals.window.proposed(index)
+            self._proposals.budget.proposed(index)
 
     def _may_propose(self) -> bool:
         raft = self.raft
-        if raft.leader is None or raft.leader.transferring or raft.write_is_out:
+        if raft.leader is None or raft.leader.transferring or raft.write_in_flight:
             return False
-        window, machine = self._proposals.window, self.applier.machine
-        return window.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
+        budget, machine = self._proposals.budget, self.applier.machine
+        return budget.slide(raft.term, raft.applied_index, machine, raft.cluster_ms)
 
     def _perform(self, effects: Effects, nursery: trio.Nursery) -> None:
         for message in effects.send:
@@ -389,8 +389,8 @@ class Replica:
             nursery.start_soon(self._fetch, fetch)
         if effects.restore is not None:
             self.applier.restore(self._installer.install(effects.restore))
-            if effects.restore == NOTHING:
-                nursery.start_soon(self._give_up_snapshots)
+            if effects.restore == EMPTY_BASE:
+                nursery.start_soon(self._discard_snapshots)
         for order in effects.snapshots:
             nursery.start_soon(self.send_snapshot, order)
         if effects.committed:
@@ -400,13 +400,13 @@ class Replica:
         for notice in effects.notices:
             self._report(notice)
         if effects.notices or effects.committed or effects.restore is not None:
-            self._tell_of_change()
+            self._notify_observers()
         self._follow_configuration()
         if self._failure is not None:
-            nursery.start_soon(self._leave, self._failure)
+            nursery.start_soon(self._exit_after_delay, self._failure)
             self._failure = None
 
-    def _tell_of_change(self) -> None:
+    def _notify_observers(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
         for observe in self.observers:
@@ -424,7 +424,7 @@ class Replica:
         if self.raft.leader is None:
             self._fail_reads()
         if lease_end != self._lease_end:
-            self.close_calls.lease_replaced(now, self._lease_end)
+            self.lease_monitor.lease_replaced(now, self._lease_end)
         elif self._leadership is not None:
             return
         self._lease_end = lease_end
@@ -455,7 +455,7 @@ class Replica:
         """A write has ended. What was proposed while it was out is the next, at once."""
         if error is None:
             self._inputs.append(partial(self._persisted, sequence))
-            self._turn()
+            self._run_pass()
         elif isinstance(error, DiskFailed | DataDamaged):
             self.fail(error)
         else:
@@ -473,16 +473,16 @@ class Replica:
         _log.error(error.code, error=error.message)
         self.raft.write_failed(now)
         self._failure = error
-        self.applier.give_up(error.message)
+        self.applier.abandon_proposals(error.message)
         self._proposals.fail_waiting(error)
 
-    async def _leave(self, failure: NefiaError) -> None:
-        await sleep(self._clock, FAREWELL_SECONDS)
+    async def _exit_after_delay(self, failure: NefiaError) -> None:
+        await sleep(self._clock, EXIT_DELAY_SECONDS)
         raise failure
 
-    async def _give_up_snapshots(self) -> None:
+    async def _discard_snapshots(self) -> None:
         try:
-            await self._installer.give_up_snapshots()
+            await self._installer.discard_snapshots()
         except (DiskFailed, DataDamaged) as error:
             self.fail(error)
 
@@ -499,8 +499,8 @@ class Replica:
     # What people see.
 
     def _report(self, notice: Notice) -> None:
-        for heed in self.notice_observers:
-            heed(notice)
+        for observe in self.notice_observers:
+            observe(notice)
         match notice:
             case RoleChanged():
                 _log.info(
@@ -521,15 +521,15 @@ class Replica:
                     voters=sorted(notice.configuration.voters),
                     learners=sorted(notice.configuration.ids - notice.configuration.voters),
                 )
-            case TransferEnded():
+            case TransferAborted():
                 _log.warning("transfer_failed", target=notice.target, reason=notice.reason)
-            case HandedOver():
+            case TransferSent():
                 _log.info("handed_over", target=notice.target)
             case Removed():
                 _log.warning("removed_from_cluster", index=notice.index)
-            case LogDamaged():
+            case RepairStarted():
                 _log.warning("member_heals", node=notice.node_id)
-            case LogWhole():
+            case RepairFinished():
                 _log.info("log_healed", node=notice.node_id)
             case _:
                 assert_never(notice)

@@ -44,7 +44,7 @@ class StateRebuilder:
             applier.failed = trio.Event()
             try:
                 while applier.failure is not None:
-                    await self._mend(applier.failure)
+                    await self._rebuild(applier.failure)
             except (DataDamaged, DiskFailed) as error:
                 self._replica.fail(error)
                 return
@@ -52,12 +52,12 @@ class StateRebuilder:
             with suppress(NefiaError):  # so that no later start has to do this again
                 await self._snapshotter.take()
 
-    async def _mend(self, failure: CommandFailed) -> None:
+    async def _rebuild(self, failure: CommandFailed) -> None:
         """Unless another fails on the way, or a snapshot of the leader's comes first."""
         applier = self._applier
-        machine = await self._before(failure.index)
+        machine = await self._state_before(failure.index)
         while applier.failure is failure:
-            entries = await self._next(machine.applied_index + 1)
+            entries = await self._entries_from(machine.applied_index + 1)
             try:
                 for entry in entries:
                     applier.apply_to(machine, entry)
@@ -68,16 +68,16 @@ class StateRebuilder:
                 applier.fail(another)
                 return
             if machine.applied_index >= applier.committed_index:
-                applier.go_on_with(machine)
+                applier.replace_machine(machine)
 
-    async def _before(self, index: int) -> Machine:
+    async def _state_before(self, index: int) -> Machine:
         """The newest state from before entry `index` that is on disk."""
         base_index = self._replica.raft.log.base_index
         build = partial(Machine.from_records, host=self._host)
         _, machine = await newest_sound_snapshot(self._store, base_index, build, before=index)
         return machine or Machine(application=hosted(self._host))
 
-    async def _next(self, first: int) -> tuple[Entry, ...]:
+    async def _entries_from(self, first: int) -> tuple[Entry, ...]:
         """Committed entries from `first` on, if there are any."""
         log, last = self._replica.raft.log, self._applier.committed_index
         if first > last:

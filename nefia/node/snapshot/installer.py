@@ -26,8 +26,8 @@ from nefia.base.errors import (
 )
 from nefia.net.interfaces import SnapshotSink
 from nefia.raft.core import Raft
-from nefia.raft.entries import NOTHING, SnapshotMeta
-from nefia.raft.validation import are_epochs_apart, why_no_place, why_unknown
+from nefia.raft.entries import EMPTY_BASE, SnapshotMeta
+from nefia.raft.validation import skips_too_many_epochs, why_invalid_snapshot, why_unsupported
 from nefia.state.application import Host, hosted
 from nefia.state.codec import Malformed
 from nefia.state.machine import Machine
@@ -67,7 +67,7 @@ class Installer:
 
     # For the mesh.
 
-    async def incoming(self, peer: str, offer: bytes) -> SnapshotSink:
+    async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
         """Where the data of the offered snapshot go.
 
         Raises NotLeader, OtherCluster, DataDamaged for an offer that makes no sense, DiskFailed,
@@ -82,18 +82,18 @@ class Installer:
         if info.described.cluster_id != self._store.identity.cluster_id:
             raise OtherCluster(f"the snapshot is of the cluster {info.described.cluster_id}")
         term = self._raft.term
-        if peer == self.source and not are_epochs_apart(term, info.place.term):
+        if peer == self.source and not skips_too_many_epochs(term, info.place.term):
             term = max(term, info.place.term)  # Without a leader, this node may have missed terms.
-        if why := why_no_place(info.place, term):
+        if why := why_invalid_snapshot(info.place, term):
             raise DataDamaged(f"no leader has a snapshot {why}")
-        if why := why_unknown(info.place, self._raft):
+        if why := why_unsupported(info.place, self._raft):
             raise Malformed(f"{peer} offers a snapshot with {why}")
         if self._is_needless(info.place):
-            return _Arrival(self, self._store.snapshots, info, info.data_bytes)
+            return _Sink(self, self._store.snapshots, info, info.data_bytes)
         with self.storing():
             staged_bytes = await self._store.snapshots.stage(info)
         _log.info("snapshot_arrives", snapshot=info.id, bytes=info.data_bytes, staged=staged_bytes)
-        return _Arrival(self, self._store.snapshots, info, staged_bytes)
+        return _Sink(self, self._store.snapshots, info, staged_bytes)
 
     async def make_ready(self, info: SnapshotInfo) -> None:
         """Raises DataDamaged, and nothing of it is kept, if it is not what the sender has.
@@ -106,11 +106,11 @@ class Installer:
                 await self._build_state(info)
             finally:
                 self._building -= 1
-        if self.source is not None or self._raft.healing.lacks_snapshot:
+        if self.source is not None or self._raft.repair.lacks_snapshot:
             self.arrived(info.place)
 
     def _is_needless(self, place: SnapshotMeta) -> bool:
-        if self._raft.healing.lacks_snapshot:
+        if self._raft.repair.lacks_snapshot:
             return self.is_ready(place) or place.index < self._raft.log.base_index
         return self.may_install(place)
 
@@ -168,7 +168,7 @@ class Installer:
     def install(self, place: SnapshotMeta) -> Machine:
         """The state to go on with, now that the core has begun its log anew behind `place`."""
         ready, self._ready = self._ready, None
-        if place == NOTHING:
+        if place == EMPTY_BASE:
             _log.error("state_given_up", reason="no leader had what this node took for committed")
             return Machine(application=hosted(self._host))
         assert ready is not None, "the core has heard of a snapshot that is not ready"
@@ -176,13 +176,13 @@ class Installer:
         _log.info("snapshot_installed", index=place.index, term=place.term)
         return ready.machine
 
-    async def give_up_snapshots(self) -> None:
+    async def discard_snapshots(self) -> None:
         """Those of a state that was given up; they are kept aside. Raises DiskFailed."""
         for info in self._store.snapshots.found:
             await self._store.snapshots.discard(info)
 
 
-class _Arrival:
+class _Sink:
     """An `SnapshotSink`."""
 
     def __init__(

@@ -56,7 +56,7 @@ class SnapshotWanted:
 
 
 @frozen
-class Holdings:
+class SnapshotAvailability:
     """A member's answer. It can rebuild the state up to `state_index`, and has the entries from
     `first_index` to `last_index`. `problem` says why its last attempt to send failed."""
 
@@ -67,12 +67,12 @@ class Holdings:
     problem: str
 
 
-_QUESTIONS: Codec[SnapshotWanted] = Codec({4: SnapshotWanted}, MAX_MESSAGE_BYTES)
-_ANSWERS: Codec[Holdings] = Codec({4: Holdings}, MAX_MESSAGE_BYTES)
+_REQUESTS: Codec[SnapshotWanted] = Codec({4: SnapshotWanted}, MAX_MESSAGE_BYTES)
+_ANSWERS: Codec[SnapshotAvailability] = Codec({4: SnapshotAvailability}, MAX_MESSAGE_BYTES)
 
 
-def _fields(answer: Holdings | str) -> dict[str, Any]:
-    return asdict(answer) if isinstance(answer, Holdings) else {"problem": answer}
+def _fields(answer: SnapshotAvailability | str) -> dict[str, Any]:
+    return asdict(answer) if isinstance(answer, SnapshotAvailability) else {"problem": answer}
 
 
 class SnapshotRepair:
@@ -100,7 +100,7 @@ class SnapshotRepair:
         self._sender = sender
         self._unfilled_index = unfilled_index
         self._nursery: trio.Nursery | None = None
-        self._answers: dict[str, Holdings | str] = {}
+        self._answers: dict[str, SnapshotAvailability | str] = {}
         """Each member's last answer, or why it gave none."""
         self._asked_at: dict[str, float] = {}
         """When each member last asked this node."""
@@ -115,7 +115,7 @@ class SnapshotRepair:
         """Run until cancelled."""
         async with trio.open_nursery() as self._nursery:
             recheck_at = self._clock.now() + RECHECK_SECONDS
-            while self._raft.healing.lacks_snapshot or self._raft.hard_state.healing is not None:
+            while self._raft.repair.lacks_snapshot or self._raft.hard_state.repair is not None:
                 await sleep(self._clock, POLL_SECONDS)
                 is_idle = self._clock.now() - self._received_at > STALLED_SECONDS
                 if is_idle and not self._installer.is_busy:  # A second transfer ends the first.
@@ -131,10 +131,10 @@ class SnapshotRepair:
     @property
     def _wanted(self) -> SnapshotWanted | None:
         raft = self._raft
-        if raft.healing.lacks_snapshot:
+        if raft.repair.lacks_snapshot:
             return SnapshotWanted(raft.log.base_index, raft.log.base_term)
         is_unfilled = self._unfilled_index() == raft.log.last_index + 1
-        if raft.hard_state.healing is not None and is_unfilled and not raft.election.hears_leader:
+        if raft.hard_state.repair is not None and is_unfilled and not raft.election.hears_leader:
             return SnapshotWanted(raft.log.last_index + 1, 0)
         return None
 
@@ -151,11 +151,11 @@ class SnapshotRepair:
             if answer != self._answers.get(peer):
                 _log.info("snapshot_wanted", index=wanted.index, peer=peer, **_fields(answer))
             self._answers[peer] = answer
-            if isinstance(answer, Holdings) and answer.sending:
+            if isinstance(answer, SnapshotAvailability) and answer.sending:
                 return
         installer.source = None
 
-    async def _ask(self, peer: str, wanted: SnapshotWanted) -> Holdings | str:
+    async def _ask(self, peer: str, wanted: SnapshotWanted) -> SnapshotAvailability | str:
         welcome = self._mesh.met(peer)
         if welcome is None:
             return "it is unreachable"
@@ -163,7 +163,7 @@ class SnapshotRepair:
             return "it runs an older nefia, which cannot send one; upgrade it"
         try:
             return _ANSWERS.decode(
-                await self._mesh.ask(peer, _QUESTIONS.encode(wanted), ASK_SECONDS)
+                await self._mesh.ask(peer, _REQUESTS.encode(wanted), ASK_SECONDS)
             )
         except NefiaError as error:
             return error.message
@@ -181,7 +181,7 @@ class SnapshotRepair:
         """A read error may have passed. The restart of the node then finds what was missing."""
         try:
             reinstated = (
-                self._raft.healing.lacks_snapshot and await self._store.snapshots.reinstate()
+                self._raft.repair.lacks_snapshot and await self._store.snapshots.reinstate()
             )
             if reinstated or await self._store.salvageable():
                 self._replica.fail(DataDamaged("suspect files are readable again; reloading them"))
@@ -191,18 +191,18 @@ class SnapshotRepair:
     # Answering.
 
     @staticmethod
-    def is_question(request: bytes) -> bool:
+    def handles(request: bytes) -> bool:
         return request[:1] == b"\x04"
 
     def answer(self, peer: str, request: bytes) -> bytes:
         """Say what this node has, and start to send a snapshot if it can. Raises Malformed."""
-        wanted, log = _QUESTIONS.decode(request), self._raft.log
+        wanted, log = _REQUESTS.decode(request), self._raft.log
         self._asked_at[peer] = self._clock.now()
         # After a failure the member is told once, so that it tries another.
         problem = self._problems.pop(peer, "")
         found = self._store.snapshots.found
         snapshot_index = found[0].place.index if found else 0
-        has_state = not self._raft.healing.lacks_snapshot
+        has_state = not self._raft.repair.lacks_snapshot
         sending = peer in self._sending or self._sender.is_sending(peer)
         if not (sending or problem) and self._nursery is not None:
             if wanted.index <= max(snapshot_index, self._replica.applier.machine.applied_index):
@@ -216,7 +216,7 @@ class SnapshotRepair:
                 self._replica.post(learn)
         state_index = log.last_index if has_state else snapshot_index
         return _ANSWERS.encode(
-            Holdings(state_index, log.first_index, log.last_index, sending, problem)
+            SnapshotAvailability(state_index, log.first_index, log.last_index, sending, problem)
         )
 
     async def _send(self, peer: str, minimum_index: int) -> None:
@@ -234,7 +234,7 @@ class SnapshotRepair:
         since = self._clock.now() - WAITING_SECONDS
         heard_at = self._raft.heard_at if self._raft.leader is None else math.inf
         waiting = [peer for peer, at in self._asked_at.items() if at > max(since, heard_at)]
-        wanted, lacks_snapshot = self._wanted, self._raft.healing.lacks_snapshot
+        wanted, lacks_snapshot = self._wanted, self._raft.repair.lacks_snapshot
         if lacks_snapshot:
             status.update(healthy=False, applied_index=0)
             missing = {"first": 1, "last": self._raft.log.base_index}

@@ -55,7 +55,7 @@ from nefia.storage.snapshot.interface import SnapshotStore, read_through
 
 MAX_MARKS = 64
 TAKE_AGAIN_SECONDS = 30.0
-LOOK_SECONDS = 1.0
+CHECK_SECONDS = 1.0
 """How often is looked whether one is due, while there are changes."""
 SEND_AGAIN_SECONDS = 1.0
 """From one failed attempt to the next."""
@@ -91,18 +91,18 @@ class Snapshotter:
     async def run(self) -> None:
         """Take one whenever one is due, for ever."""
         interval_seconds = self._settings.interval
-        look_at, looked_index = self.clock.now() + interval_seconds, -1
+        check_at, checked_index = self.clock.now() + interval_seconds, -1
         while True:
-            if self.clock.now() >= look_at or self._log_is_long:
+            if self.clock.now() >= check_at or self._log_is_long:
                 if self._entries_since >= self._settings.threshold or self._log_is_long:
                     await self._take_one()
-                look_at = self.clock.now() + interval_seconds
-                looked_index = self._applied_index
+                check_at = self.clock.now() + interval_seconds
+                checked_index = self._applied_index
             # An idle node has nothing to look at, and does not wake up for it.
-            changed = self._applied_index != looked_index
-            with self.clock.deadline_scope(look_at if changed else math.inf):
+            changed = self._applied_index != checked_index
+            with self.clock.deadline_scope(check_at if changed else math.inf):
                 await self.replica.applier.applied.wait()
-                await sleep(self.clock, LOOK_SECONDS)
+                await sleep(self.clock, CHECK_SECONDS)
 
     async def _take_one(self) -> None:
         try:
@@ -132,7 +132,7 @@ class Snapshotter:
         after which all is as it was.
         """
         wanted_index = self._applied_index
-        if self.replica.raft.healing.lacks_snapshot:
+        if self.replica.raft.repair.lacks_snapshot:
             raise ChangeInProgress(
                 "this node has no state until a member has sent it a snapshot",
                 hint="see nefia cluster why",
@@ -200,7 +200,7 @@ class Snapshotter:
             self.replica.raft.compact(now, through)
 
 
-class Bring(Protocol):
+class SendFile(Protocol):
     """`Mesh.send_snapshot`."""
 
     async def __call__(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None: ...
@@ -212,12 +212,14 @@ class SnapshotSender:
     `patience_seconds`: how long a follower may stand still before it is given up.
     """
 
-    def __init__(self, snapshotter: Snapshotter, bring: Bring, patience_seconds: float) -> None:
+    def __init__(
+        self, snapshotter: Snapshotter, send_file: SendFile, patience_seconds: float
+    ) -> None:
         self._snapshotter = snapshotter
         self._replica = snapshotter.replica
         self._snapshots = snapshotter.snapshots
         self._clock = snapshotter.clock
-        self._bring = bring
+        self._send_file = send_file
         self._patience_seconds = patience_seconds
         self._scopes: dict[str, trio.CancelScope] = {}
 
@@ -249,7 +251,7 @@ class SnapshotSender:
             self._replica.post(partial(self._failed, peer))
             return
         self._replica.post(lambda now: self._replica.raft.snapshot_sent(now, peer, info.place))
-        await self._follow(leader, peer, info.place.index)
+        await self._await_catch_up(leader, peer, info.place.index)
 
     async def transfer(
         self, peer: str, minimum_index: int, leader: Leader | None = None
@@ -269,7 +271,7 @@ class SnapshotSender:
         except NefiaError as error:
             _log.warning("snapshot_not_sent", peer=peer, reason=error.message)
             if isinstance(error, DataDamaged) and info is not None:
-                await self._examine(info)
+                await self._verify_local_copy(info)
             raise
         seconds = round(self._clock.now() - began, 3)
         _log.info("snapshot_sent", peer=peer, snapshot=info.id, seconds=seconds)
@@ -293,11 +295,11 @@ class SnapshotSender:
             return await reader.read(offset, size_bytes)
 
         try:
-            await self._bring(peer, INFOS.encode(info), info.data_bytes, read)
+            await self._send_file(peer, INFOS.encode(info), info.data_bytes, read)
         finally:
             reader.close()
 
-    async def _examine(self, info: SnapshotInfo) -> None:
+    async def _verify_local_copy(self, info: SnapshotInfo) -> None:
         """The follower says that the data are damaged. If they are so here, take another."""
         with suppress(NefiaError):  # The next attempt meets the same error and reports it.
             try:
@@ -306,7 +308,7 @@ class SnapshotSender:
                 await self._snapshots.set_aside(info)
                 await self._snapshotter.take()  # Until then the state is only in memory.
 
-    async def _follow(self, leader: Leader, peer: str, index: int) -> None:
+    async def _await_catch_up(self, leader: Leader, peer: str, index: int) -> None:
         """Until it has installed the snapshot and caught up, or stands still."""
         reached_index, reached_at = -1, self._clock.now()
         while self._replica.raft.leader is leader and peer in leader.progress:
