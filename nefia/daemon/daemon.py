@@ -58,10 +58,14 @@ from nefia.daemon.runtime import (
 )
 from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
-from nefia.net.handshake import Claim, LocalIdentity, speaks_tls
-from nefia.net.interfaces import DialSetting
+from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
+from nefia.net.interfaces import DialContext
 from nefia.net.trust import Trust
-from nefia.node.cluster.bootstrap import first_configuration, found_cluster, require_none
+from nefia.node.cluster.bootstrap import (
+    bootstrap_cluster,
+    first_configuration,
+    require_uninitialized,
+)
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.node import Node, open_node
 from nefia.node.settings import Settings
@@ -120,12 +124,12 @@ async def _initialize(config: Config, force: bool, settle: Callable[[], None]) -
     cluster = config.cluster
     store = await open_store(cluster.data_dir, cluster.node_id)
     try:
-        require_none(store)
+        require_uninitialized(store)
         if not force:
             await _ask_around(config, store)
         settle()
         utc_ms = time.time_ns() // 1_000_000
-        return await found_cluster(
+        return await bootstrap_cluster(
             store, first_configuration(store, cluster.advertise_addr, utc_ms=utc_ms)
         )
     finally:
@@ -147,7 +151,7 @@ async def _ask_around(config: Config, store: FileStore) -> None:
     me = LocalIdentity(
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
-    setting = DialSetting(clock=TrioNodeClock(), network=network, local=lambda: me, trust=Trust)
+    setting = DialContext(clock=TrioNodeClock(), network=network, local=lambda: me, trust=Trust)
     around = PeerProber(known_peers(config), lambda: me, partial(look, setting))
     await around.require_no_cluster()
 
@@ -212,7 +216,9 @@ class Daemon:
     def _to_plaintext(self) -> bytes:
         """Who comes without TLS is not heard, but told why, and what speaks for this cluster."""
         node = self._node
-        return plaintext(speaks_tls(Claim.of(node.cluster_id, node.view()) if node else Claim()))
+        return plaintext(
+            tls_required(ClusterClaim.of(node.cluster_id, node.view()) if node else ClusterClaim())
+        )
 
     def _invites(self) -> Inviter:
         from nefia.daemon.invitations import Inviter
@@ -402,7 +408,7 @@ class Daemon:
                 self._http.meters.attend(node.replica)
             node.annotate = self._annotate
             if self._rotation is not None:
-                node.lookout.certificate_due = self._rotation.due
+                node.health_events.certificate_due = self._rotation.due
             settle_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
@@ -425,10 +431,10 @@ class Daemon:
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
                 if cluster.enabled:
-                    nursery.start_soon(watch_files, lambda: self._config, node.likeness)
-                    nursery.start_soon(node.proofs.hear, cluster.bind_addr)
+                    nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
+                    nursery.start_soon(node.fence_proofs.listen, cluster.bind_addr)
                 if not cluster.enabled and not store.identity.cluster_id:
-                    await node.joining.found(force=True)
+                    await node.bootstrapper.bootstrap(force=True)
                 if first_run:
                     task_status.started()
         finally:
@@ -512,11 +518,11 @@ class Daemon:
             return
         self._config = reloaded.config
         if self._node is not None:
-            self._node.roster.say(priority=self._config.priority)
+            self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
         await self._equipment.reload(self._config.services)
         if self._node is not None:
-            self._node.likeness.take(reloaded.alike)
+            self._node.drift_monitor.update(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))
 
     def _annotate(self, status: dict[str, Any]) -> None:

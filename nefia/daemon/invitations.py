@@ -333,7 +333,7 @@ class Inviter:
         # Before anything is waited for: a token is good for one key.
         invitation.key, invitation.address = fingerprint_of(key), question.address
         if not invitation.began:
-            first_second = self._node().replica.raft.log.configuration.first_second_of
+            first_second = self._node().replica.raft.log.configuration.not_before
             invitation.began = max(int(time.time()), first_second(invitation.node_id))
         await self._save()
         text = await _in_thread(self._hand_over, invitation, key)
@@ -406,7 +406,7 @@ class Inviter:
     async def _add(self, node_id: str, address: str, began: int) -> bool:
         """Whether it is a member now. Raises NefiaError."""
         node = self._node()
-        welcome = await node.neighbourhood.look(address, node_id, LOOK_SECONDS)
+        welcome = await node.prober.look(address, node_id, LOOK_SECONDS)
         if welcome.cluster_id not in ("", node.cluster_id):  # one that was removed still has ours
             _log.warning("invited_node_has_a_cluster", node_id=node_id, cluster=welcome.cluster_id)
             return False

@@ -14,7 +14,7 @@ from nefia.config import EXTERNAL_KINDS, Config, load
 from nefia.config.diff import differing, listed
 from nefia.config.schema.keys import values_of
 from nefia.node.monitors.config_drift import DriftMonitor
-from nefia.node.settings import alike, files_alike
+from nefia.node.settings import config_digests, file_digests
 
 TAKEN_UP = ("services", "priority", "state_limit")
 """The keys that need no restart. Files that others name, as certificates, are read anew too."""
@@ -63,13 +63,13 @@ class Reloader:
         return reloaded
 
 
-async def watch_files(config: Callable[[], Config], likeness: DriftMonitor) -> None:
+async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor) -> None:
     """For ever. The next start of a service takes its files as they are, reloaded or not."""
     while True:
         await trio.sleep(FILES_SECONDS)
         if config().services:
-            found = await trio.to_thread.run_sync(files_alike, config(), abandon_on_cancel=True)
-            likeness.take_files(found)
+            found = await trio.to_thread.run_sync(file_digests, config(), abandon_on_cancel=True)
+            drift_monitor.update_files(found)
 
 
 def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
@@ -85,4 +85,4 @@ def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
     if not has_guard and any(each.kind in EXTERNAL_KINDS for each in found.services):
         config = evolve(config, services=running.services)  # a guard comes only with a start
     waiting = differing(dict(values_of(config)), dict(values_of(found)))
-    return Reloaded(config, alike(config)), waiting
+    return Reloaded(config, config_digests(config)), waiting

@@ -67,7 +67,9 @@ class ServiceFactory:
             health=self._health,
             before_services=self.flows.serve,
         )
-        self._eligibility = EligibilityCheck(node.roster, clock, self._configs, guard, self._health)
+        self._eligibility = EligibilityCheck(
+            node.member_health, clock, self._configs, guard, self._health
+        )
         nursery.start_soon(self._health.run)
         if node.may_lead:
             self._publish_service_names()
@@ -80,7 +82,7 @@ class ServiceFactory:
 
     def _publish_service_names(self) -> None:
         names = tuple(each.name for each in (*self._configs, *map(attrgetter("config"), self._own)))
-        self._node.roster.say(services=names)
+        self._node.member_health.update(services=names)
 
     def _set_deadline(self, gone_by: float) -> None:
         for each in self._own:
@@ -96,7 +98,7 @@ class ServiceFactory:
         if self._guard is not None:
             self._guard.configure(services)
         await self._tenures.reconfigure(services, self._make)
-        self._node.roster.say(services=tuple(each.name for each in services))
+        self._node.member_health.update(services=tuple(each.name for each in services))
         self._eligibility.configure(services)
         self.flows.take(services)
 

@@ -230,7 +230,7 @@ class TenureManager(LeaderServices):
             self._on_failure,
             self._health,
         )
-        supervisor.want(self._node.roster.duty.stopped)
+        supervisor.want(self._node.member_health.placement.stopped)
         return supervisor
 
     async def lead(self, term: int) -> None:
@@ -277,22 +277,24 @@ class TenureManager(LeaderServices):
                 await sleep(self._clock, RETRY_SECONDS)
         if not machine.succession.is_released_for(raft.term) and raft.leader is not None:
             before = machine.succession.term
-            wait_seconds = max(0.0, raft.leader.clear_at - self._clock.now())
+            wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
             _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
-            with self._clock.deadline_scope(raft.leader.clear_at):
-                await self._node.proofs.proof_of(machine.succession.pledge_for(raft.term))
+            with self._clock.deadline_scope(raft.leader.predecessors_end_at):
+                await self._node.fence_proofs.wait_for_proof(
+                    machine.succession.pledge_for(raft.term)
+                )
                 _log.info("tenure_proven_over", term=before)
 
     @property
     def _is_drained(self) -> bool:
-        return self._replica.raft.node_id in self._node.roster.duty.drained
+        return self._replica.raft.node_id in self._node.member_health.placement.drained
 
     async def _await_resume(self) -> None:
         """A drained leader starts nothing."""
         self._waits_for = DRAINED
         try:
             while self._is_drained:
-                await self._node.roster.duty_changed.wait()
+                await self._node.member_health.placement_changed.wait()
         finally:
             self._waits_for = ""
 
@@ -300,25 +302,25 @@ class TenureManager(LeaderServices):
         """A leader that an abler voter can relieve starts nothing at once."""
         try:
             with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
-                while self._node.steward.may_be_relieved:
+                while self._node.placement.has_better_leader:
                     self._waits_for = "a node that can serve is about to lead"
-                    await self._node.roster.changed.wait()
+                    await self._node.member_health.changed.wait()
         finally:
             self._waits_for = ""
 
     async def _follow_stopped_services(self) -> None:
         """Which services they have stopped."""
-        roster = self._node.roster
+        member_health = self._node.member_health
         while True:
-            changed = roster.duty_changed
-            self.supervisor.want(roster.duty.stopped)
+            changed = member_health.placement_changed
+            self.supervisor.want(member_health.placement.stopped)
             await changed.wait()
 
     async def _yield_on_failure(self) -> None:
         while True:
             self._yield_wanted = trio.Event()
             await self._yield_wanted.wait()
-            await self._node.steward.service_failed()
+            await self._node.placement.service_failed()
 
     async def _commit(self, command: Command) -> None:
         """Have it committed. For ever, if it cannot be: then leadership ends, and this with it."""
@@ -339,7 +341,7 @@ class TenureManager(LeaderServices):
         reason = raft.campaign_reason or "it was elected"
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
-        self._node.roster.stir()  # so that it is written down who serves
+        self._node.member_health.notify()  # so that it is written down who serves
         end = _End.EXPIRED
         try:
             if not await self._begin(tenure):
@@ -441,7 +443,7 @@ class TenureManager(LeaderServices):
     def _on_state_change(self, each: Supervised) -> None:
         event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
         event |= {"term": each.term, "error": each.error or None}
-        self._node.watching.tell("service", event)
+        self._node.watchers.publish("service", event)
         if each.state is ServiceState.RUNNING:
             self._record(SERVICE, f"{each.name} runs")
             if self.all_run:
@@ -470,7 +472,7 @@ class TenureManager(LeaderServices):
             async with slots:
                 kind, detail = self._pending_events.popleft()
                 task_status.started()
-                await self._node.chronicle.insist(kind, self._replica.raft.node_id, detail)
+                await self._node.history.record_with_retry(kind, self._replica.raft.node_id, detail)
 
         async with trio.open_nursery() as nursery:
             while True:

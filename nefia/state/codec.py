@@ -26,7 +26,7 @@ from cattrs import Converter
 
 from nefia.base.errors import NewerFormat
 from nefia.raft import messages
-from nefia.raft.configuration import MAX_LOCKS, Configuration
+from nefia.raft.configuration import MAX_REVOCATIONS, Configuration
 from nefia.raft.entries import Entry
 from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.messages import Message
@@ -291,8 +291,8 @@ _structure_members = _converter.get_structure_hook(Configuration)
 
 
 def _structure_configuration(value: Any, _: object = None) -> Configuration:
-    if max([len(part) for part in value if type(part) is list], default=0) > MAX_LOCKS:
-        raise ValueError(f"more than {MAX_LOCKS} members or locks")
+    if max([len(part) for part in value if type(part) is list], default=0) > MAX_REVOCATIONS:
+        raise ValueError(f"more than {MAX_REVOCATIONS} members or locks")
     configuration: Configuration = _structure_members(value, Configuration)
     return configuration
 
@@ -385,8 +385,8 @@ MESSAGES: Codec[Message] = Codec(
         7: messages.InstallSnapshot,
         8: messages.InstallSnapshotReply,
         9: messages.TimeoutNow,
-        10: messages.HealingReply,
-        11: messages.Healed,
+        10: messages.RepairReply,
+        11: messages.RepairComplete,
     }
 )
 

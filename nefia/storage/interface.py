@@ -10,7 +10,7 @@ from attrs import frozen
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import Damage, Entry, HardState, SnapshotMeta
+from nefia.raft.entries import Corruption, Entry, HardState, SnapshotMeta
 from nefia.storage.snapshot.interface import SnapshotStore
 
 LOW_BYTES = 1024**3
@@ -62,7 +62,7 @@ class Stored:
     term_starts: tuple[tuple[int, int], ...]
     configurations: tuple[tuple[int, Configuration], ...]
     tail: tuple[Entry, ...]
-    damage: Damage | None = None
+    damage: Corruption | None = None
 
 
 Ended: TypeAlias = Callable[[Exception | None], None]

@@ -12,9 +12,9 @@ from attrs import evolve
 
 from nefia.base.errors import DataDamaged, Undecodable
 from nefia.raft.effects import Write
-from nefia.raft.entries import Damage, Forgotten, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Amnesia, Corruption, Gap, HardState, SnapshotMeta
 from nefia.raft.log import Log
-from nefia.raft.repair import GENERATION_BITS, noted
+from nefia.raft.repair import GENERATION_BITS, record_corruption
 from nefia.raft.timing import epoch_of
 from nefia.state.application import Host, hosted
 from nefia.state.codec import FEATURES, require_known
@@ -61,7 +61,7 @@ async def restore(
         machine = None
         stored = await store.load(LOADED_BYTES)
         hard_state, log = stored.hard_state, log_of(stored)
-    if hard_state.healing is not None and await salvage(store):
+    if hard_state.repair is not None and await salvage(store):
         stored = await store.load(LOADED_BYTES)
         hard_state, log = stored.hard_state, log_of(stored)
         require_known(log.configuration.features, features)
@@ -81,7 +81,7 @@ async def salvage(store: LogStore) -> bool:
 async def note_damage(store: LogStore, random: Random) -> None:
     """Before anything else is written: the files of the log are as they were found until then."""
     stored = await store.load(0)
-    damage, before = stored.damage, stored.hard_state.healing
+    damage, before = stored.damage, stored.hard_state.repair
     if damage is None:
         return
     if isinstance(damage, Gap) and before is not None and before.place >= damage.place[::-1]:
@@ -90,17 +90,17 @@ async def note_damage(store: LogStore, random: Random) -> None:
     await store.write(Write(0, hard_state=_noted(stored, damage, random)))
 
 
-def _noted(stored: Stored, damage: Damage, random: Random) -> HardState:
+def _noted(stored: Stored, damage: Corruption, random: Random) -> HardState:
     generation = random.getrandbits(GENERATION_BITS) + 1
-    return noted(stored.hard_state, damage, log_of(stored).last_term, generation)
+    return record_corruption(stored.hard_state, damage, log_of(stored).last_term, generation)
 
 
-def describe(damage: Damage) -> str:
+def describe(damage: Corruption) -> str:
     """One clause for people."""
     match damage:
         case Gap(first=first):
             return f"entry {first} of the log is damaged or missing, and perhaps more behind it"
-        case Forgotten(what=what):
+        case Amnesia(what=what):
             return what
 
 
@@ -188,7 +188,7 @@ def missing_from(stored: Stored) -> str:
     """What a log lacks that was damaged and has not healed yet; empty if it is whole."""
     if stored.damage is not None:
         return describe(stored.damage)
-    return "an earlier corruption is not repaired yet" if stored.hard_state.healing else ""
+    return "an earlier corruption is not repaired yet" if stored.hard_state.repair else ""
 
 
 def log_of(stored: Stored) -> Log:

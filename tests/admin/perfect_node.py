@@ -50,9 +50,8 @@ class Node:
     def replica(self) -> Node:
         return self
 
-    applier = chronicle = membership = steward = joining = snapshotter = waiters = watching = (
-        raft
-    ) = healing = replica
+    applier = history = membership = placement = bootstrapper = snapshotter = replica
+    waiters = watchers = raft = repair = replica
     node_id = "n1"
     lacks_snapshot = False
 
@@ -95,7 +94,7 @@ class Node:
     def machine(self) -> Machine:
         return self.state
 
-    async def whole(self) -> Machine:
+    async def consistent_machine(self) -> Machine:
         await trio.lowlevel.checkpoint()
         self.reads.append(False)
         return self.state
@@ -109,7 +108,7 @@ class Node:
     async def members(self) -> dict[str, Any]:
         return {"members": []}
 
-    async def found(self, *, force: bool) -> str:
+    async def bootstrap(self, *, force: bool) -> str:
         return "c0ffee"
 
     async def take(self) -> SimpleNamespace:
@@ -130,7 +129,7 @@ class Node:
         self.asked.append(("transfer", to, reason))
         return {"leader_id": to}
 
-    async def tell_of_service(self, name: str, what: str) -> None:
+    async def record_service_action(self, name: str, what: str) -> None:
         self.asked.append(("told", name, what))
 
     async def forward(

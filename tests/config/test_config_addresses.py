@@ -8,8 +8,8 @@ from nefia.config.diff import differing
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.config.validation.programs import lacking
 from nefia.guard.kinds.factory import from_section, to_section
-from nefia.node.placement.member_health import Readiness
-from nefia.node.settings import alike
+from nefia.node.placement.member_health import HealthReport
+from nefia.node.settings import config_digests
 from nefia.state.cluster.placement import PlacementState
 from tests.config.test_config_checks import Place
 
@@ -72,7 +72,7 @@ def test_each_link_may_have_the_same_link_local_address(place) -> None:
 
 def test_interfaces_may_differ_between_nodes_but_addresses_and_routes_may_not(place) -> None:
     def digests(**values):
-        return alike(place.load(service(address="192.0.2.10/24", flows=True, **values)))
+        return config_digests(place.load(service(address="192.0.2.10/24", flows=True, **values)))
 
     ours = digests(interface="eth0", flows_interface="eth1")
     assert ours == digests(interface="enp3s0", flows_interface="10g0") == digests()
@@ -88,7 +88,7 @@ def test_the_names_of_128_services_can_be_told_and_remembered() -> None:
         def remembered(self, service):
             return remembered.get(service, {})
 
-    for services in (Readiness(services=names).services, names[:2]):
+    for services in (HealthReport(services=names).services, names[:2]):
         for command in PlacementState.of(Succession()).recording(services):
             command.check()
             remembered.setdefault(command.service, {})[command.key] = command.value

@@ -32,7 +32,7 @@ from nefia.config import load
 from nefia.daemon import invitations
 from nefia.daemon.invitations import Inviter
 from nefia.node.node import Node
-from nefia.raft.configuration import Configuration, Member, NameLock
+from nefia.raft.configuration import Configuration, Member, RevokedName
 from nefia.tls.certificates import describe, in_pem
 from nefia.tls.invitation import Token, is_vouched
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, tls_paths, write_file
@@ -53,17 +53,17 @@ class Member1:
     runs: set[str] = field(factory=set)
     forwarded: list[dict[str, Any]] = field(factory=list)
     first_second: int = 0
-    locks: tuple[NameLock, ...] = ()
+    locks: tuple[RevokedName, ...] = ()
     cluster_id: str = CLUSTER
 
     @property
     def replica(self) -> SimpleNamespace:
         members = (Member(each, f"{each}:9700", voter=True) for each in self.members)
-        log = SimpleNamespace(configuration=Configuration(members, name_locks=self.locks))
+        log = SimpleNamespace(configuration=Configuration(members, revoked_names=self.locks))
         return SimpleNamespace(raft=SimpleNamespace(log=log), require_member=lambda: None)
 
     @property
-    def neighbourhood(self) -> Member1:
+    def prober(self) -> Member1:
         return self
 
     @property
@@ -224,7 +224,7 @@ async def test_a_thief_who_came_first_is_locked_out_when_the_right_machine_is_ad
 async def test_who_was_revoked_gets_a_certificate_that_is_not_locked_out(place: Place) -> None:
     """Whatever the clocks of the leader of then and of this member say."""
     later = int(time.time()) + 100
-    place.member.locks = (NameLock("node-2", later, 9, 2),)
+    place.member.locks = (RevokedName("node-2", later, 9, 2),)
     assert began(await join(*await place.invite())) == later
 
 

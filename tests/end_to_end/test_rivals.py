@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from nefia.net.channel import FrameKind, header
-from nefia.net.handshake import Claim, encode, speaks_tls
+from nefia.net.handshake import ClusterClaim, encode, tls_required
 from nefia.node.cluster.duplicate_cluster import ASK_SECONDS
 from tests.end_to_end.cluster import CALL_SECONDS, Cluster, Daemon
 from tests.end_to_end.test_joining import Machine, votes
@@ -50,7 +50,9 @@ def liar(address: str) -> Iterator[None]:
 
     class Lie(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            body = encode(speaks_tls(Claim(members=99, cluster_id=f"{next(numbers):016x}")))
+            body = encode(
+                tls_required(ClusterClaim(members=99, cluster_id=f"{next(numbers):016x}"))
+            )
             self.request.sendall(header(FrameKind.HANDSHAKE, body) + body)
             self.request.recv(1 << 16)
 

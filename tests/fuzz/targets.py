@@ -21,7 +21,7 @@ from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.daemon.invitations import Question
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
-from nefia.net.handshake import ASK, PROBE, RAFT, Hello, View, Welcome
+from nefia.net.handshake import ASK, PROBE, RAFT, ClusterView, Hello, Welcome
 from nefia.raft.configuration import Member
 from nefia.state import codec
 from nefia.state.codec import Malformed
@@ -84,7 +84,9 @@ def decoding(decode: Callable[[bytes], object]) -> Callable[[bytes], None]:
 @cache
 def handshakes() -> tuple[bytes, ...]:
     members = (Member("node-1", "10.99.0.1:9700", voter=True),)
-    view = View(state="Leader", term=7, leader_id="node-1", leader_addr="h:1", members=members)
+    view = ClusterView(
+        state="Leader", term=7, leader_id="node-1", leader_addr="h:1", members=members
+    )
     welcome = Welcome(node_id="node-1", instance_id="i", cluster_id="c", incarnation="x")
     hello = Hello(
         purpose=RAFT,

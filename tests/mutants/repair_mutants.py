@@ -41,15 +41,15 @@ REPAIR_MUTANTS = (
     simulated(
         "a fetched snapshot replaces the entries after it",
         CORE,
-        "                self._go_on_from(snapshot)\n        elif",
+        "                self._load_snapshot(snapshot)\n        elif",
         "                self.commit_index = 0\n"
         "                self.restore(snapshot)\n        elif",
     ),
     simulated(
         "a node without a snapshot stands for election",
         "nefia/raft/repair.py",
-        "healing is None and not self.lacks_snapshot\n",
-        "healing is None\n",
+        "repair is None and not self.lacks_snapshot\n",
+        "repair is None\n",
     ),
     simulated(
         "only a leader is asked for a snapshot",

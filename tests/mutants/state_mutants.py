@@ -59,7 +59,7 @@ STATE_MUTANTS = (
         NUMBER,
         "an entry that no voter knows is stored",
         "nefia/raft/validation.py",
-        "            return why_unknown(message.entries, raft)\n",
+        "            return why_unsupported(message.entries, raft)\n",
         '            return ""\n',
         ("tests/raft/test_raft_bounds.py",),
         simulated=False,

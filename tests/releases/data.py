@@ -55,7 +55,7 @@ def replay(machine, entries):
     applier = Applier(machine, codec.FEATURES)
     for entry in entries:
         if entry.index > machine.applied_index:
-            assert applier.decoder.why_unknown(entry.index, entry.payload) == ""
+            assert applier.decoder.why_unsupported(entry.index, entry.payload) == ""
             applier.apply_to(machine, entry)
     return machine
 

@@ -21,7 +21,7 @@ def old_welcome(features):
 
 
 def test_protocol_1_gets_the_welcome_that_it_can_read():
-    assert handshake.judge(OLD_HELLO, ONE, "") is None
+    assert handshake.check_hello(OLD_HELLO, ONE, "") is None
     assert type(handshake.welcome_for(OLD_HELLO, ONE, None)) is Welcome
 
 
@@ -40,12 +40,12 @@ def test_a_build_id_cannot_steer_a_terminal():
 
 def test_a_migrated_node_refuses_a_call_from_the_first_release():
     migrated = evolve(ONE, was_format3=True)
-    assert handshake.judge(HELLO, migrated, "") is None
-    error = handshake.error_of(handshake.judge(OLD_HELLO, migrated, ""), "node-1:9700")
+    assert handshake.check_hello(HELLO, migrated, "") is None
+    error = handshake.error_of(handshake.check_hello(OLD_HELLO, migrated, ""), "node-1:9700")
     assert isinstance(error, NewerFormat)
     assert "upgrade node-2 and keep its data directory" in error.message
 
 
 def test_no_node_goes_on_with_the_first_release_when_it_answers():
-    assert handshake.check(old_welcome(2), HELLO) is None
-    assert "upgrade node-1 and keep" in handshake.check(old_welcome(1), HELLO).message
+    assert handshake.check_welcome(old_welcome(2), HELLO) is None
+    assert "upgrade node-1 and keep" in handshake.check_welcome(old_welcome(1), HELLO).message

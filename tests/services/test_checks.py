@@ -120,11 +120,11 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
         return "" if next(outcomes) == "+" else "no route"
 
     own = SimpleNamespace(may_lead=True, reason="")
-    roster = SimpleNamespace(own=own, say=vars(own).update)
+    member_health = SimpleNamespace(own=own, update=vars(own).update)
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
     health = SimpleNamespace(can_run=can_run, links=links, obstacle=lambda _: "")
     config = HookConfig(name="app", can_run=("ping",), check_interval=1.0, **values)
-    nursery.start_soon(EligibilityCheck(roster, TrioNodeClock(), [config], None, health).run)
+    nursery.start_soon(EligibilityCheck(member_health, TrioNodeClock(), [config], None, health).run)
     seen = ""
     for number in range(len(results)):
         await trio.sleep(1.0 if number else 0.5)

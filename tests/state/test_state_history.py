@@ -9,7 +9,7 @@ from attrs import evolve
 
 from nefia.raft.configuration import (
     ADDED,
-    FOUNDED,
+    BOOTSTRAPPED,
     MOVED,
     RECOVERED,
     REMOVED,
@@ -45,14 +45,14 @@ def elected(machine: Machine, time_ms: int, utc_ms: int, term: int = 2) -> None:
 
 def test_what_a_configuration_changed_is_in_the_history_with_it() -> None:
     machine = Machine()
-    configure(machine, members("a", kind=FOUNDED, node_id="a", utc_ms=WALL_MS), term=1)
+    configure(machine, members("a", kind=BOOTSTRAPPED, node_id="a", utc_ms=WALL_MS), term=1)
     elected(machine, time_ms=5_000, utc_ms=WALL_MS + 60_000)
     configure(
         machine, members("a", "b", kind=ADDED, node_id="b", reason="more room", time_ms=9_000)
     )
     configure(machine, members("a", "b", kind=MOVED, node_id="b", time_ms=9_500))
     founded, by, added, moved = machine.history(10)
-    assert (founded.number, founded.index, founded.term, founded.kind) == (1, 1, 1, FOUNDED)
+    assert (founded.number, founded.index, founded.term, founded.kind) == (1, 1, 1, BOOTSTRAPPED)
     assert (by.kind, by.node_id, by.detail) == ("elected", "a", "no leader is known")
     assert (added.kind, added.node_id, added.reason) == (ADDED, "b", "more room")
     assert added.detail == "voters: a; learners: b"

@@ -19,12 +19,12 @@ from hypothesis import strategies as st
 from nefia.raft import messages as m
 from nefia.raft.configuration import (
     MAX_KEYS,
-    MAX_LOCKS,
+    MAX_REVOCATIONS,
     Configuration,
-    KeyLock,
     Member,
-    NameLock,
     Note,
+    RevokedKey,
+    RevokedName,
 )
 from nefia.raft.entries import Entry, Payload, SnapshotMeta
 from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
@@ -47,9 +47,9 @@ TWO_MEMBERS = Configuration(
         ),
     ),
     Note("added", "node-2", "more room", 1_234_567, 0),
-    (KeyLock("2c", 70_000, 3),),
+    (RevokedKey("2c", 70_000, 3),),
     names_only=True,
-    name_locks=(NameLock("node-3", 1_766_000_000, 70_000, 3),),
+    revoked_names=(RevokedName("node-3", 1_766_000_000, 70_000, 3),),
 )
 ENTRIES = (Entry(8, 3), Entry(9, 3, b'{"n": 1}'), Entry(10, 3, TWO_MEMBERS))
 SNAPSHOT = SnapshotMeta(7, 2, TWO_MEMBERS, 5)
@@ -74,8 +74,8 @@ MESSAGE_EXAMPLES: tuple[m.Message, ...] = (
     m.InstallSnapshot(**LINE, snapshot=SNAPSHOT, round=5),
     m.InstallSnapshotReply(**LINE, match_index=7, round=5),
     m.TimeoutNow(**LINE),
-    m.HealingReply(**LINE, round=5, success=True, match_index=7, generation=2**52, forgotten=True),
-    m.Healed(**LINE, generation=2**52),
+    m.RepairReply(**LINE, round=5, success=True, match_index=7, generation=2**52, has_amnesia=True),
+    m.RepairComplete(**LINE, generation=2**52),
 )
 
 COMMAND_EXAMPLES: tuple[c.Command, ...] = (
@@ -404,7 +404,7 @@ def append(*entries: object) -> bytes:
         append(*([i, 1, b"x" * 300] for i in range(1, MAX_APPEND_ENTRIES + 2))),
         append([1, 1, [[[str(i), "", True] for i in range(500_000)]]]),
         append([1, 1, [[["a", "", True]], [""] * 5, [["", 1, 1]] * 500_000]]),
-        append([1, 1, [[["a", "", True]], NOTE, [["", 1, 1]] * (MAX_LOCKS + 1)]]),
+        append([1, 1, [[["a", "", True]], NOTE, [["", 1, 1]] * (MAX_REVOCATIONS + 1)]]),
         append(*([i, 1, [[["a", "", True]], NOTE, [["", 1, 1]] * 10]] for i in range(1, 1000))),
         append([1, 1, bytes(MAX_APPEND_BYTES)], [2, 1, [[]] * 1_000_000]),
         b"\x05\xdd\x00\x40\x00\x00" + b"\x90" * 2**22,
@@ -439,12 +439,12 @@ def test_the_largest_messages_of_a_leader_decode() -> None:
     """By what `Log.in_memory` lets into one."""
     keys = tuple(f"{i:064x}" for i in range(MAX_KEYS))
     members = tuple(Member(f"node-{i}", f"10.99.0.{i}:9700", True, keys=keys) for i in range(7))
-    locks = tuple(KeyLock(f"{i:064x}", 2**53, 2**63 - 1) for i in range(MAX_LOCKS))
-    names = tuple(NameLock(f"{i:064}", 2**40, 2**53, 2**63 - 1) for i in range(MAX_LOCKS))
-    configuration = Configuration(members, locks=locks, name_locks=names)
+    locks = tuple(RevokedKey(f"{i:064x}", 2**53, 2**63 - 1) for i in range(MAX_REVOCATIONS))
+    names = tuple(RevokedName(f"{i:064}", 2**40, 2**53, 2**63 - 1) for i in range(MAX_REVOCATIONS))
+    configuration = Configuration(members, revoked_keys=locks, revoked_names=names)
     cases: tuple[list[Payload], ...] = (
         [bytes(MAX_APPEND_BYTES // MAX_APPEND_ENTRIES - 64)] * MAX_APPEND_ENTRIES,
-        [evolve(configuration, locks=locks[:100], name_locks=())] * MAX_APPEND_ENTRIES,
+        [evolve(configuration, revoked_keys=locks[:100], revoked_names=())] * MAX_APPEND_ENTRIES,
         [configuration] * 2,
         [bytes(3 * MAX_APPEND_BYTES), configuration],
     )

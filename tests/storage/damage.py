@@ -23,7 +23,7 @@ import structlog
 
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, Forgotten, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Amnesia, Entry, Gap, HardState, SnapshotMeta
 from nefia.storage.interface import Identity, Stored
 from nefia.storage.wal import log_files
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
@@ -270,7 +270,7 @@ def judge(case: Case, path: Path) -> str:
     assert [each.index for each in found.tail] == list(
         range(found.first_index, found.last_index + 1)
     )
-    if isinstance(found.damage, Forgotten):
+    if isinstance(found.damage, Amnesia):
         return "forgotten"
     gap = found.damage
     assert isinstance(gap, Gap)

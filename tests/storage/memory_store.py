@@ -20,7 +20,7 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Damage, Entry, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, SnapshotMeta
 from nefia.storage.interface import Ended, Identity, Room, Stored
 from nefia.storage.wal.reader import END_MISSING
 from tests.storage.memory_snapshots import MemorySnapshots, SnapshotShelf
@@ -132,7 +132,7 @@ class Disk:
         self.lost, self.behind = [], []
 
     @property
-    def damage(self) -> Damage | None:
+    def damage(self) -> Corruption | None:
         if self.end_is_missing:
             return END_MISSING
         if not self.lost:
@@ -186,7 +186,7 @@ class Disk:
             self.hard_state = write.hard_state
         if write.snapshot is not None:
             self.base, self.entries = write.snapshot, []
-            if write.snapshot != NOTHING:
+            if write.snapshot != EMPTY_BASE:
                 self._keep_after(write.snapshot, lost, behind)
         if write.entries:
             first = write.entries[0].index
@@ -261,7 +261,7 @@ class MemoryStore:
         disk = await self._read_disk()
         return stored_on(disk, tail_bytes, self._still_missing(disk))
 
-    def _still_missing(self, disk: Disk) -> Damage | None:
+    def _still_missing(self, disk: Disk) -> Corruption | None:
         """Of what was when it was opened."""
         if not isinstance(self._damage, Gap) or disk.lost:
             return disk.damage or self._damage
@@ -387,7 +387,7 @@ class MemoryStore:
             raise errors.DiskFailed("The node has crashed (simulated)", full=False)
 
 
-def stored_on(disk: Disk, tail_bytes: int, damage: Damage | None = None) -> Stored:
+def stored_on(disk: Disk, tail_bytes: int, damage: Corruption | None = None) -> Stored:
     """See `LogStore.load`."""
     return Stored(
         hard_state=disk.hard_state,

@@ -10,7 +10,7 @@ from typing import TypeAlias
 import pytest
 
 from nefia.raft.effects import Write
-from nefia.raft.entries import Forgotten, HardState
+from nefia.raft.entries import Amnesia, HardState
 from nefia.storage.interface import Identity
 from nefia.storage.wal import log_files
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
@@ -105,7 +105,7 @@ def test_states_that_were_set_back_together_are_noticed(case: Case, tmp_path: Pa
     for older in case.older:
         states = {name: data for name, data in older.items() if name in STATES}
         found = LogFiles(lay_out(case.files | states, tmp_path / "damaged")).load(ALL_BYTES)
-        if isinstance(found.damage, Forgotten):
+        if isinstance(found.damage, Amnesia):
             forgotten += 1
             continue
         assert found.hard_state == sound.hard_state

@@ -23,7 +23,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from nefia.base import errors
 from nefia.raft.effects import Write
-from nefia.raft.entries import Forgotten, HardState
+from nefia.raft.entries import Amnesia, HardState
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.io_thread import Then
 from nefia.storage.wal import direct_writer
@@ -407,7 +407,7 @@ async def test_how_far_the_log_goes_is_noted_once_writes_rest(
     shutil.copytree(log, copy)
     for name, data in before.items():
         (copy / name).write_bytes(data)
-    assert LogFiles(copy).damage == Forgotten("the end of the log is missing")
+    assert LogFiles(copy).damage == Amnesia("the end of the log is missing")
 
 
 async def test_a_store_closes_with_a_write_under_way(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from nefia.base.errors import (
     unwrapped,
 )
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Entry, HardState
+from nefia.raft.entries import EMPTY_BASE, Entry, HardState
 from nefia.state import codec
 from nefia.state.records import Task
 from nefia.storage import files
@@ -228,7 +228,7 @@ async def test_entries_outlive_the_state_files(
         flip(data_dir / "raft.db" / name)
     if starts_first:
         hard_state, _, last_index = await start(data_dir)
-        assert (hard_state.healing.forgotten, hard_state.term, last_index) == (True, 2, LAST)
+        assert (hard_state.repair.has_amnesia, hard_state.term, last_index) == (True, 2, LAST)
     done = await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
     assert done.ticket.last_index == LAST
     assert (await start(data_dir))[2] == LAST + 1
@@ -316,7 +316,7 @@ async def test_the_logs_that_are_set_aside_are_bounded(
     data_dir = await node(tmp_path)
     store = await open_store(data_dir, "node-1")
     for term in range(3, 8):
-        await store.write(Write(0, HardState(term), snapshot=NOTHING))
+        await store.write(Write(0, HardState(term), snapshot=EMPTY_BASE))
         await store.write(Write(0, entries=(Entry(1, term, MEMBERS),)))
     await store.close()
     kept = sorted(data_dir.glob("*-log-*"))
@@ -341,7 +341,7 @@ async def test_recover_goes_on_from_an_older_snapshot_and_keeps_the_log(tmp_path
     done = await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
     assert "no sound snapshot has entries 11 to 20" in done.plan.winner.missing
     hard_state, *indexes = await start(data_dir)
-    assert (hard_state.healing, indexes) == (None, [10, 11])
+    assert (hard_state.repair, indexes) == (None, [10, 11])
     assert "discarded-log-1" in names(data_dir)
 
 
@@ -371,5 +371,5 @@ async def test_a_log_that_no_survivor_can_repair_follows_the_winner(tmp_path: Pa
     assert done.plan.configuration.voters == {"node-2"}
     await act.follow(config_of(tmp_path, "node-1"), done.ticket)
     hard_state, *indexes = await start(data_dir)
-    assert (hard_state.healing.forgotten, indexes) == (True, [0, 0])
+    assert (hard_state.repair.has_amnesia, indexes) == (True, [0, 0])
     assert {"discarded-log-1", "discarded-2-20"} <= names(data_dir)

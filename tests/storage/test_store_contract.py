@@ -17,11 +17,11 @@ from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
 from nefia.raft.entries import (
     ENTRY_OVERHEAD_BYTES,
+    Amnesia,
     Entry,
-    Forgotten,
     Gap,
     HardState,
-    Healing,
+    RepairState,
     SnapshotMeta,
 )
 from nefia.storage.file_store import FileStore, open_store
@@ -355,12 +355,12 @@ async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
     await one_by_one(place, 9)
     place.spoil(4, 5)
     store = await place.open()
-    healing = Healing(5, term=1, index=9)
+    healing = RepairState(5, term=1, index=9)
     for _ in range(2):  # what is behind the gap stays, whatever happens to the node
         stored = await contents(store)
         assert (stored.tail, stored.last_index) == (commands(1, 3), 3)
         assert stored.damage == Gap(4, place=(9, 1), behind=(6, 1))
-        await store.write(Write(1, hard_state=HardState(2, "node-1", healing=healing)))
+        await store.write(Write(1, hard_state=HardState(2, "node-1", repair=healing)))
         store = await reopened(place, store)
     await store.fill(commands(4, 4))
     assert (await contents(store)).damage == Gap(5, place=(9, 1), behind=(6, 1))
@@ -369,7 +369,7 @@ async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
     for _ in range(2):
         stored = await contents(store)
         assert (stored.tail, stored.damage) == (commands(1, 9), None)
-        assert stored.hard_state == HardState(2, "node-1", healing=healing)
+        assert stored.hard_state == HardState(2, "node-1", repair=healing)
         store = await reopened(place, store)
     await store.close()
 
@@ -452,7 +452,7 @@ async def test_an_end_that_is_missing_is_missed(place: Place) -> None:
     store = await place.open()
     stored = await contents(store)
     assert stored.tail == commands(1, 6)
-    assert isinstance(stored.damage, Forgotten)
+    assert isinstance(stored.damage, Amnesia)
     await store.write(Write(1, hard_state=HardState(2)))
     store = await reopened(place, store)
     assert (await contents(store)).damage is None, "whoever has noted it goes on from there"

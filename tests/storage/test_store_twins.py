@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, Gap, HardState, Healing
+from nefia.raft.entries import Entry, Gap, HardState, RepairState
 from nefia.storage.interface import Stored
 from nefia.storage.wal import log_files
 from tests.storage.test_store_contract import (
@@ -72,8 +72,8 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
     """What a node, or its leader, does with a log that may have a gap."""
     first, last, gap = stored.first_index, stored.last_index, stored.damage
     term = stored.hard_state.term + 1
-    healing = Healing(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
-    write: Write | None = Write(1, HardState(term, healing=healing))
+    healing = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
+    write: Write | None = Write(1, HardState(term, repair=healing))
     fill: tuple[Entry, ...] = ()
     match random.randrange(6):
         case 0 if isinstance(gap, Gap):

@@ -12,9 +12,9 @@ import trio.testing
 from nefia.base.errors import PeerUnreachable, TLSFailed
 from nefia.base.streams import TcpNetwork, certificate_of
 from nefia.net.acceptor import Acceptor
-from nefia.net.handshake import Hello, LockedOut, Welcome
+from nefia.net.handshake import Hello, KeyRevoked, Welcome
 from nefia.net.trust import Trust
-from nefia.raft.configuration import KeyLock
+from nefia.raft.configuration import RevokedKey
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, prepare
@@ -151,19 +151,19 @@ async def test_a_key_that_is_locked_out_is_told_so_and_heard_no_more(
     await connect(nursery, one, thief)
     stolen = certificate_of(thief.network)
     assert stolen
-    one.trust = Trust((KeyLock(stolen.key, 12, 3),))
+    one.trust = Trust((RevokedKey(stolen.key, 12, 3),))
     one.mesh.apply_trust()
     await eventually(lambda: one.lanes_up == thief.lanes_up == 0)
     await eventually(lambda: thief.events.locked_out_by)
     assert set(thief.events.locked_out_by) == {(12, 3)}
     heard = len(one.events.messages), len(one.events.requests)
-    with pytest.raises(LockedOut, match="needs a new one"):
+    with pytest.raises(KeyRevoked, match="needs a new one"):
         await thief.mesh.ask("one", b"x", 5.0)
-    with pytest.raises(LockedOut):
+    with pytest.raises(KeyRevoked):
         await thief.mesh.probe(one.address, "one", 5.0)
     with pytest.raises(TLSFailed, match="this key was locked out") as refused:
         await one.mesh.probe(thief.address, "thief", 5.0)
-    assert not isinstance(refused.value, LockedOut), "it is not ours"
+    assert not isinstance(refused.value, KeyRevoked), "it is not ours"
     assert (len(one.events.messages), len(one.events.requests)) == heard
     nursery.cancel_scope.cancel()
 
@@ -174,7 +174,7 @@ async def test_a_key_that_is_locked_out_as_its_lane_comes_up_is_cut(
     one, thief = make("one"), make("thief")
     stolen = certificate_of(thief.network)
     assert stolen
-    lock = Trust((KeyLock(stolen.key, 12, 3),))
+    lock = Trust((RevokedKey(stolen.key, 12, 3),))
 
     def met(*_: object) -> None:
         one.trust = lock
@@ -199,7 +199,7 @@ async def test_a_key_that_is_locked_out_during_its_handshake_is_not_heard(
     welcome = Acceptor._welcome
 
     async def meanwhile(self: Acceptor, hello: Hello) -> Welcome:
-        one.trust = Trust((KeyLock(stolen.key, 12, 3),))
+        one.trust = Trust((RevokedKey(stolen.key, 12, 3),))
         return await welcome(self, hello)
 
     monkeypatch.setattr(Acceptor, "_welcome", meanwhile)
@@ -207,7 +207,7 @@ async def test_a_key_that_is_locked_out_during_its_handshake_is_not_heard(
     dialling.knows(dialled)
     await nursery.start(dialled.run)
     await nursery.start(dialling.run)
-    await eventually(lambda: one.trust.locks)
+    await eventually(lambda: one.trust.revoked_keys)
     await eventually(lambda: dialling.events.reported("peer_unreachable"))
     await eventually(lambda: dialling.lanes_up == 0)
     assert (one.events.met, one.events.messages) == ([], [])
@@ -222,7 +222,7 @@ async def test_the_web_server_of_the_same_authority_is_no_node(
     one.trust = Trust(names_only=True)
     own = certificate_of(one.network)
     assert own
-    web.trust = Trust((KeyLock(own.key, 9, 9),))
+    web.trust = Trust((RevokedKey(own.key, 9, 9),))
     await start(nursery, one, web)
     await eventually(lambda: one.events.reported("peer_unreachable"))
     for dialling, other in ((one, web), (web, one)):

@@ -28,7 +28,7 @@ import structlog
 from nefia.admin.client import AdminClient
 from nefia.admin.why import explain
 from nefia.base.errors import NefiaError
-from nefia.raft.entries import Forgotten
+from nefia.raft.entries import Amnesia
 from nefia.storage.snapshot import backup
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
@@ -280,7 +280,7 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str
     what = ", ".join(f"{each.node_id}: {corrupt(each, random)}" for each in victims)
     print(f"{data_dir(victims[0]).parents[1]}: {what}", flush=True)
     survivors = surviving(cluster, last_index)
-    forgotten = sum(isinstance(LogFiles(log).damage, Forgotten) for log in logs)
+    forgotten = sum(isinstance(LogFiles(log).damage, Amnesia) for log in logs)
     for daemon in cluster.daemons:
         daemon.start()
     if len(survivors) == last_index and forgotten < 2:

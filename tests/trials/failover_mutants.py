@@ -27,7 +27,7 @@ LONG_BUDGET = {"heartbeat_timeout": "3s", "election_timeout": "3s"}
 MUTANTS = {
     "no wait for predecessors": Mutant(
         "nefia/services/tenure.py",
-        "self._clock.deadline_scope(raft.leader.clear_at)",
+        "self._clock.deadline_scope(raft.leader.predecessors_end_at)",
         "self._clock.deadline_scope(-math.inf)",
         "kill_stubborn",
         LONG_BUDGET,

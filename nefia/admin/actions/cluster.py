@@ -100,7 +100,7 @@ class ClusterActions:
     async def settings(self, request: AdminRequest) -> dict[str, Any]:
         """Return digests of the settings that must match on all nodes: `raft:`, the services and
         their files. Followers use it to detect configuration drift."""
-        return {"settings": self._node.likeness.alike}
+        return {"settings": self._node.drift_monitor.digests}
 
     @action(
         Access.NODE,
@@ -123,7 +123,7 @@ class ClusterActions:
         """Yield the events that answer a `watch` request."""
         status = self._node.status()
         names = ("node_id", "state", "term", "leader_id", "leader_addr", "applied_index")
-        with self._node.watching.watch(request.params.events) as watcher:
+        with self._node.watchers.watch(request.params.events) as watcher:
             yield [{"event": "watching"} | {name: status[name] for name in names}]
             while True:
                 events = await watcher.take()
@@ -163,8 +163,8 @@ class ClusterActions:
     async def init(self, request: AdminRequest) -> dict[str, Any]:
         """Create a cluster with this node as its only member. Refused if a peer has a cluster."""
         force = request.params.force
-        confirmed = await self._node.rivals.confirm() if force else ""
-        return {"cluster_id": confirmed or await self._node.joining.found(force=force)}
+        confirmed = await self._node.duplicates.confirm() if force else ""
+        return {"cluster_id": confirmed or await self._node.bootstrapper.bootstrap(force=force)}
 
     @action(Access.NODE, _NEW_NODE_ID, result='`{"address", "token", "expires_at"}`')
     async def invite(self, request: AdminRequest) -> dict[str, Any]:
@@ -267,7 +267,7 @@ class ClusterActions:
         """Switch over to another leader. If `to` is the leader, nothing changes and `phases` is
         empty."""
         log_request(request)
-        return await self._node.steward.transfer(request.params.to, request.params.reason)
+        return await self._node.placement.transfer(request.params.to, request.params.reason)
 
     @action(
         Access.CHANGE,
@@ -286,13 +286,13 @@ class ClusterActions:
         member leads only while no other node can."""
         log_request(request)
         params = request.params
-        return await self._node.steward.drain(params.id, params.reason, force=params.force)
+        return await self._node.placement.drain(params.id, params.reason, force=params.force)
 
     @action(Access.CHANGE, _MEMBER_ID, REASON, result='`{"changed": bool}`')
     async def resume(self, request: AdminRequest) -> dict[str, Any]:
         """Let a drained member run the services again."""
         log_request(request)
-        return await self._node.steward.resume(request.params.id, request.params.reason)
+        return await self._node.placement.resume(request.params.id, request.params.reason)
 
     # The replicated state as a whole.
 

@@ -49,13 +49,13 @@ class Context:
         replica = self.node.replica
         if request.consistency == "linearizable":
             await replica.read()
-        if replica.raft.healing.lacks_snapshot:
+        if replica.raft.repair.lacks_snapshot:
             raise DataDamaged(
                 "this node has no state to read until its snapshot is repaired",
                 hint="ask the leader, or see nefia cluster why",
             )
         await turn(self.reads)
-        return await replica.applier.whole()
+        return await replica.applier.consistent_machine()
 
     def views(self) -> Views:
         """Return the views for the current offset between cluster time and the wall clock."""

@@ -422,7 +422,7 @@ class QueueActions:
         async with self._one_long_answer:
             while True:
                 await self._statistics.renewed()
-                machine = await self._node.replica.applier.whole()
+                machine = await self._node.replica.applier.consistent_machine()
                 page, following = self._stats_page(machine, "", MAX_PAGE_QUEUES, cursor)
                 for name, stats in page.items():
                     room_bytes -= len(json_bytes({name: stats})) - 1  # A comma replaces the braces.

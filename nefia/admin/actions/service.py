@@ -45,14 +45,18 @@ class ServiceActions:
         """Stop a service. It stays stopped, also after a failover, until `service_start`."""
         log_request(request)
         params = request.params
-        return await self._node.steward.want_service(params.name, runs=False, reason=params.reason)
+        return await self._node.placement.set_service_running(
+            params.name, runs=False, reason=params.reason
+        )
 
     @action(Access.CHANGE, _NAME, REASON, result='`{"changed": bool, "service": {...}}`')
     async def service_start(self, request: AdminRequest) -> dict[str, Any]:
         """Start a service that `service_stop` has stopped."""
         log_request(request)
         params = request.params
-        return await self._node.steward.want_service(params.name, runs=True, reason=params.reason)
+        return await self._node.placement.set_service_running(
+            params.name, runs=True, reason=params.reason
+        )
 
     @action(Access.CHANGE, _NAME, result="`{}`, without waiting for the restart")
     async def service_restart(self, request: AdminRequest) -> dict[str, Any]:
@@ -60,7 +64,7 @@ class ServiceActions:
         log_request(request)
         self._node.replica.require_leader()
         self._node.services.restart(request.params.name)
-        await self._node.chronicle.tell_of_service(request.params.name, "restarted")
+        await self._node.history.record_service_action(request.params.name, "restarted")
         return {}
 
     @action(
@@ -74,7 +78,7 @@ class ServiceActions:
         log_request(request)
         if reason := await self._node.services.reload(request.params.name):
             return {"not_reloaded": reason}
-        await self._node.chronicle.tell_of_service(request.params.name, "reloaded")
+        await self._node.history.record_service_action(request.params.name, "reloaded")
         return {}
 
 

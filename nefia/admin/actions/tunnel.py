@@ -383,7 +383,7 @@ class TunnelActions:
 
     async def _record(self, detail: str) -> None:
         _log.info("tunnel_changed", what=detail, by=who_asks("this node"))
-        await self._node.chronicle.record(TUNNEL, self._node.replica.raft.node_id, detail)
+        await self._node.history.record(TUNNEL, self._node.replica.raft.node_id, detail)
 
     async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:
         await self._node.replica.read()

@@ -70,7 +70,7 @@ class Meters:
 
     def attend(self, replica: Replica) -> None:
         """Count what happens to this one too; a node that starts anew has another."""
-        replica.applier.took = self._apply_seconds.observe
+        replica.applier.on_applied = self._apply_seconds.observe
         replica.notice_observers.append(self.heed)
 
     def heed(self, notice: Notice) -> None:

@@ -42,13 +42,13 @@ class EligibilityCheck:
 
     def __init__(
         self,
-        roster: MemberHealth,
+        member_health: MemberHealth,
         clock: NodeClock,
         configs: Sequence[ServiceConfig],
         guard: Guard | None,
         health: Health,
     ) -> None:
-        self._roster = roster
+        self._member_health = member_health
         self._clock = clock
         self._configs = configs
         self._guard = guard
@@ -61,7 +61,7 @@ class EligibilityCheck:
         """For each service whose `can_run` has ever succeeded, its failures in a row since."""
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._reconfigured = trio.Event()
-        roster.say(is_examined=not roster.own.may_lead)
+        member_health.update(is_examined=not member_health.own.may_lead)
 
     def configure(self, configs: Sequence[ServiceConfig]) -> None:
         """Others than before."""
@@ -75,7 +75,7 @@ class EligibilityCheck:
             async with trio.open_nursery() as nursery:
                 checks = dict(self._checks())
                 # What was wrong before is so until everything has been looked at once.
-                self._reasons = dict.fromkeys(checks, self._roster.own.reason)
+                self._reasons = dict.fromkeys(checks, self._member_health.own.reason)
                 self._pending = {*checks}
                 for check in checks.values():
                     nursery.start_soon(check)
@@ -100,14 +100,16 @@ class EligibilityCheck:
     def _report(self, what: str, reason: str) -> None:
         self._reasons[what] = reason
         found = next(filter(None, self._reasons.values()), "")
-        self._roster.say(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
+        self._member_health.update(reason=printable(found, MAX_REASON_CHARACTERS - len("...")))
         self._pending.discard(what)
         if not self._pending:
-            self._roster.say(is_examined=True)
+            self._member_health.update(is_examined=True)
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
-            seconds = GUARD_GRACE_SECONDS if self._roster.own.is_examined else FIRST_GUARD_SECONDS
+            seconds = (
+                GUARD_GRACE_SECONDS if self._member_health.own.is_examined else FIRST_GUARD_SECONDS
+            )
             with self._clock.deadline_scope(self._clock.now() + seconds) as grace:
                 await guard.available()
             while grace.cancelled_caught:  # The reason may change while the guard is away.

@@ -91,7 +91,7 @@ class ConntrackSync:
         outcome = await self._commit_flows() if with_flows(self._configs) else ""
         task_status.started()
         if outcome:
-            await self._node.chronicle.record(SERVICE, self._node.replica.raft.node_id, outcome)
+            await self._node.history.record(SERVICE, self._node.replica.raft.node_id, outcome)
         while True:
             await self._until_enabled()
             with suppress(ServiceFailed), self._timeout(TIMEOUT_SECONDS):  # `run` says so

@@ -37,7 +37,7 @@ TYPES = {
     leader_tasks.DISK_LOW: ("disk_low", "warning"),
     MEMORY_LOW: ("memory_low", "warning"),
     STATE_FULL: ("state_full", "warning"),
-    leader_tasks.LOG_DAMAGED: ("log_damaged", "error"),
+    leader_tasks.LOG_CORRUPTED: ("log_damaged", "error"),
     leader_tasks.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
 }
 """Type and severity, by the kind of a line of the history. Other lines are no events."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nefia.raft.configuration import ADDED, FOUNDED, MOVED, Configuration
+from nefia.raft.configuration import ADDED, BOOTSTRAPPED, MOVED, Configuration
 from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_EVENTS
 from nefia.state.records import Event, Outcome, TimeOutcome
@@ -89,7 +89,7 @@ class History:
     def is_of_one_member(self) -> bool:
         """Whether the cluster has never had another; False once its beginning is forgotten."""
         kinds = {event.kind for event in self.table.records.values()}
-        return FOUNDED in kinds and ADDED not in kinds
+        return BOOTSTRAPPED in kinds and ADDED not in kinds
 
     def newest(self, limit: int) -> list[Event]:
         """Up to `limit` events, and no more than an answer holds, the oldest of them first."""

@@ -17,7 +17,7 @@ from nefia.base.streams import TcpNetwork
 from nefia.config import Config
 from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Healing
+from nefia.raft.entries import EMPTY_BASE, RepairState
 from nefia.raft.repair import GENERATION_BITS
 from nefia.storage import files
 from nefia.storage.file_store import FileStore, open_store
@@ -246,8 +246,8 @@ async def _last_resort(store: FileStore) -> SnapshotInfo | None:
 async def _discard_log(store: FileStore) -> None:
     """Set aside a log that no snapshot reaches. The node then counts for nothing until repaired."""
     stored = await store.load(0)
-    healing = Healing(secrets.randbits(GENERATION_BITS) + 1)
-    await store.write(Write(0, evolve(stored.hard_state, healing=healing), snapshot=NOTHING))
+    healing = RepairState(secrets.randbits(GENERATION_BITS) + 1)
+    await store.write(Write(0, evolve(stored.hard_state, repair=healing), snapshot=EMPTY_BASE))
 
 
 async def _read_directory(data_dir: Path) -> Summary:

@@ -25,8 +25,8 @@ from outcome import Outcome, Value
 
 from nefia.base import errors
 from nefia.raft.effects import Write
-from nefia.raft.entries import NOTHING, Damage, Entry, Gap, SnapshotMeta
-from nefia.raft.repair import gap_before
+from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, SnapshotMeta
+from nefia.raft.repair import tail_gap
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity, Stored
@@ -123,7 +123,7 @@ class LogFiles:
         return self._state.identity
 
     @property
-    def damage(self) -> Damage | None:
+    def damage(self) -> Corruption | None:
         """What was missing when the files were read, and is still. If anything was, they stay as
         they are until the first write."""
         if isinstance(self._found, Gap):
@@ -135,7 +135,7 @@ class LogFiles:
     @property
     def may_begin(self) -> bool:
         """Whether nothing is missing, or that stands in the state already (`HardState.healing`)."""
-        damage, healing = self.damage, self._state.hard_state.healing
+        damage, healing = self.damage, self._state.hard_state.repair
         if isinstance(damage, Gap):
             return healing is not None and healing.place >= damage.place[::-1]
         return damage is None
@@ -295,7 +295,7 @@ class LogFiles:
             if self._state_files is None:  # there is damage, which stood until now
                 self.begin(**changes)
             if write.snapshot is not None:
-                if write.snapshot == NOTHING and self._runs.last.last_index:
+                if write.snapshot == EMPTY_BASE and self._runs.last.last_index:
                     self._discard()
                 if write.entries:
                     self._runs.cut(write.entries[0].index)
@@ -416,9 +416,9 @@ class LogFiles:
 
     def salvageable(self) -> Sequence[Entry]:
         """See `LogStore.salvageable`."""
-        healing, log = self._state.hard_state.healing, self._runs.log
-        gap = self.damage if isinstance(self.damage, Gap) else gap_before(healing, log.last_index)
-        if healing is None or not (gap or healing.forgotten):
+        healing, log = self._state.hard_state.repair, self._runs.log
+        gap = self.damage if isinstance(self.damage, Gap) else tail_gap(healing, log.last_index)
+        if healing is None or not (gap or healing.has_amnesia):
             return ()
         # Without a known entry to lead to, an older log could bring back replaced entries.
         for reader, runs in self._set_aside_logs(MAX_LOGS if gap else 1):

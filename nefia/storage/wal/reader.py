@@ -9,7 +9,7 @@ from typing import NamedTuple
 from attrs import define, field
 
 from nefia.base import errors
-from nefia.raft.entries import Damage, Entry, Forgotten
+from nefia.raft.entries import Amnesia, Corruption, Entry
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity
@@ -45,7 +45,7 @@ class Course:
 class Replayed(NamedTuple):
     runs: Runs
     course: Course
-    damage: Damage | None
+    damage: Corruption | None
     is_corrupt: bool
     """Whether the files themselves have a flaw. A gap that was copied to sound files is none."""
 
@@ -144,7 +144,7 @@ def replay(reader: LogReader, state: State) -> Replayed:
     damage = _missing(runs, last, course, state) if ends_clean else END_DAMAGED
     if _is_old(reader, state, course, last):
         damage = STATE_OLD
-    return Replayed(runs, course, damage, is_corrupt or isinstance(damage, Forgotten))
+    return Replayed(runs, course, damage, is_corrupt or isinstance(damage, Amnesia))
 
 
 def _extends(head: Head, before: Head) -> bool:
@@ -166,11 +166,11 @@ def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:
     return reader, replay(reader, State(identity, segments=segments)).runs
 
 
-END_DAMAGED = Forgotten("the end of the log is damaged")
-END_MISSING = Forgotten("the end of the log is missing")
-STATE_MISSING = Forgotten("the state of the log is missing")
+END_DAMAGED = Amnesia("the end of the log is damaged")
+END_MISSING = Amnesia("the end of the log is missing")
+STATE_MISSING = Amnesia("the state of the log is missing")
 """No file of the log counts then, for nothing says which do."""
-STATE_OLD = Forgotten("the state of the log is older than its entries")
+STATE_OLD = Amnesia("the state of the log is older than its entries")
 
 
 def _is_old(reader: LogReader, state: State, course: Course, last: Found | None) -> bool:
@@ -204,7 +204,7 @@ def _known(state: State, segment: Segment) -> dict[int, Head]:
     return {state.end[1]: Head._make(state.end[2:])}
 
 
-def _missing(runs: Runs, last: Found | None, course: Course, state: State) -> Damage | None:
+def _missing(runs: Runs, last: Found | None, course: Course, state: State) -> Corruption | None:
     """What is not there of a log whose last piece that begins is `last`."""
     durable = Head._make(state.end[2:]).sequence if state.end else 0
     if durable > (last.head.sequence if last else 0):

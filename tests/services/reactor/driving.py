@@ -22,7 +22,7 @@ from nefia.config.schema.reactor import (
     ReactorConfig,
     RuleConfig,
 )
-from nefia.net.handshake import View
+from nefia.net.handshake import ClusterView
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.sender import open_beacon
@@ -99,9 +99,9 @@ class FakeNode:
                 if soonest <= 1_000_000 + trio.current_time() * 1000:
                     self._run_task(AdvanceTime())
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         leader_id, leader_addr = self.leader
-        return View(
+        return ClusterView(
             state="Follower", term=7, leader_id=leader_id, leader_addr=leader_addr, members=()
         )
 

@@ -129,7 +129,7 @@ async def test_a_damaged_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
     done = await act.recover(config, request, plan_only=False)
     assert "entry 21" in done.plan.winner.missing
     _, hard_state, last_index, configuration = state_of(config)
-    assert hard_state.healing is None
+    assert hard_state.repair is None
     assert last_index == 21
     assert configuration.ids == {"a"}
 
@@ -348,9 +348,9 @@ async def test_a_recovery_that_fails_leaves_a_node_that_heals(
     with pytest.raises(DiskFailed):
         await act.recover(config, act.RecoveryRequest(lost=("b", "c")), plan_only=False)
     stored = LogFiles(config.cluster.data_dir / DIRECTORY).load(0)
-    healing = stored.hard_state.healing
+    healing = stored.hard_state.repair
     assert healing is not None
-    assert healing.forgotten
+    assert healing.has_amnesia
 
 
 async def test_a_snapshot_is_enough_where_the_log_is_gone(tmp_path: Path) -> None:
