@@ -1,12 +1,12 @@
-"""The state machine of a program that embeds nefia, hosted inside nefia's own (docs/embedding.md).
+"""Hosts the state machine of a program that embeds nefia (docs/embedding.md).
 
-Its commands are changes like any other, so that request ids, cluster time, snapshots and the order
-of the log are nefia's. What it may not do is decided here, alike on every node:
+The program's commands are ordinary changes, so nefia provides request ids, cluster time, snapshots
+and ordering. Errors are handled in the same way on every node:
 
-* a `Refused` that it raises is an outcome, and is remembered as one;
-* whatever else it raises, and an answer that is none, is `MachineFailed`: nothing comes of the
-  command, and the machine is made anew (`Machine.apply`), since nobody knows how much was done;
-* a command for another machine, or state of another one, is `OtherMachine`, and ends it too.
+* `Refused` is an outcome, and is remembered like any other.
+* Any other exception, or an invalid result, raises `MachineFailed`. The command has no effect, and
+  the state is rebuilt (see `Machine.apply`), because the command may be half applied.
+* A command or a snapshot for another machine raises `OtherMachine`, which stops the node.
 """
 
 from __future__ import annotations
@@ -28,51 +28,53 @@ from nefia.state.records import (
 from nefia.state.tables import DIGEST_BYTES, canonical, sum_of
 
 PART_BYTES = 128 * 1024
-"""A longer chunk of a snapshot is stored in such pieces, so that no record is large."""
+"""A longer snapshot chunk is split into parts of this size, so that no record is large."""
 
 
 class StateMachine(Protocol):
-    """What a program brings. The same commands must make the same state and answers everywhere.
+    """The state machine that a program provides. It must be deterministic.
 
-    So nothing in it may ask a clock, draw a random number, read a file or go by the order of a set:
-    what depends on these belongs into the command.
+    The same commands must give the same state and results on every node. So the machine must not
+    read a clock or a file, draw a random number, or depend on the order of a set. Put such inputs
+    into the command.
     """
 
     @property
     def name(self) -> str:
-        """What its commands are addressed to: the same on every node, at most 40 bytes."""
+        """The name that commands are addressed to: the same on every node, at most 40 bytes."""
         ...
 
     def apply(self, command: bytes, time_ms: int, /) -> bytes:
-        """Perform one command, at `time_ms` of cluster time, which never goes back.
+        """Apply one command at `time_ms` of cluster time, which never decreases.
 
-        Called in the event loop: it must be quick. The answer has at most 256 KiB. Raises `Refused`
-        before it has changed anything; after whatever else it raises, another is made.
+        It runs in the event loop, so it must be fast. The result has at most 256 KiB. Raise
+        `Refused` only before changing anything. After any other exception, nefia replaces the
+        machine with a new one.
         """
         ...
 
     def snapshot(self) -> Iterable[bytes]:
-        """The state as it is at this moment, in chunks of any size.
+        """Return the current state in chunks of any size.
 
-        Called in the event loop, so it must be quick: a list, or an iterator over something that
-        never changes. The chunks are asked for later, while commands are applied.
+        It runs in the event loop, so it must be fast. Return a list, or an iterator over immutable
+        data: the chunks are consumed later, while further commands are applied.
         """
         ...
 
     def restore(self, chunks: Iterable[bytes], /) -> None:
-        """Take the state that `snapshot` gave, of which these are the chunks, in order.
+        """Load the chunks that `snapshot` returned, in their order.
 
-        Called once, before anything else, and in a thread.
+        It is called at most once, before any other method, and in a thread.
         """
         ...
 
 
 Host = Callable[[], StateMachine]
-"""Makes a machine in its first state: one at the start, another for each snapshot that arrives."""
+"""Creates a machine in its initial state: one at the start, and one for each installed snapshot."""
 
 
 class Application:
-    """The machine, which `host` has made, and what nefia itself keeps of it."""
+    """The program's machine, with the record that nefia keeps about it."""
 
     def __init__(self, host: Host, machine: StateMachine, state: ApplicationState | None) -> None:
         self.host = host
@@ -80,7 +82,7 @@ class Application:
         self.state = state or ApplicationState(machine.name, 0, b"")
 
     def apply(self, command: ApplicationCommand, now: int) -> Outcome:
-        """Raises OtherMachine and MachineFailed, after which this state is of no use any more."""
+        """Raises OtherMachine and MachineFailed. After either, this state must be discarded."""
         if command.machine != self.state.machine:
             raise other_machine(command.machine, self.state.machine)
         outcome: Outcome
@@ -99,11 +101,14 @@ class Application:
         return outcome
 
     def digest(self) -> int:
-        """Nothing, until there is something to restore."""
+        """Return this part of the digest, which is 0 until the first command is applied."""
         return sum_of([self.state]) if self.state.applied else 0
 
     def records(self) -> Iterator[tuple[str, ApplicationState | ApplicationPart]]:
-        """As it is now; its chunks are asked for later. Raises MachineFailed, then too."""
+        """Return the records of the current state. The machine's chunks are read lazily.
+
+        The call and the iteration both may raise MachineFailed.
+        """
         if not self.state.applied:
             return iter(())
         try:
@@ -127,9 +132,9 @@ class Application:
 def hosted(
     host: Host | None, state: ApplicationState | None = None, parts: Sequence[ApplicationPart] = ()
 ) -> Application | None:
-    """What `host` makes, in the state of a snapshot if there is any; None for neither.
+    """Create the program's machine, and load a snapshot's `state` into it if there is one.
 
-    Raises OtherMachine and MachineFailed.
+    Returns None if there is neither a `host` nor a `state`. Raises OtherMachine and MachineFailed.
     """
     if host is None:
         if state is not None:
@@ -170,7 +175,7 @@ def _checked(result: bytes) -> bytes:
 
 
 def _clean(message: str) -> str:
-    """Text that every encoding here takes."""
+    """Shorten the message and replace lone surrogates, which msgpack cannot encode."""
     return message[:MAX_ERROR_BYTES].encode("utf-8", "replace").decode()
 
 

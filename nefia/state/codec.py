@@ -1,15 +1,16 @@
-"""Bytes <-> values: messages, log entries, commands, configurations. No I/O.
+"""The encoding of messages, log entries, commands, records and configurations. It does no I/O.
 
-A value is one type byte from an explicit table and a msgpack body in which a class is the list of
-its fields, so that neither renaming a class nor renaming a field changes a byte. A field may be
-added only at the end of a class and with a default: older bytes then still decode. A type byte is
-never given to another class. Recorded encodings of every class stand in fixtures/wire/.
+A value is one type byte from an explicit table, followed by a msgpack body. A class is encoded as
+the list of its fields, so renaming a class or a field changes no byte. A new field must come last
+and have a default, so that older bytes still decode. A type byte is never reused for another class.
+fixtures/wire/ holds a recorded encoding of every class.
 
-All but commands are attrs classes, for which cattrs calls the hooks below. Commands come by the
-ten thousand a second and are classes of msgspec's, which encode themselves in the same form.
+Messages are attrs classes, for which cattrs calls the hooks below. Commands and the numerous
+records are msgspec structs, because tens of thousands pass each second. msgspec encodes them in the
+same form.
 
-Whatever is wrong with bytes from outside, decoding them ends in one error, `Malformed`. A
-`MemoryError` says nothing about the bytes and is passed on.
+Decoding invalid bytes always raises `Malformed`. A `MemoryError` says nothing about the bytes, so
+it propagates unchanged.
 """
 
 from __future__ import annotations
@@ -36,27 +37,26 @@ from nefia.state.format3 import Format3Batch
 from nefia.state.records import Record
 
 MAX_ENCODED_BYTES = 64 * 1024 * 1024
-"""What `Codec.decode` looks at, at most, where nothing else is said."""
+"""The default size limit of `Codec.decode`."""
 
 MAX_PLAIN_BYTES = 256 * 1024
-"""Of a message, besides the commands in it: the members of a large cluster and all locks fit. To
-make values of so many bytes takes up to 0.1 s, and a node does nothing else meanwhile."""
+"""The size limit of a message without its commands. The members and revocations of a large cluster
+fit. Decoding this much blocks the node for up to 0.1 s."""
 
 MAX_REASON_CHARACTERS = 200
-"""Of what was wrong, in `Malformed`: some errors quote what they choked on."""
+"""The length limit of the reason in `Malformed`, since some errors quote their whole input."""
 
 FEATURES = 3
-"""The feature level: what of the log this program understands, levels 1 to this (SPEC 6).
+"""The feature level: this program understands the commands of levels 1 to this one.
 
-Raised with every release that adds commands. Nodes of the versions N and N+1 run together, so a
-kind of command that N does not know may be proposed only when no voter is an N any more. Each node
-says in its handshake up to which level it understands; the leader records that with the member, in
-the replicated configuration, and `Configuration.features` is the lowest level of all voters: the
-level in force. It never falls, as what was proposed under it stays in the log. A node that does not
-know it refuses what a leader sends, and ends if its own log has it already.
+Every release that adds commands raises it. Versions N and N+1 run together, so a command that N
+does not know may be proposed only after the last voter has been upgraded. Each node announces its
+level in the handshake, and the leader records it with the member in the replicated configuration.
+`Configuration.features`, the lowest level of all voters, is the level in force. It never falls,
+because commands proposed under it stay in the log. A node that does not know the level in force
+refuses the leader's entries, and exits if its own log already has them.
 
-So `Replica.propose` refuses a command whose `level` is not in force yet, as far as that is
-committed.
+`Replica.propose` refuses a command until a committed configuration has put its `level` in force.
 """
 
 T = TypeVar("T")
@@ -64,11 +64,11 @@ Hook = Callable[[Any], Any]
 
 
 class Malformed(ValueError):
-    """Bytes from outside that are no encoding of what was expected."""
+    """Raised when bytes from outside do not encode the expected value."""
 
 
 def require_known(level: int, known: int) -> None:
-    """`level` is in force, and this program knows `known`. Raises NewerFormat if that is less."""
+    """Raise NewerFormat if the `level` in force is higher than the one that this program knows."""
     if level > known:
         raise NewerFormat(
             f"this cluster has the feature level {level} and this version of nefia knows {known}, "
@@ -77,7 +77,7 @@ def require_known(level: int, known: int) -> None:
         )
 
 
-# Strict hooks: what has the wrong type is refused, never converted.
+# The hooks are strict: a value of the wrong type is refused, never converted.
 
 _SCALARS = frozenset({int, bool, str, bytes})
 
@@ -98,7 +98,7 @@ def _finite(value: object, _: object) -> float:
 
 
 def _unstructure_class(cls: Any, converter: Converter) -> Hook:
-    """A class becomes the tuple of its fields, in the order of their definition."""
+    """Build the hook that turns an instance into the tuple of its fields, in definition order."""
     fields = attrs.fields(attrs.resolve_types(cls))
     if len(fields) > 1 and all(field.type in _SCALARS for field in fields):
         return attrgetter(*[field.name for field in fields])
@@ -126,7 +126,7 @@ def _structure_class(cls: Any, converter: Converter) -> Callable[[object, object
     converted = [(i, *part) for i, part in enumerate(parts) if part[1] not in _SCALARS]
 
     def structure_quickly(value: object, kind: object) -> object:
-        """The same where all fields are there: one comparison for all scalars."""
+        """Structure a value that has all its fields, with one comparison for all scalar types."""
         if type(value) is not list or list(map(type, value)) != found:
             return structure(value, kind)
         for i, hook, field_kind in converted:
@@ -137,7 +137,7 @@ def _structure_class(cls: Any, converter: Converter) -> Callable[[object, object
 
 
 def _encoded_kind(kind: Any) -> type | None:
-    """What a field is before it is structured; None if that depends on its value."""
+    """Return the type that msgpack decodes this field to, or None if it depends on the value."""
     if kind in _SCALARS:
         return kind  # type: ignore[no-any-return]
     return list if _is_tuple(kind) or attrs.has(kind) else None
@@ -169,7 +169,7 @@ def _structure_strings(value: object, _: object) -> dict[str, str]:
 
 
 def _optional_kind(kind: Any) -> Any:
-    """X of `X | None`, or None if `kind` is nothing of that sort."""
+    """Return X for `X | None`, and None for any other type."""
     if get_origin(kind) not in (Union, UnionType):
         return None
     kinds = [member for member in get_args(kind) if member is not NoneType]
@@ -233,7 +233,7 @@ _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder().decode
 
 
-# Entries and unions have a form of their own.
+# Entries and configurations have their own hooks.
 
 
 def _unstructure_entry(entry: Entry) -> tuple[object, ...]:
@@ -244,7 +244,9 @@ def _unstructure_entry(entry: Entry) -> tuple[object, ...]:
 
 
 def _structure_entry(value: Any, _: object = None) -> Entry:
-    """msgpack itself tells the payloads apart: a binary, a list (a configuration), or nil."""
+    """The payload's msgpack type says what it is: binary (commands), list (configuration) or
+    nil.
+    """
     index, term, payload = value
     if type(index) is not int or type(term) is not int or index < 1 or term < 1:
         raise ValueError(f"no entry has the index {index!r} and the term {term!r}")
@@ -258,7 +260,7 @@ def _structure_entry(value: Any, _: object = None) -> Entry:
 
 
 def _structure_appended(value: object, _: object) -> tuple[Entry, ...]:
-    """Those of a message: no more than a leader puts into one (`Log.in_memory`)."""
+    """Structure a message's entries, and refuse more than a leader sends (`Log.in_memory`)."""
     size_bytes = 0
 
     def counted(item: object) -> Entry:
@@ -303,13 +305,13 @@ _converter.register_structure_hook(Entry, _structure_entry)
 _converter.register_structure_hook_func(_is_entries, _structure_appended)
 
 
-# Decoding, and the codecs.
+# Decoding and the codecs.
 
 
 def _untrusted(parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]) -> T:
-    """`parse(data)`; every error but a lack of memory is the fault of `data`.
+    """Return `parse(data)`, and turn every error except MemoryError into `Malformed`.
 
-    Even an AssertionError: the values check themselves, and these were made by somebody else.
+    That includes AssertionError, because values check themselves and these come from outside.
     """
     try:
         return parse(data)
@@ -322,7 +324,7 @@ def _untrusted(parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]
 
 
 def _parser(kind: type[T]) -> Callable[[memoryview], T]:
-    """What makes a value of a body without its type byte."""
+    """Return the function that decodes a `kind` from a body without its type byte."""
     if _is_struct(kind):
         return msgspec.msgpack.Decoder(kind).decode
     structure = _converter.get_structure_hook(kind)
@@ -330,10 +332,11 @@ def _parser(kind: type[T]) -> Callable[[memoryview], T]:
 
 
 class Codec(Generic[T]):
-    """Encodes the classes of one table, {type byte: class}: frozen attrs of small fields.
+    """Encodes and decodes the classes of one table, which maps type bytes to classes.
 
-    Fields are int, bool, str, bytes, float, other such classes, `tuple[X, ...]`,
-    `dict[str, str]` and `X | None`. A codec is immutable and may be used by several threads.
+    The classes are msgspec structs or frozen attrs classes. The fields of an attrs class are int,
+    bool, str, bytes, float, other such classes, `tuple[X, ...]`, `dict[str, str]` or `X | None`. A
+    codec is immutable, so several threads may use it.
     """
 
     def __init__(self, table: Mapping[int, type[T]], max_bytes: int = MAX_ENCODED_BYTES) -> None:
@@ -346,20 +349,20 @@ class Codec(Generic[T]):
         self._decoders = {number: _parser(kind) for number, kind in table.items()}
 
     def encode(self, value: T) -> bytes:
-        """The type byte and the body.
+        """Return the type byte and the body.
 
-        Raises UnicodeEncodeError for a lone surrogate in a string and OverflowError for an integer
-        beyond 64 bits: whoever takes text and numbers from people refuses those first.
+        Raises UnicodeEncodeError for a lone surrogate in a string, and OverflowError for an integer
+        beyond 64 bits. Code that accepts input from users must refuse those first.
         """
         type_byte, unstructure = self._encoders[type(value)]
         return type_byte + _pack(unstructure(value))
 
     def decode(self, data: bytes) -> T:
-        """Raises `Malformed` for anything but what `encode` may have made."""
+        """Raises `Malformed` for bytes that `encode` cannot have produced."""
         return _untrusted(self._parse, data)
 
     def decode_all(self, encoded: list[bytes]) -> list[T]:
-        """`decode` of each, in half the time; one that is `Malformed` makes all of them so."""
+        """Decode all values in half the time of `decode`. Raises `Malformed` if any is invalid."""
         return _untrusted(self._parse_all, encoded)
 
     def _parse(self, data: bytes) -> T:
@@ -392,7 +395,7 @@ MESSAGES: Codec[Message] = Codec(
 
 
 def decode_message(data: bytes) -> Message:
-    """Raises `Malformed`; of more than an honest node sends, before values are made of it."""
+    """Decode a Raft message. An oversized one raises `Malformed` before it is structured."""
     if len(data) > MAX_PLAIN_BYTES:
         _untrusted(_require_commands, data)
     return MESSAGES.decode(data)
@@ -405,11 +408,11 @@ _entries_of = msgspec.msgpack.Decoder(
     Annotated[list[tuple[int, int, msgspec.Raw]], msgspec.Meta(max_length=MAX_APPEND_ENTRIES)]
 ).decode
 _BINARY = (b"\xc4", b"\xc5", b"\xc6")
-"""What bytes begin with in msgpack, and so commands do."""
+"""The first bytes of msgpack's binary types, which hold the commands."""
 
 
 def _require_commands(data: bytes) -> None:
-    """What is large is so by the commands in its entries, the largest field of all."""
+    """Check that only commands make this message large. Its largest field must be the entries."""
     entries = _entries_of(max(_fields_of(memoryview(data)[1:]), key=len))
     payloads = [memoryview(payload) for _, _, payload in entries]
     commands_bytes = sum([len(each) for each in payloads if bytes(each[:1]) in _BINARY])
@@ -429,19 +432,19 @@ _BATCH_PARSERS: dict[bytes, Callable[[memoryview], Batch]] = {
 
 
 def decode_batch(payload: bytes) -> Batch:
-    """What an entry of the log holds. Raises `Malformed`."""
+    """Decode the payload of a command entry. Raises `Malformed`."""
     if (parse := _BATCH_PARSERS.get(payload[:1])) is None:
         raise Malformed(f"no entry begins with {payload[:1]!r}")
     return _untrusted(parse, memoryview(payload)[1:])
 
 
 def encode_change(change: Change) -> bytes:
-    """A change as `batch_of` takes it. Raises as `Codec.encode` does."""
+    """Encode a change for `batch_of`. Raises the same errors as `Codec.encode`."""
     return _pack(change)
 
 
 def batch_of(changes: Iterable[bytes]) -> bytes:
-    """What an entry holds: a batch of these changes, each of which is encoded already."""
+    """Build the payload of a command entry from changes that are already encoded."""
     return BATCH_BYTE + _pack(([msgspec.Raw(change) for change in changes],))
 
 
@@ -461,11 +464,11 @@ RECORDS: Codec[Record] = Codec(
         12: records.StateLimit,
     }
 )
-"""What snapshots hold."""
+"""The codec of the records in snapshots."""
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:
-    """Entries as the log keeps them: the same form as inside AppendEntries, with no type byte."""
+    """Encode entries for the log: the same form as inside AppendEntries, without a type byte."""
     return _pack([_unstructure_entry(entry) for entry in entries])
 
 

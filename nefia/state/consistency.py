@@ -1,8 +1,8 @@
-"""How the records of a state go together: what every change keeps, and so relies on.
+"""Checks the invariants between records, which every change preserves and relies on.
 
-Asked of a state that comes from outside, record by record: of a restore while it is applied, alike
-on every node, and of a snapshot when it is read. So what is refused here may change only with a
-feature level, like anything that applying does.
+The checks run record by record on state from outside: on a snapshot when it is read, and on a
+restore while every node applies it. Like all effects of applying, the rules and their messages may
+therefore change only with a new feature level.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from nefia.state.tunnels.peers import find_conflict
 
 
 class Consistency:
-    """Of one state, at `time_ms`; `last_task` and `last_token` as in `Counters`."""
+    """Checks the sessions and tasks of one state. The arguments are from its `Counters`."""
 
     def __init__(self, time_ms: int, last_task: int, last_token: int) -> None:
         self._time_ms = time_ms
@@ -37,12 +37,12 @@ class Consistency:
         self._newest_task = 0
         self._sessions: set[str] = set()
         self._tokens: set[int] = set()
-        """Of the tasks that are leased."""
+        """The tokens of the leased tasks."""
         self._keys: set[tuple[str, str]] = set()
-        """Of the tasks that live."""
+        """The queue and key of each unfinished task that has a key."""
 
     def heed(self, sessions: Iterable[Session], tasks: Iterable[Task]) -> None:
-        """They come next, tasks in order. Raises InvalidArgument; then this is of no more use."""
+        """Check the next records; tasks come in order. Raises InvalidArgument, which is final."""
         for session in sessions:
             if session.id in self._sessions:
                 raise InvalidArgument(f"Session {session.id} is there twice.")
@@ -73,7 +73,7 @@ class Consistency:
 
 
 def checked(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[str, Record]]:
-    """The records of a snapshot, as they come. Raises DataDamaged for what is no state."""
+    """Yield the records of a snapshot while checking them. Raises DataDamaged."""
     source = iter(records)
     kind, counters = next(source, ("", None))
     if not isinstance(counters, Counters):
@@ -141,7 +141,7 @@ def _heed_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) 
 
 
 def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level: int = 3) -> None:
-    """Put it to those `before`. Raises InvalidArgument and TooLarge."""
+    """Check `peer` and add it to `before`. Raises InvalidArgument and TooLarge."""
     peer.check(level)
     if (peer.service, peer.public_key) in before:
         raise InvalidArgument(f"The key of the peer {peer.name} is there twice.")

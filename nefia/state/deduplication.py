@@ -1,15 +1,15 @@
-"""Request ids that were used lately, so that a repetition answers as the first did (SPEC 4).
+"""Recent request ids and their outcomes, so that a retried request gets its first answer again.
 
-What counts as the same content is what the caller asked for: what the leader added to it (a new
-session's id and lifetimes) may differ at the second try, and so may how long a claim would wait.
+Two requests are the same if the caller asked for the same thing. Fields that the leader fills in (a
+new session's id and lifetimes) may differ in a retry, and so may the wait of a claim.
 
-Refusals are outcomes and remembered like any other, except two that are no outcome yet: a change
-refused as `overloaded` is tried again in earnest, and so is a claim that found nothing and is
-still waiting.
+Refusals are remembered like other outcomes. Two answers are not final and are not remembered:
+`overloaded`, so that a retry is really executed, and the empty answer to a claim that keeps
+waiting.
 
-An outcome shares its payloads with the tasks, so it keeps them in memory when the tasks are
-removed. They count against the state limit until the last such outcome is forgotten. Under a state
-limit the outcome of a push keeps no payloads: its repetition brings the same ones.
+An outcome shares its payloads with the tasks, so it keeps them in memory after the tasks are
+removed. They count against the state limit until the last such outcome expires. Under a state
+limit, the outcome of a push keeps no payloads, because a retry supplies the same ones.
 """
 
 from __future__ import annotations
@@ -34,20 +34,21 @@ from nefia.state.tables import Numbered, canonical_plain
 
 FINGERPRINT_BYTES = 16
 AS_PUSHED = b"="
-"""Stands for the payload in the remembered outcome of a push. It is no JSON, so no task has it."""
+"""The placeholder for a payload in the outcome of a push. It is not JSON, so no task has it."""
 
 
 def fingerprint(command: Command, *, as_format3: bool = False) -> bytes:
+    """Hash the content of a request, to detect a request id that is reused for another request."""
     content = format3.content(command) if as_format3 else command.content()
     encoded = canonical_plain((command.action, content))
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()
 
 
 class RequestCache:
-    """The remembered requests by the order of their coming, which is that of their expiry.
+    """The remembered requests in order of arrival, which is also their order of expiry.
 
-    Everything but `table` is derived from it, the numbers in it too. `task_of` gives the task of a
-    number, if the state has it.
+    Only the records in `table` are replicated. Their numbers and all other attributes are derived.
+    `task_of` returns the task with a given number, or None if it was removed.
     """
 
     def __init__(
@@ -55,17 +56,19 @@ class RequestCache:
     ) -> None:
         self.table: Numbered[Request] = Numbered(enumerate(requests))
         self._numbers = {request.id: n for n, request in enumerate(self.table.snapshot())}
+        """The number in `table` of each request id."""
         self._first, self._next = 0, len(self.table)
-        """No number below the first has a request; the next one is the next to be given."""
+        """No request has a number below `_first`. `_next` is the next number to assign."""
         self.format3 = False
         """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.size_bytes = 0
+        """The sum of `Request.size_bytes`, for the fixed bound."""
         self.footprint_bytes = 0
-        """What the requests count against the state limit."""
+        """The bytes that the requests count against the state limit."""
         self._references: dict[int, int] = {}
-        """By the number of a task, how many remembered outcomes have its payload."""
+        """For each task number, how many remembered outcomes hold that task's payload."""
         self._orphans: set[int] = set()
-        """Those of these tasks that were removed."""
+        """The numbers in `_references` whose tasks were removed."""
         for request in self.table.snapshot():
             self._count(request)
             for task in _sharing(request):
@@ -76,7 +79,7 @@ class RequestCache:
         return request_id in self._numbers
 
     def refusal(self) -> Refusal | None:
-        """The answer to a new request id if the fixed bounds leave no room for it."""
+        """Return the refusal of a new request id if the fixed bounds leave no room, else None."""
         has_room = self.size_bytes < MAX_REQUESTS_BYTES or self.format3
         if has_room and len(self._numbers) < MAX_REQUESTS:
             return None
@@ -88,7 +91,7 @@ class RequestCache:
         )
 
     def first_outcome(self, request_id: str, command: Command, now: int) -> Outcome | None:
-        """What to answer instead of performing `command`, or None if it is to be performed."""
+        """Return the answer to a repeated request id, or None if `command` must be executed."""
         number = self._numbers.get(request_id)
         first = None if number is None else self.table[number]
         if first is None or first.expires_ms <= now:
@@ -119,25 +122,25 @@ class RequestCache:
         self._numbers[request_id] = number
 
     def task_removed(self, task: Task) -> None:
-        """From now on its payload counts here, if an outcome has it."""
+        """Count the task's payload here from now on, if an outcome still holds it."""
         if task.number in self._references and task.number not in self._orphans:
             self._orphans.add(task.number)
             self.footprint_bytes += footprint.of_orphan(task)
 
     def withdraw(self, request_id: str) -> tuple[Task, ...]:
-        """What a claim has brought, if nobody else can have heard of it; the claim never was."""
+        """Forget a claim whose answer no client can have received, and return its tasks."""
         number = self._numbers.get(request_id)
         claim = None if number is None else self.table[number]
         if number is None or claim is None or claim.repeated:
             return ()
         tasks = claim.outcome.tasks if isinstance(claim.outcome, TasksOutcome) else ()
         if not tasks or any(task.state is not TaskState.LEASED for task in tasks):
-            return ()  # it was no claim, or it has found nothing
+            return ()  # The request was not a claim, or it leased nothing.
         self._forget(number)
         return tasks
 
     def expire(self, now: int) -> bool:
-        """Whether nothing is overdue any more."""
+        """Remove a bounded number of expired requests. Returns True if none are left overdue."""
         left = MAX_EXPIRIES_PER_APPLY
         while left > 0:
             oldest = self._oldest()
@@ -169,7 +172,7 @@ class RequestCache:
                     self._references[task.number] = self._references.get(task.number, 0) + 1
 
     def _forget(self, number: int) -> int:
-        """The bytes that it took."""
+        """Remove a request and return its `size_bytes`."""
         request = self.table.remove(number)
         size_bytes = request.size_bytes
         self.size_bytes -= size_bytes
@@ -185,7 +188,7 @@ class RequestCache:
 
 
 def _sharing(request: Request) -> list[Task]:
-    """The tasks whose payloads its outcome has."""
+    """Return the tasks whose payloads the request's outcome holds."""
     outcome = request.outcome
     if type(outcome) is not TasksOutcome:
         return []
@@ -193,10 +196,10 @@ def _sharing(request: Request) -> list[Task]:
 
 
 def without_payloads(outcome: Outcome) -> Outcome:
-    """The outcome of a push, without the payloads that the push has brought."""
+    """Return the outcome of a push without the payloads of the tasks that it added."""
     if type(outcome) is not TasksOutcome:
         return outcome
-    if outcome.changed == (True,):  # the common case, in a third of the time
+    if outcome.changed == (True,):  # The common case, in a third of the time.
         return TasksOutcome((replace(outcome.tasks[0], payload=AS_PUSHED),), outcome.changed)
     pushed = zip(outcome.tasks, outcome.changed, strict=True)
     tasks = [replace(task, payload=AS_PUSHED) if added else task for task, added in pushed]
@@ -222,14 +225,14 @@ def _is_final(command: Command, outcome: Outcome) -> bool:
     return True
 
 
-# In a snapshot, an outcome need not repeat what the task itself holds. A payload never changes,
-# and neither does the result of a task that is done.
+# In a snapshot, an outcome omits the texts that the task itself holds. That is possible because a
+# payload never changes, and neither does the result of a task that is done.
 
 
 def without_texts(request: Request, task_of: Callable[[int], Task | None]) -> Request:
-    """`request` without payloads and results that the state at the same time has too.
+    """Return `request` without the payloads and results that the same snapshot has in its tasks.
 
-    `task_of` gives the task of a number there.
+    `task_of` returns the snapshot's task with a given number.
     """
 
     def strip(task: Task) -> Task:
@@ -242,9 +245,9 @@ def without_texts(request: Request, task_of: Callable[[int], Task | None]) -> Re
 
 
 def with_texts(request: Request, tasks: Mapping[int, Task], orphans: dict[int, bytes]) -> Request:
-    """The inverse of `without_texts`; a task that is still as it was is there only once.
+    """Reverse `without_texts`. A task that has not changed is shared, not copied.
 
-    So is the payload of a removed task: `orphans` gathers these, by the task's number.
+    The payload of a removed task is shared too: `orphans` collects these by task number.
     """
 
     def restore(task: Task) -> Task:

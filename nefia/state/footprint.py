@@ -1,10 +1,10 @@
-"""What each record counts against the state limit (see `budget`).
+"""The size with which each record counts against the state limit (see `memory_limit`).
 
 A record counts at least one and a half times the memory that it takes. A follower holds two states
 while it installs a snapshot, and both must fit into twice the limit with their reserves.
 
-Every node must count alike, so these figures are part of feature level 3 and change only with a
-later level. `tests/state/test_state_footprint.py` compares them with what Python allocates.
+Every node must count in the same way, so these figures are part of feature level 3 and change only
+with a later level. `tests/state/test_footprint.py` compares them with what Python allocates.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ the claim and the ack, so a full queue can be drained even if every request has 
 INDEXED_BYTES = 768
 """The index entries for a key, or for a priority other than 0. It is part of a task's content."""
 SHELF_BYTES = 6 * 1024
-"""The index of one queue, one host, or one pair of both (`task_index.QueueIndex`)."""
+"""The index of one queue, one host, or one pair of both (`queue.index.Bucket`)."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
 NETWORK_BYTES = 3 * 1024
@@ -40,22 +40,22 @@ ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
 
 MAX_NEW_TASK_BYTES = 40 * 1024
-"""No pushed task counts more besides its payload: with three new shelves, the longest names, and a
-request id."""
+"""The most that a pushed task counts besides its payload: with three new buckets, the longest names
+and a request id."""
 
 
 def weighted(size_bytes: int) -> int:
-    """Rounded up, so that the parts of a sum never count less than the sum."""
+    """Return one and a half times the size, rounded up so that parts never undercount a sum."""
     return (size_bytes * 3 + 1) // 2
 
 
 def of_text(text: str) -> int:
-    """Python keeps text that is not ASCII in two encodings, of up to four bytes a character."""
+    """Python keeps non-ASCII text in two encodings, each of up to four bytes a character."""
     return len(text) if text.isascii() else 8 * len(text)
 
 
 def of_content(tasks: Iterable[Task]) -> int:
-    """The memory in which these tasks differ from the smallest ones."""
+    """Return the bytes that these tasks take beyond the size of an empty task."""
     total = 0
     for task in tasks:
         total += len(task.payload) + len(task.result)
@@ -65,7 +65,7 @@ def of_content(tasks: Iterable[Task]) -> int:
 
 
 def of_new_content(new: NewTask) -> int:
-    """As `of_content`, for the task that this becomes."""
+    """Return `of_content` for the task that `new` will become."""
     return len(new.payload) + _of_options(new)
 
 
@@ -85,7 +85,7 @@ def of_session(session: Session | OpenSession) -> int:
 
 
 def of_outcome(outcome: Outcome) -> int:
-    """A remembered request with this outcome. Payloads count with their tasks, or `of_orphan`."""
+    """Return the size of a request with this outcome. Payloads count with their tasks."""
     if type(outcome) is TasksOutcome:
         text_bytes = 0
         for task in outcome.tasks:
@@ -105,11 +105,11 @@ def of_outcome(outcome: Outcome) -> int:
 
 
 def of_pushed_outcome(tasks: Iterable[NewTask]) -> int:
-    """As `of_outcome`, before the push of these tasks."""
+    """Return `of_outcome` for a push of these tasks, before it is applied."""
     names = [of_text(f"{new.queue}{new.host}{new.key}") for new in tasks]
     return REQUEST_BYTES + ANSWERED_TASK_BYTES * len(names) + weighted(sum(names))
 
 
 def of_orphan(task: Task) -> int:
-    """The payload of a removed task, which remembered outcomes still have."""
+    """Return the size of a removed task's payload, which remembered outcomes still hold."""
     return weighted(len(task.payload))

@@ -1,10 +1,9 @@
-"""How large, long and many things of the replicated state may be; checks of single values.
+"""The fixed bounds on sizes, counts and durations in the replicated state.
 
-They hold for a command before it is proposed (`commands.validate`), and for a record wherever it
-comes from (`records`). So a limit may be raised between versions, behind a feature level, and never
-lowered: what was accepted once has to be found sound in every later snapshot. The limits under "Of
-the whole state" are different: the machine itself applies them, so all nodes of a cluster must have
-the same.
+They apply to a command before it is proposed (`commands.validate`), and to every record that comes
+from outside (`records`). A bound may be raised in a new feature level, but never lowered: a value
+that was accepted once must be valid in every later snapshot. The bounds of the whole state are
+enforced while commands are applied, so all nodes of a cluster must have the same ones.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ SECOND_MS = 1_000
 HOUR_MS = 3_600 * SECOND_MS
 DAY_MS = 24 * HOUR_MS
 
-# Of a command.
+# Bounds of one command.
 
 MAX_PAYLOAD_BYTES = 256 * 1024
 MAX_LEVELS = 200
-"""Of arrays and objects in JSON: no less than a request may have."""
+"""The nesting depth of JSON arrays and objects. It is at least that allowed in a request."""
 MAX_RESULT_BYTES = 256 * 1024
 MAX_ERROR_BYTES = 16 * 1024
 MAX_NAME_BYTES = 128
-"""A queue, a user, a worker, a label's name."""
+"""The size of the name of a queue, user, worker or label."""
 MAX_HOST_BYTES = 255
 MAX_KEY_BYTES = 256
 MAX_PATH_BYTES = 4096
@@ -45,33 +44,32 @@ MAX_SWEPT_TASKS = 1_000
 MAX_RESTORE_PART_BYTES = 1024 * 1024
 MAX_PAGE_RECORDS = 1_000
 MAX_PAGE_QUEUES = 250
-"""Of their statistics: a few milliseconds' work."""
+"""The queues in one page of statistics, which takes a few milliseconds to compute."""
 MAX_MEMORY_BYTES = 4096
-"""Of what a service has learned about one key."""
+"""The size of one value that a service stores with `Remember`."""
 MAX_MACHINE_NAME_BYTES = 40
-"""Of a program's own state machine; the handshake has no room for more."""
+"""The size of an embedded state machine's name. The handshake has no room for more."""
 MAX_APPLICATION_BYTES = 512 * 1024
-"""Of a command for a program's own state machine."""
+"""The size of a command for an embedded state machine."""
 MAX_PRIORITY = 1_000_000
-"""Either side of 0."""
+"""Priorities range from the negative of this to this."""
 MAX_COUNTED = 2**63 - 1
-"""Terms, tokens, numbers of tasks: what msgpack and every file here can hold."""
+"""The largest term, token or task number. msgpack and all file formats can hold it."""
 MAX_RESTORED = 2**53 - 1
-"""Counters of a state that is restored: they go on from there."""
+"""The largest counter of a restored state. It leaves room to count on from there."""
 MAX_TIME_MS = 110 * 365 * DAY_MS
-"""Any time in a record: what ends a year after the last time that a leader may say
-(`raft.validation`),
-with ten years for a session. All of them have to be dates."""
+"""The latest time in a record. A leader may stamp up to 100 years (`raft.validation`), and a
+session lasts up to ten more. Every time must convert to a date."""
 MAX_RESTORED_MS = 50 * 365 * DAY_MS
-"""Cluster time of a state that is restored; it goes on from there."""
+"""The latest cluster time of a restored state. It leaves room to count on from there."""
 MAX_UTC_MS = 253_000_000_000_000
-"""Still in the year 9987."""
+"""The latest wall-clock time, in the year 9987."""
 DEFAULT_RETENTION_MS = DAY_MS
 DEFAULT_SESSION_GC_MS = 5 * 60 * SECOND_MS
 MAX_REASON_CHARACTERS = 200
-"""What an operator may give as the reason of a change."""
+"""The length of the reason that an operator gives for a change."""
 MAX_DETAIL_CHARACTERS = 500
-"""Of an event of the history."""
+"""The length of a history event's detail."""
 MAX_DELAY_MS = 365 * DAY_MS
 MIN_LEASE_MS = SECOND_MS
 MAX_LEASE_MS = DAY_MS
@@ -83,45 +81,45 @@ MAX_LIFETIME_MS = 10 * 365 * DAY_MS
 MIN_RETENTION_MS = 60 * SECOND_MS
 MAX_RETENTION_MS = 365 * DAY_MS
 
-# Of an answer.
+# Bounds of one answer.
 
 MAX_ANSWER_BYTES = 512 * 1024
-"""Where a page of a list or a batch of claims ends early, so that no answer exceeds 1 MiB."""
+"""A page or a batch of claimed tasks ends early at this size, so that no answer exceeds 1 MiB."""
 
-# Of the whole state.
+# Bounds of the whole state.
 
 MIN_STATE_LIMIT_BYTES = 1024**2
 MAX_STATE_LIMIT_BYTES = 1024**4
-"""The range of `state_limit` (see `budget`). The bounds below hold whatever it is."""
+"""The range of `state_limit` (see `memory_limit`). The bounds below apply in addition."""
 MAX_MEMORIES = 4_096
 RESERVED_MEMORIES = 1_024
-"""Beyond those, for nefia's own: nothing that services learn keeps a node from being drained."""
+"""Extra room for nefia's own values, so that services cannot prevent a node from being drained."""
 MAX_EVENTS = 1_000
-"""Of the history; the oldest goes when one more comes."""
+"""The length of the history. A new event displaces the oldest."""
 MAX_SESSIONS = 100_000
 MAX_SESSIONS_BYTES = 1024**3
-"""Of all sessions, as `Session.size_bytes` counts them: 100,000 with a kilobyte of text each."""
+"""The sum of `Session.size_bytes`: 100,000 sessions with a kilobyte of text each."""
 MAX_TASKS_BYTES = 4 * 1024**3
-"""Of all tasks, finished ones too, as `Task.size_bytes` counts them: two million small ones."""
+"""The sum of `Task.size_bytes`, including finished tasks: two million small ones."""
 MAX_GROWN_TASKS_BYTES = 2 * MAX_TASKS_BYTES
-"""The same with results and errors that come later: a queue that is full has to be worked off."""
+"""The same sum with later results and errors. It is higher so that a full queue can be drained."""
 MAX_NAMED_BYTES = 8 * 1024**2
-"""Of the tasks that one command names by their ids or keys. It takes time for each byte, and its
-outcome has to fit into a chunk of a snapshot."""
+"""The size of the tasks that one command names by id or key. Applying it takes time for each byte,
+and its outcome must fit into one chunk of a snapshot."""
 MAX_REQUESTS = 1_000_000
 MAX_REQUESTS_BYTES = 2 * 1024**3
-"""Of what all remembered requests have come to, as `Request.size_bytes` counts it: a million tasks
-with a kilobyte each."""
+"""The sum of `Request.size_bytes`: a million outcomes with a task of a kilobyte each."""
 REQUEST_MEMORY_MS = HOUR_MS
 MAX_EXPIRIES_PER_APPLY = 1_000
-"""Of each kind, by their `effort`. As much as one command can add: nothing overdue piles up."""
+"""The `effort` that one change spends on expiring each kind of record. It is as much as one command
+can add, so overdue records do not pile up."""
 EFFORT_BYTES = 8 * 1024
 
 assert max(MAX_PUSH_TASKS, MAX_CLAIM_TASKS, MAX_SWEPT_TASKS) <= MAX_EXPIRIES_PER_APPLY
 
 
 def effort(size_bytes: int) -> int:
-    """What it takes to change a record of this size, counted in small ones."""
+    """Return the cost of changing a record of this size, in units of one small record."""
     return 1 + size_bytes // EFFORT_BYTES
 
 
@@ -129,15 +127,14 @@ _TASK_ID = re.compile(rf"[1-9][0-9]{{0,{MAX_TASK_ID_DIGITS - 1}}}")
 
 
 def task_number(task_id: str) -> int | None:
-    """The number of a task whose id is `task_id`, or None if that cannot be a task's id."""
+    """Return the number in a task id, or None if the id is not well-formed."""
     return int(task_id) if _TASK_ID.fullmatch(task_id) else None
 
 
-# Single values. `label` is what the operator calls it.
 
 
 def free_text(label: str, text: str, limit_bytes: int = MAX_PATH_BYTES) -> None:
-    """Free text that becomes part of a command line: anything but a NUL."""
+    """Check text that may become part of a command line. Any character but NUL is allowed."""
     if "\0" in text:
         raise InvalidArgument(f'"{label}" must not hold a NUL character.')
     text_bytes(label, text, limit_bytes)
@@ -166,7 +163,7 @@ def text_bytes(label: str, text: str, limit_bytes: int) -> None:
 
 
 def turns_had(time_ms: int, last_task: int, before_ms: int, before_task: int) -> None:
-    """Which delayed tasks had their turn (`records.Counters`): none whose time is still to come."""
+    """Check the `ready_before` pair of `records.Counters`: it must not be in the future."""
     between("ready_before_ms", before_ms, 0, time_ms + 1)
     between("ready_before_task", before_task, 0, last_task + 1 if before_ms <= time_ms else 0)
 
@@ -180,20 +177,20 @@ _skip_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def json_text(label: str, text: bytes, limit_bytes: int) -> None:
-    """JSON in UTF-8. It is read without making anything of it, which takes a third of the time."""
+    """Check that `text` is JSON in UTF-8. Skipping it takes a third of the time of parsing it."""
     at_most(label, len(text), limit_bytes)
     try:
         _skip_json(text)
         text.isascii() or text.decode()
     except (msgspec.MsgspecError, ValueError, RecursionError):
         try:
-            json.loads(text)  # it also takes lone surrogates
+            json.loads(text)  # Unlike msgspec, it accepts lone surrogates.
         except (ValueError, RecursionError) as error:
             raise InvalidArgument(f'"{label}" must be JSON: {error}.') from None
 
 
 def shallow(label: str, text: bytes) -> None:
-    """Of JSON that came in no request, whose levels are counted when it is read."""
+    """Check the nesting depth of stored JSON. That of a request is checked when it is read."""
     brackets = text.count(b"[") + text.count(b"{")
     if brackets > MAX_LEVELS and nesting(text) > MAX_LEVELS:
         raise InvalidArgument(f'"{label}" has more than {MAX_LEVELS} levels.')
@@ -210,7 +207,7 @@ def lasts(label: str, value_ms: int, low_ms: int, high_ms: int) -> None:
         raise InvalidArgument(f'"{label}" must be from {low} to {high}.')
 
 
-# What commands and records have in common.
+# Checks that commands and records share.
 
 
 _SESSION_ID = re.compile(rf"[0-9a-f]{{{MIN_SESSION_ID_DIGITS},{MAX_SESSION_ID_DIGITS}}}")
@@ -229,7 +226,7 @@ def task_id(text: str) -> None:
 
 
 def in_order(labels: dict[str, str]) -> dict[str, str]:
-    """The same labels ordered by name: equal labels are then equal byte for byte."""
+    """Return the labels ordered by name, so that equal labels have equal encodings."""
     return dict(sorted(labels.items()))
 
 
@@ -243,7 +240,7 @@ def labels(given: dict[str, str]) -> None:
 
 @lru_cache(maxsize=1024)
 def task_terms(queue: str, host: str, priority: int, delay_ms: int, max_attempts: int) -> None:
-    """What most tasks have in common with others, and so is looked at once for all of them."""
+    """Check a task's options. The result is cached, because most tasks share theirs."""
     not_empty("queue", queue)
     printable("host", host, MAX_HOST_BYTES)
     between("priority", priority, -MAX_PRIORITY, MAX_PRIORITY)

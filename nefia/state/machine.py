@@ -1,15 +1,15 @@
-"""The replicated state machine (SPEC 8): sessions, task queue and request ids under one time.
+"""The replicated state machine: sessions, tasks, tunnel peers and request ids on one clock.
 
-A program that embeds nefia has a state machine of its own in it (`application`).
+It also hosts the state machine of a program that embeds nefia (`application`).
 
-Same log, same state, byte for byte: nothing here reads a clock, draws a random number or iterates
-in an order that depends on hashes. `apply` first moves the time, then removes or releases what has
-expired, a bounded number each time, then performs the command. Whatever is overdue beyond the
-bound has its turn with the next change; until then an expired session is hidden, an expired lease
-is refused, and a delayed task is not ready.
+The same log gives the same state, byte for byte. Nothing here reads a clock, draws a random number
+or iterates in hash order. For each change, `apply` advances the time, expires a bounded number of
+records, and then executes the command. Overdue records beyond that bound wait for the next change.
+Until then an expired session is hidden, an expired lease is refused, and a delayed task is not
+ready.
 
-`digest` and `snapshot_records` stand for exactly the same records, `Counters` among them, so two
-nodes with the same applied index have the same digest, or one of them is wrong.
+`digest` and `snapshot_records` cover exactly the same records, including `Counters`. So if two
+nodes have the same applied index and different digests, one of them is wrong.
 """
 
 from __future__ import annotations
@@ -68,13 +68,13 @@ T = TypeVar("T")
 BEFORE_THE_FIRST_ENTRY = Counters(0, 0, 0, 0, 0, 0)
 
 WANT = (MemoryError, RecursionError, OSError, OtherMachine)
-"""What a node lacks that another may have: no fault of a command."""
+"""Errors that are specific to this node. Another node may apply the same command successfully."""
 
 
 class CommandFailed(Exception):
-    """Change `place` of entry `index`, counted from 0, raised something while it was performed.
+    """Raised when change `position` of entry `index`, counted from 0, raised an exception.
 
-    Half of it may be done, so the state is of no use any more: see `Machine.apply`.
+    The change may be half applied, so the state must be discarded (see `Machine.apply`).
     """
 
     def __init__(self, index: int, place: int, action: str) -> None:
@@ -84,7 +84,7 @@ class CommandFailed(Exception):
 
 
 class Machine:
-    """The state after `applied_index`, at `time_ms` of cluster time. Changed only by its owner."""
+    """The state after entry `applied_index`. Only its owner changes it."""
 
     def __init__(
         self,
@@ -99,9 +99,10 @@ class Machine:
         limit: StateLimit | None = None,
     ) -> None:
         self.application = application
-        """Of the program that embeds this node; None in a daemon."""
+        """The machine of the program that embeds this node; None in a daemon."""
         self.applied_index = counters.applied_index
         self.time_ms = counters.time_ms
+        """The cluster time of the state. It never decreases."""
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(sessions)
         self._queue = Queue(tasks, counters)
@@ -111,13 +112,15 @@ class Machine:
         self.tunnels = Tunnels(peers)
         self._replacement: PendingRestore | None = None
         self.replaced = 0
-        """How often another state was put in place of this one, unseen by those who watch."""
+        """Counts completed restores. Watchers get no events for the records that a restore
+        replaces."""
         self._connect(limit)
         self._nothing_overdue = False
-        """At `time_ms`. No push changes that, nor a command that `ends_later`."""
+        """True if expiry is complete at `time_ms`. It stays so after a push, and after a command
+        whose `ends_later` is true."""
 
     def _connect(self, limit: StateLimit | None) -> None:
-        """Introduce the parts to each other, at first and when others have replaced them."""
+        """Connect the parts of the state, at the start and whenever some were replaced."""
         self._queue.removed = self._requests.task_removed
         self.budget = Budget(limit, self._sessions, self._queue, self._requests, self.tunnels)
         self._handlers = self._bound_handlers()
@@ -176,22 +179,23 @@ class Machine:
     def apply(
         self, index: int, changes: Sequence[Change], failing: int | None = None
     ) -> list[Outcome]:
-        """Perform the changes of entry `index`, the one after `applied_index`.
+        """Apply the changes of entry `index`, which must follow `applied_index`.
 
-        What a command may not do is answered with a `Refusal`, and then nothing has changed but
-        the time. Raises CommandFailed should a change fail all the same, because of state and
-        command alone. All nodes then make the state from before the entry anew, from a snapshot and
-        the log, and apply the entry with the failed change as `failing`: what was before it is
-        performed, it and what follows are not, and all of them go on alike (SPEC 5).
+        A command that is not allowed is answered with a `Refusal`, and changes only the time. If a
+        change raises an exception because of the state and the command alone, this raises
+        CommandFailed. Every node then rebuilds the state before the entry from a snapshot and the
+        log, and applies the entry again with the position of the failed change as `failing`. Only
+        the changes before that position are executed, so all nodes continue with the same state.
 
-        Raises what `WANT` names when this node lacks something; this state is then of no use.
+        `ENVIRONMENT_ERRORS` propagate unchanged. The state must be discarded after them too.
         """
         self.skip(index)
         outcomes: list[Outcome] = []
         is_format3 = changes and type(changes[0]) is Format3Change
         perform = self._perform_format3 if is_format3 else self._perform
         try:
-            # What came before an exception stays in the list, and so tells which one failed.
+            # `extend` keeps the outcomes before an exception, so their count locates the failed
+            # change.
             outcomes.extend(map(perform, changes if failing is None else changes[:failing]))
             self._queue.settle()
             self.budget.end_entry()
@@ -205,7 +209,9 @@ class Machine:
         return outcomes
 
     def _leave_out(self, changes: Sequence[Change]) -> list[Outcome]:
-        """The first has failed. The others were unlucky: a repetition is performed."""
+        """Answer a failed change and the changes after it. A retry of the later ones is
+        executed.
+        """
         first, *others = changes
         action = first.command.action
         self._history.failed(self.applied_index, self.time_ms, action)
@@ -217,7 +223,7 @@ class Machine:
 
     @property
     def failed_index(self) -> int | None:
-        """The entry of the newest command that could not be applied, as far as history goes."""
+        """The index of the newest entry with a failed command, if the history still has it."""
         return self._history.failed_index
 
     def _perform(self, change: Change) -> Outcome:
@@ -253,7 +259,7 @@ class Machine:
         return outcome
 
     def _expire(self, now: int) -> bool:
-        """Whether nothing is overdue any more."""
+        """Expire a bounded number of records. Returns True if none are left overdue."""
         ended = (
             self._sessions.expire(now - now % self._session_gc_ms),
             self._queue.expire(now),
@@ -262,7 +268,9 @@ class Machine:
         return all(ended)
 
     def configure(self, index: int, term: int, configuration: Configuration) -> None:
-        """Entry `index` of `term` holds a configuration. In a new epoch tokens begin there too."""
+        """Apply a configuration entry. If `term` starts a new epoch, tokens jump to that epoch
+        too.
+        """
         self.skip(index)
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         self._history.configured(index, term, self.time_ms, configuration)
@@ -274,7 +282,7 @@ class Machine:
 
     @property
     def retention(self) -> commands.SetRetention:
-        """What is in force."""
+        """The retention settings in force."""
         return commands.SetRetention(self._queue.retention_ms, self._session_gc_ms)
 
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
@@ -285,11 +293,12 @@ class Machine:
             self._replacement = None
         return TimeOutcome()
 
-    # Another state (see `replacing`).
+    # Restoring a saved snapshot (see `state.restore`).
 
     @property
     def restoring(self) -> bool:
-        """Whether a part of another state has come in: only the log has it, so keep the log."""
+        """True while a restore is incomplete. Only the log has its parts, so it must not be
+        compacted."""
         return self._replacement is not None
 
     @property
@@ -318,7 +327,7 @@ class Machine:
         return TimeOutcome()
 
     def _end_restore(self, command: commands.EndRestore, _: int) -> Outcome:
-        """Request ids are forgotten: what came of them is not in the other state."""
+        """Install the restored state. Request ids are dropped, since it lacks their effects."""
         new = self._replacement
         if new is None or (new.begin.restore_id, new.parts) != (command.restore_id, command.parts):
             return Refusal("conflict", f"Restore {command.restore_id} is not complete.")
@@ -351,12 +360,12 @@ class Machine:
 
     @property
     def host(self) -> Host | None:
-        """What makes the machine of the program that embeds this node; None in a daemon."""
+        """The factory of the embedding program's machine; None in a daemon."""
         return self.application.host if self.application else None
 
     @property
     def machine_name(self) -> str:
-        """The name of that machine; empty in a daemon."""
+        """The name of the embedding program's machine; empty in a daemon."""
         return self.application.state.machine if self.application else ""
 
     def _apply_to_application(self, command: commands.ApplicationCommand, now: int) -> Outcome:
@@ -365,14 +374,15 @@ class Machine:
         return self.application.apply(command, now)
 
     def skip(self, index: int) -> None:
-        """Entry `index` changes nothing: a no-op."""
+        """Apply an entry that changes nothing, such as a leader's no-op."""
         assert index == self.applied_index + 1, (index, self.applied_index)
         self.applied_index = index
 
     # Reading.
 
     def digest(self) -> str:
-        """64 hex digits. Takes time for the records that have changed since it was asked last."""
+        """Return the digest as 64 hex digits. It hashes only the records changed since the last
+        call."""
         total = (
             sum_of([self._counters()])
             + sum_of([self.budget.limit])
@@ -387,11 +397,12 @@ class Machine:
         return f"{total % DIGEST_MODULUS:0{2 * DIGEST_BYTES}x}"
 
     def next_expiry_ms(self) -> int | None:
-        """From when on `AdvanceTime` would do something; at or before `time_ms` if it is overdue.
+        """Return the cluster time from which `AdvanceTime` has work to do, or None if nothing
+        expires.
 
-        None if nothing can expire. Expiries: of sessions, which are then collected at the next
-        multiple of an interval, leases, delays, request ids, and of the time for which finished
-        tasks are kept.
+        A result at or before `time_ms` means that something is overdue. The times are those of
+        sessions and their periodic collection, task leases and delays, the retention of finished
+        tasks, request ids, tunnel peers, and an abandoned restore.
         """
         times = (
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
@@ -403,18 +414,18 @@ class Machine:
         return min((time for time in times if time is not None), default=None)
 
     def get_session(self, session_id: str) -> Session:
-        """The session with this id or, from 8 digits on, the only one whose id begins so.
+        """Return the session with this id, or the only one with this prefix of 8 or more digits.
 
-        Raises NotFound, or Conflict if there are several.
+        Raises NotFound, or Conflict if several match.
         """
         return _found(self._sessions.find(session_id, self.time_ms))
 
     def list_sessions(
         self, host: str = "", limit: int = 100, cursor: str = ""
     ) -> tuple[tuple[Session, ...], str | None]:
-        """A page in the order of ids, and the cursor for the next page or None.
+        """Return a page of sessions ordered by id, and the cursor of the next page or None.
 
-        `host` "" means all. A page may end early (see `page_of`). Raises InvalidArgument.
+        An empty `host` means all. A page may end early (see `page_of`). Raises InvalidArgument.
         """
         return self._sessions.page(host, limit, cursor, self.time_ms)
 
@@ -430,10 +441,10 @@ class Machine:
         limit: int = 100,
         cursor: str = "",
     ) -> tuple[tuple[Task, ...], str | None]:
-        """A page, oldest first, and the cursor for the next page or None.
+        """Return a page of tasks, oldest first, and the cursor of the next page or None.
 
-        `queue` and `host` "" and `state` None mean all. A page may end early (see `page_of`).
-        Raises InvalidArgument.
+        An empty `queue`, `host` or `state` means all. A page may end early (see `page_of`). Raises
+        InvalidArgument.
         """
         after = task_number(cursor) if cursor else 0
         if after is None:
@@ -443,23 +454,25 @@ class Machine:
     def queue_stats(
         self, queue: str = "", limit: int | None = None, cursor: str = ""
     ) -> dict[str, QueueStats]:
-        """By the name of the queue, in order; of `queue`, or of all queues that hold any task.
+        """Return statistics by queue name, in order.
 
-        Of these the first behind `cursor`, if there is a `limit`.
+        Without `queue`, they cover the first `limit` queues after `cursor` that hold any task.
         """
         following = self._queue.index.queues.irange(cursor, inclusive=(False, True))
         names = [queue] if queue else islice(following, limit)
         return {name: self._queue.stats(name) for name in names}
 
     def queue_rates(self, queue: str) -> QueueRates:
-        """How much came and went lately on a queue."""
+        """Return the recent throughput of a queue."""
         return self._queue.index.shelf(queue, "").flow.rates(self.time_ms)
 
     def next_ready_ms(self, queue: str = "", host: str = "") -> int | None:
-        """When a claim of `queue` and `host` ("": any) may next find a task, as far as is known.
+        """Return the earliest known time at which a claim with these filters ("": any) finds a
+        task.
 
-        `time_ms` if one is ready. Else it is when a delay ends; it takes a change at that time or
-        later for it to happen. None if none is known: what is leased is hoped to be done.
+        It is `time_ms` if a task is ready, and otherwise the end of the next delay. That task
+        becomes ready with the first change at or after that time. None means that no task is
+        pending: leased tasks are expected to complete.
         """
         shelf = self._queue.index.shelf(queue, host)
         if shelf.ready:
@@ -467,39 +480,41 @@ class Machine:
         return turn_ms(shelf.delayed[0]) if shelf.delayed else None
 
     def take_offers(self) -> Collection[tuple[str, str]]:
-        """Queue and host of what has become ready or delayed since this was last asked."""
+        """Return the queue and host of the tasks that became ready or delayed since the last
+        call.
+        """
         index = self._queue.index
         offers, index.offers = index.offers, {}
         return offers
 
     @property
     def largest_task_bytes(self) -> int:
-        """Of all that this process has seen in this state; nodes need not agree on it."""
+        """The size of the largest task that this process has seen. Nodes may differ in it."""
         return self._queue.index.largest_bytes
 
     def has_backlog(self, time_ms: int) -> bool:
-        """Whether more tasks may be overdue by then than one change sees to."""
+        """Return True if more tasks may be overdue at `time_ms` than one change can expire."""
         return self._queue.has_backlog(time_ms)
 
     def ready(self, queue: str, host: str) -> int:
-        """How many tasks a claim of `queue` and `host` ("": any) could take."""
+        """Return how many tasks a claim with these filters ("": any) could take."""
         return len(self._queue.index.shelf(queue, host).ready)
 
     @property
     def is_of_one_member(self) -> bool:
-        """See `History`."""
+        """See `History.never_had_peers`."""
         return self._history.is_of_one_member
 
     def history(self, limit: int) -> list[Event]:
-        """The newest events, up to `limit`, the oldest of them first."""
+        """Return the newest `limit` events, oldest first."""
         return self._history.newest(limit)
 
     def history_after(self, number: int) -> list[Event]:
-        """All events behind that of `number` that are still kept, the oldest first."""
+        """Return the retained events after event `number`, oldest first."""
         return self._history.after(number)
 
     def watch(self, tell: Callable[[Happening], object] | None) -> None:
-        """Call `tell` with what happens to a session or task from now on; None: no more."""
+        """Call `notify` for each later change of a session or task. None stops the calls."""
         if tell is None:
             self._queue.table.observe = self._sessions.table.observe = None
         else:
@@ -511,10 +526,10 @@ class Machine:
     # Snapshots.
 
     def snapshot_records(self) -> Iterator[tuple[str, Record]]:
-        """The whole state as it is now, as (kind, record), in an order that all nodes share.
+        """Return the whole current state as (kind, record) pairs, in the same order on all nodes.
 
-        The call itself takes references to blocks of records only, a millisecond at a million; the
-        records come as they are asked for, and changes made meanwhile do not show in them.
+        The call only takes references to blocks of records, which costs a millisecond for a million
+        records. The iterator is lazy, and later changes do not affect it.
         """
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
@@ -546,10 +561,11 @@ class Machine:
     def from_records(
         cls, records: Iterable[tuple[str, Record]], host: Host | None = None
     ) -> Machine:
-        """The machine whose `snapshot_records` these were. Raises DataDamaged if they are not.
+        """Build a machine from the output of `snapshot_records`. Raises DataDamaged if it is
+        invalid.
 
-        `host` makes the program's machine in it: raises as `application.hosted` does. Nothing is
-        kept twice, not even meanwhile: what is freed late is seldom given back.
+        `host` creates the embedded machine, with the errors of `application.hosted`. No record is
+        held twice, even briefly, because the allocator seldom returns freed memory to the system.
         """
         counters: Counters | None = None
         limit: StateLimit | None = None

@@ -1,17 +1,17 @@
-"""The state limit: which changes there is room for. docs/memory.md describes it for operators.
+"""Admission control for `state_limit`. docs/memory.md describes it for operators.
 
-Sessions, tasks, request ids and the peers of tunnels count against the limit (see `footprint`).
-A change is admitted if what it adds fits below the ceiling of its class:
+Sessions, tasks, request ids and tunnel peers count against the limit (see `footprint`). A change is
+admitted if the state stays below the ceiling of the change's class:
 
-| class       | commands                                            | ceiling                    |
-|-------------|-----------------------------------------------------|----------------------------|
-| new work    | push, retry, open, update, a program's own          | the limit                  |
-| begun work  | claim, extend, ack, fail, touch                     | a quarter more             |
-| essential   | deletions, tunnel changes, cluster operations       | none; their request ids    |
-|             |                                                     | have a sixteenth more      |
+| class        | commands                                           | ceiling                    |
+|--------------|----------------------------------------------------|----------------------------|
+| new work     | push, retry, open, update, embedded commands       | the limit                  |
+| ongoing work | claim, extend, ack, fail, touch                    | a quarter more             |
+| essential    | deletions, tunnel changes, cluster operations      | none; their request ids    |
+|              |                                                    | have a sixteenth more      |
 
 A change that adds nothing is always admitted. A state can be larger than its limit, because the
-limit was lowered or the state was restored. The reserves then begin above the state, so that it can
+limit was lowered or the state was restored. The reserves then start above the state, so that it can
 be drained, and come down with it (`StateLimit.excess_bytes`).
 
 Admission is part of applying. It depends only on the state and the command, never on the node.
@@ -35,9 +35,11 @@ WORK_RESERVE_DIVISOR = 4
 ESSENTIAL_RESERVE_DIVISOR = 16
 
 _ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
-"""A request id whose outcome has one small task. The last one that is admitted may be larger."""
+"""The size of a request id whose outcome has one small task. The last one admitted may be
+larger.
+"""
 _FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
-"""An ack with no larger result frees more than it adds, even with a request id."""
+"""An ack with a result up to this size frees more than it adds, even with a request id."""
 
 _BEGUN_WORK = frozenset(
     {
@@ -62,14 +64,13 @@ _NEW_WORK = frozenset(
 
 @frozen
 class Usage:
-    """What the state counts against `limit_bytes`, which is None if no limit was ever set.
-
-    `ratio` is how full the state is: 1 at the limit, or at a fixed bound if that is nearer.
-    """
+    """The size of the state, as it counts against the limit."""
 
     limit_bytes: int | None
+    """None if no limit was ever set."""
     used_bytes: int
     ratio: float
+    """How full the state is. It is 1 at the limit, or at a fixed bound if that is nearer."""
     tasks_bytes: int
     sessions_bytes: int
     request_ids_bytes: int
@@ -77,7 +78,7 @@ class Usage:
 
     @property
     def parts(self) -> str:
-        """For people: what takes how much, the largest first."""
+        """The size of each part of the state as text, the largest first."""
         sizes = {
             "tasks": self.tasks_bytes,
             "sessions": self.sessions_bytes,
@@ -89,7 +90,7 @@ class Usage:
 
 
 class Budget:
-    """Only `limit` is replicated state. `now` is always the time of the state."""
+    """Admits or refuses changes. Only `limit` is replicated. `now` is the time of the state."""
 
     def __init__(
         self,
@@ -101,10 +102,10 @@ class Budget:
     ) -> None:
         self.limit = limit
         self.spare_bytes = 0
-        """If positive, no more than the room below the limit. Pushes and begun work spend it
-        without adding up the state; whatever else may make the state grow sets it to 0."""
+        """If positive, a lower bound of the room below the limit. Pushes and ongoing work spend it
+        without measuring the state. Any other change that may grow the state resets it to 0."""
         self.was_full = False
-        """Whether a push was refused when the state was last added up for one."""
+        """True if the last push for which the state was measured was refused."""
         self._sessions = sessions
         self._queue = queue
         self._requests = requests
@@ -152,12 +153,12 @@ class Budget:
         return TimeOutcome()
 
     def excuse_excess(self) -> None:
-        """Let the reserves begin above the state as it is now."""
+        """Let the reserves start above the current size of the state."""
         if self.limit is not None:
             self.limit = StateLimit(self.limit.limit_bytes, self._beyond_bytes(self.limit))
 
     def end_entry(self) -> None:
-        """Lower the reserves with a state that shrinks towards its limit."""
+        """Lower the reserves as an oversized state shrinks towards its limit."""
         limit = self.limit
         if limit and limit.excess_bytes and self._beyond_bytes(limit) < limit.excess_bytes:
             self.excuse_excess()
@@ -168,9 +169,10 @@ class Budget:
     # Admission.
 
     def refusal(self, command: Command, has_id: bool, now: int) -> Refusal | None:
-        """Why there is no room for `command`, or None if there is. `has_id`: with a new request id.
+        """Return the refusal of `command` if there is no room for it, else None.
 
-        Every change comes by here, so the common ones do not add up a state that is far from full.
+        `has_id` says that the change has a new request id. This runs for every change, so the
+        common ones do not measure a state that is far from full.
         """
         limit = self.limit
         if limit is None:
@@ -195,7 +197,7 @@ class Budget:
         return self._requests.refusal() if has_id else None
 
     def foreseen_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
-        """As `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
+        """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
         return None if request_id in self._requests else self.refusal(push, bool(request_id), now)
 
     def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
@@ -223,7 +225,7 @@ class Budget:
         fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
         if type(command) is PushTasks:
             self.was_full = not fits
-        if is_begun or type(command) is PushTasks:  # others may add more than is reckoned here
+        if is_begun or type(command) is PushTasks:  # Other commands may add more than estimated.
             self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
         if fits:
             return None
@@ -237,7 +239,7 @@ class Budget:
         )
 
     def _growth_bytes(self, command: Command, has_id: bool, now: int) -> int:
-        """What a change adds. The outcome of a request id repeats its texts."""
+        """Return the bytes that a change adds. With a request id, the outcome repeats its texts."""
         id_bytes, copies = (_ANSWER_BYTES, 2) if has_id else (0, 1)
         if type(command) is commands.AckTask:
             result_bytes = copies * footprint.weighted(len(command.result))
@@ -266,7 +268,7 @@ def _is_essential(command: Command) -> bool:
 
 
 def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
-    """Whether it has changed something and was admitted with its id, however large that is."""
+    """Return True if the change took effect and was admitted with room for its request id."""
     return not isinstance(outcome, Refusal) and not _is_essential(command)
 
 

@@ -1,11 +1,12 @@
-"""What the replicated state consists of, what changes answer, and what watchers hear. Values.
+"""The immutable values of the replicated state, and the outcomes of changes.
 
-These records are what a snapshot holds and what the digest stands for; everything else that the
-state machine keeps is derived from them. Fields may only be added at the end and with a default
-(see `nefia.state.codec`). All times are milliseconds of cluster time; 0 where there is no time yet.
+Snapshots hold these records and the digest covers them. Everything else in the state machine is
+derived from them. The digest includes the names of the classes, so they must not be renamed. A new
+field must come last and have a default (see `nefia.state.codec`). All times are milliseconds of
+cluster time, and 0 means not yet.
 
-`check` of a record raises InvalidArgument or TooLarge for what no change of the state can make:
-it is asked wherever one comes in. How records go together is the business of `consistency`.
+A record's `check` raises InvalidArgument or TooLarge for a value that no change can produce. It
+runs on every record that comes from outside. `consistency` checks the relations between records.
 """
 
 from __future__ import annotations
@@ -24,34 +25,34 @@ from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS, betw
 from nefia.state.tunnels import validation as tunnel_terms
 
 RECORD_OVERHEAD_BYTES = 2048
-"""What a record counts besides its free text where memory is bounded: names, ids, indexes."""
+"""A record's size for the fixed bounds, without its free text: names, ids and index entries."""
 
 ANSWER_OVERHEAD_BYTES = 400
-"""What a record takes in an answer besides its texts: keys, numbers and instants."""
+"""A record's size in an answer, without its texts: keys, numbers and timestamps."""
 
 OUTCOME_OVERHEAD_BYTES = 512
-"""The same of what is remembered of a request, and of each task in that: names are kept once."""
+"""The overhead of a remembered outcome, and of each task in it. Names are shared, not copied."""
 
 MAX_JSON_BYTES_PER_CHARACTER = 6
 """A control character is `\\u0000` in JSON."""
 
 
 def _answer_bytes(*texts: str) -> int:
-    """Of a record with these texts. In JSON each has its quotes, and a comma or colon."""
+    """Return a record's size in an answer. In JSON each text adds quotes and a comma or colon."""
     escaped = encode_basestring("".join(texts)).encode(errors="backslashreplace")
     return ANSWER_OVERHEAD_BYTES + len(escaped) + 3 * len(texts)
 
 
 class _Value(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """What the state is made of by the million. Like a command, encoded as the list of its fields.
+    """The base of the numerous records. Like a command, it is encoded as the list of its fields.
 
-    Without the collector: nothing here can be part of a cycle, and looking through a million
-    tasks would stop the event loop for a tenth of a second.
+    The garbage collector does not track them. They cannot form cycles, and scanning a million tasks
+    would stop the event loop for a tenth of a second.
     """
 
 
 class Session(_Value, frozen=True):
-    """`ttl_end_ms` is fixed when the session is opened; a use renews only the idle timeout."""
+    """An SSH session."""
 
     id: str
     host: str
@@ -63,7 +64,9 @@ class Session(_Value, frozen=True):
     created_ms: int
     last_used_ms: int
     ttl_end_ms: int
+    """The end of the session's lifetime. It is fixed when the session is opened."""
     idle_timeout_ms: int
+    """The session also expires this long after `last_used_ms`."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "labels", in_order(self.labels))
@@ -82,18 +85,18 @@ class Session(_Value, frozen=True):
 
     @property
     def expires_ms(self) -> int:
-        """From when on the session is gone, unless it is used before."""
+        """The time at which the session expires unless it is used before."""
         return min(self.ttl_end_ms, self.last_used_ms + self.idle_timeout_ms)
 
     @property
     def answer_bytes(self) -> int:
-        """No less than the session takes in an answer, and not much more."""
+        """A close upper bound of the session's size in an answer."""
         texts = self.id, self.host, self.root, self.cwd, self.user, self.shell
         return _answer_bytes(*texts, *self.labels, *self.labels.values())
 
     @property
     def size_bytes(self) -> int:
-        """What it counts where memory is bounded."""
+        """The session's size for the fixed bounds."""
         paths = len(self.root) + len(self.cwd) + len(self.shell)
         labels = sum(len(name) + len(text) for name, text in self.labels.items())
         return RECORD_OVERHEAD_BYTES + MAX_JSON_BYTES_PER_CHARACTER * (paths + labels)
@@ -111,32 +114,37 @@ _FINISHED = frozenset({TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED})
 
 
 class Task(_Value, frozen=True):
-    """One task of a queue. `payload` and `result` are JSON text in UTF-8; b"" is no result yet.
-
-    `worker`, `token` and `lease_expires_ms` are those of the newest claim. `lease_expires_ms` is
-    0 if there was none or if its worker has answered or was overruled (ack, fail, cancel, retry);
-    when a lease has only run out it stays, so that its late worker can be told what happened.
-    `attempt` counts the claims of this life. `finished_ms`: when it became done, dead or cancelled.
-    """
+    """One task of a queue."""
 
     number: int
     queue: str
     host: str
+    """The host that the task is for; "" if it is for any worker."""
     payload: bytes
+    """JSON text in UTF-8."""
     priority: int
     run_at_ms: int
+    """The time from which a pending task is ready."""
     attempt: int
+    """The number of claims since the task was pushed or last retried."""
     max_attempts: int
     key: str
+    """The idempotency key within the queue; "" if there is none."""
     state: TaskState
     worker: str
+    """The worker of the newest claim."""
     token: int
+    """The fencing token of the newest claim; 0 if there was none."""
     lease_expires_ms: int
+    """The end of the newest claim's lease. An ack, fail, cancel or retry sets it to 0. It stays
+    when the lease runs out, so that a late worker can be told what happened."""
     result: bytes
+    """JSON text in UTF-8; empty unless the task is done."""
     error: str
     created_ms: int
     updated_ms: int
     finished_ms: int
+    """The time at which the task became done, dead or cancelled."""
 
     def check(self) -> None:
         limits.task_terms(self.queue, self.host, self.priority, 0, self.max_attempts)
@@ -156,14 +164,14 @@ class Task(_Value, frozen=True):
             raise InvalidArgument(f"No task can be as task {self.number} is: {self.state.value}.")
 
     def check_times(self) -> None:
-        """That is all for one in an old answer: what it lacks of its texts stands elsewhere."""
+        """Check only the times. That suffices in a remembered outcome, which may lack the texts."""
         times = self.created_ms, self.updated_ms, self.run_at_ms, self.lease_expires_ms
         if min(times) < 0 or max(times) > limits.MAX_TIME_MS:
             raise InvalidArgument(f"Task {self.number} has a time that is none.")
 
     @property
     def _is_possible(self) -> bool:
-        """Whether its numbers fit each other and its state."""
+        """True if the task's numbers are consistent with each other and with its state."""
         claimed = self.token > 0
         return (
             0 < self.number <= limits.MAX_COUNTED
@@ -183,29 +191,25 @@ class Task(_Value, frozen=True):
 
     @property
     def is_finished(self) -> bool:
-        """Not what `finished_ms` says: cluster time begins at 0."""
+        """This goes by the state, since `finished_ms` can be 0 at the start of cluster time."""
         return self.state in _FINISHED
 
     @property
     def answer_bytes(self) -> int:
-        """No less than the task takes in an answer, and not much more."""
+        """A close upper bound of the task's size in an answer."""
         texts = self.queue, self.host, self.key, self.worker, self.error
         return _answer_bytes(*texts) + len(self.payload) + len(self.result)
 
     @property
     def size_bytes(self) -> int:
-        """What it counts where memory is bounded."""
+        """The task's size for the fixed bounds."""
         texts = len(self.payload) + len(self.result)
         return RECORD_OVERHEAD_BYTES + texts + MAX_JSON_BYTES_PER_CHARACTER * len(self.error)
 
 
 @frozen
 class QueueStats:
-    """Tasks by state; when the oldest pending one was pushed, or None if nothing is pending.
-
-    `ready` of the pending ones are ready, and `oldest_ready_ms` is since when the oldest of these
-    has been, or None.
-    """
+    """The number of a queue's tasks in each state, and the age of its backlog."""
 
     pending: int
     leased: int
@@ -213,21 +217,22 @@ class QueueStats:
     dead: int
     cancelled: int
     oldest_pending_ms: int | None
+    """When the oldest pending task was pushed; None if none is pending."""
     ready: int
+    """The number of pending tasks that are ready."""
     oldest_ready_ms: int | None
+    """When the oldest ready task became ready; None if none is ready."""
 
 
 @frozen
 class QueueRates:
-    """By the minute, over the last one, as far as this node has applied it (`task_index.Flow`).
-
-    `failed`: attempts that failed or whose lease ran out.
-    """
+    """Tasks per minute over the last minute, as this node has counted (`index.RateCounter`)."""
 
     pushed: float
     claimed: float
     completed: float
     failed: float
+    """Attempts that failed or whose lease ran out."""
 
 
 class PeerState(StrEnum):
@@ -238,12 +243,10 @@ class PeerState(StrEnum):
 
 
 class TunnelPeer(_Value, frozen=True):
-    """A peer of the tunnel `service`. It takes the place of one with its key in the tunnel's file,
-    and so the record stays when it has expired (`expires_ms`; 0: never) or `is_removed`.
+    """A peer of the tunnel `service`.
 
-    `sealed_key` is its preshared key (`tls.tunnel_keys`), `endpoint` where the hub calls it before
-    it was ever heard; both may be empty. One that `is_undone`, by the restore of an earlier
-    snapshot, only keeps its addresses from being given again.
+    It overrides a peer with the same key in the tunnel's file. That is why the record stays after
+    the peer has expired or was removed.
     """
 
     service: str
@@ -251,11 +254,16 @@ class TunnelPeer(_Value, frozen=True):
     public_key: str
     allowed_ips: tuple[str, ...]
     sealed_key: bytes = b""
+    """The encrypted preshared key (`tls.tunnel_keys`); may be empty."""
     endpoint: str = ""
+    """Where the hub contacts the peer before it has heard from it; may be empty."""
     keepalive_seconds: int = 0
     expires_ms: int = 0
+    """0 means never."""
     is_removed: bool = False
     is_undone: bool = False
+    """True if restoring an earlier snapshot undid the peer. The record then only keeps its
+    addresses from being assigned again."""
 
     def check(self, level: int = 3) -> None:
         tunnel_terms.check_peer(self, level)
@@ -263,7 +271,9 @@ class TunnelPeer(_Value, frozen=True):
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
 
     def state(self, now: int) -> PeerState:
-        """Never DISABLED, which is a record of its own: a disabled peer keeps all that it has."""
+        """Return the peer's state. It is never DISABLED: that is a separate `DisabledKey`
+        record.
+        """
         if self.is_removed:
             return PeerState.REMOVED
         is_over = self.is_undone or 0 < self.expires_ms <= now
@@ -271,7 +281,7 @@ class TunnelPeer(_Value, frozen=True):
 
 
 class DisabledKey(_Value, frozen=True):
-    """No tunnel lets this key in, whether its peer is in a file or in the state."""
+    """A key that no tunnel admits, whether its peer is in a file or in the state."""
 
     public_key: str
 
@@ -280,15 +290,13 @@ class DisabledKey(_Value, frozen=True):
 
 
 class PeerSighting(_Value, frozen=True):
-    """Where and when the tunnel `service` last had a handshake with a peer.
-
-    `handshake` is in seconds of wall-clock time since 1970, as wg shows it.
-    """
+    """Where and when the tunnel `service` last had a handshake with a peer."""
 
     service: str
     public_key: str
     endpoint: str
     handshake: int
+    """Seconds of wall-clock time since 1970, as wg shows it."""
 
     def check(self) -> None:
         limits.not_empty("service", self.service)
@@ -300,28 +308,28 @@ class PeerSighting(_Value, frozen=True):
 TunnelRecord: TypeAlias = TunnelPeer | DisabledKey | PeerSighting
 
 
-# Outcomes: what a change has come to. The tag, which is never given to another, comes first.
+# The outcomes of changes. Each is encoded with its tag first, and a tag is never reused.
 
 
 class SessionOutcome(_Value, frozen=True, tag=1):
-    """The session as the change left it, or as it was when it was closed."""
+    """The session after the change, or its last value if it was closed."""
 
     session: Session
 
 
 class TasksOutcome(_Value, frozen=True, tag=2):
-    """The tasks as the change left them, and of each whether it was altered or added."""
+    """The tasks after the change, and for each of them whether it was changed or added."""
 
     tasks: tuple[Task, ...]
     changed: tuple[bool, ...]
 
 
 class TimeOutcome(_Value, frozen=True, tag=3):
-    """Time has passed, or something was recorded: nothing that has an answer."""
+    """The outcome of a change that has no result, such as advancing the time."""
 
 
 class SweepOutcome(_Value, frozen=True, tag=10):
-    """So many tasks `matched`, and so many were `affected`; `cursor` is None if that were all."""
+    """How many tasks a sweep matched and changed. `cursor` is None if no more match."""
 
     matched: int
     affected: int
@@ -334,27 +342,30 @@ HINTS = {
     "overloaded": "Try again later, under the same request id.",
     "internal": "Nothing was changed and the cluster goes on. Please report it, with the log.",
 }
-"""What to do next, by the code of a refusal."""
+"""The hint for each refusal code."""
 
 
 class Refusal(_Value, frozen=True, tag=4):
-    """Nothing was changed. `code`: see nefia.base.errors; `message`: whole sentences for people."""
+    """The outcome of a change that was refused and had no effect."""
 
     code: str
+    """An error code of `nefia.base.errors`."""
     message: str
+    """Complete sentences for the user. A remembered refusal is part of the digest, so its text must
+    be the same in all versions. Refusals with the code `overloaded` are never remembered."""
 
     def to_error(self) -> NefiaError:
         return BY_CODE[self.code](self.message, changed=False, hint=HINTS.get(self.code, ""))
 
 
 class ApplicationOutcome(_Value, frozen=True, tag=5):
-    """What the program's own state machine has answered."""
+    """The result from the embedding program's state machine."""
 
     result: bytes
 
 
 class TunnelOutcome(_Value, frozen=True, tag=6):
-    """The peer as the change left it, and whether it was otherwise before."""
+    """The peer after the change, and whether the change altered it."""
 
     peer: TunnelPeer
     changed: bool
@@ -372,16 +383,14 @@ Outcome: TypeAlias = (
 
 
 class Request(_Value, frozen=True):
-    """A request id that was used: what was asked under it, and what came of it.
-
-    `repeated`, of a claim: it was asked again, and somebody may have heard the answer since.
-    """
+    """A request id that was used, with the request's fingerprint and outcome."""
 
     id: str
     fingerprint: bytes
     expires_ms: int
     outcome: Outcome
     repeated: bool = False
+    """True if a claim was retried, so that a client may have received its answer."""
 
     def check(self) -> None:
         limits.not_empty("request_id", self.id, limits.MAX_REQUEST_ID_BYTES)
@@ -399,9 +408,9 @@ class Request(_Value, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """No less than its outcome takes in a snapshot or in memory, whatever else has a part."""
+        """An upper bound of the outcome's size in a snapshot or in memory, ignoring shared data."""
         outcome = self.outcome
-        if type(outcome) is TasksOutcome:  # the common case, for which a pattern is too slow
+        if type(outcome) is TasksOutcome:  # The common case, for which `match` is too slow.
             total = OUTCOME_OVERHEAD_BYTES * (1 + len(outcome.tasks))
             for task in outcome.tasks:
                 total += len(task.payload) + len(task.result) + len(task.error)
@@ -418,25 +427,26 @@ class Request(_Value, frozen=True):
 
 @frozen
 class Counters:
-    """All of the state that is a single value.
-
-    `time_ms` never decreases. `last_task` and `last_token` are the newest numbers given out, 0 at
-    first. A pending task is ready if (its run_at_ms, its number) is before (`ready_before_ms`,
-    `ready_before_task`); that pair never decreases. The next two: see `commands.SetRetention`.
-    `tenure_term` is the newest term whose leader was to run the services, 0 if none ever was, and
-    `tenure_held` whether it has not said since that it stopped them.
-    """
+    """The scalar values of the state."""
 
     applied_index: int
     time_ms: int
+    """Cluster time. It never decreases."""
     last_task: int
+    """The newest task number; 0 at first."""
     last_token: int
+    """The newest fencing token; 0 at first."""
     ready_before_ms: int
+    """A pending task is ready if (`run_at_ms`, `number`) is less than (`ready_before_ms`,
+    `ready_before_task`). That pair never decreases."""
     ready_before_task: int
     task_retention_ms: int = DEFAULT_RETENTION_MS
+    """This and `session_gc_ms` are set by `commands.SetRetention`."""
     session_gc_ms: int = DEFAULT_SESSION_GC_MS
     tenure_term: int = 0
+    """The newest term whose leader started to run the services; 0 if there was none."""
     tenure_held: bool = False
+    """True until that leader has recorded that it stopped them."""
 
     def check(self) -> None:
         for label in ("applied_index", "last_task", "last_token", "tenure_term"):
@@ -449,14 +459,12 @@ class Counters:
 
 @frozen
 class StateLimit:
-    """The `state_limit` in force, from feature level 3 on. A state without one has no such record.
-
-    `excess_bytes` is the part of the state that was beyond the limit when the limit was set or the
-    state was restored, and that is still there. The reserves begin above it (see `budget`).
-    """
+    """The `state_limit` in force, from feature level 3 on. Without a limit there is no record."""
 
     limit_bytes: int
     excess_bytes: int = 0
+    """How much of the state was above the limit when the limit was set or the state was restored,
+    and still is. The reserves start above it (see `memory_limit`)."""
 
     def check(self) -> None:
         limits.state_limit(self.limit_bytes)
@@ -465,7 +473,7 @@ class StateLimit:
 
 @frozen
 class Memory:
-    """`value` is what `service` has learned about `key`, at `time_ms`."""
+    """A value that `service` stored under `key` at `time_ms`, with `commands.Remember`."""
 
     service: str
     key: str
@@ -479,23 +487,26 @@ class Memory:
 
 @frozen
 class Event:
-    """One line of the history. `number` grows by one with each; `index` is that of its entry.
-
-    `kind` is "elected", "transfer" or another of a `commands.RecordEvent`, or one of the kinds of a
-    configuration's `Note`. `time_ms` is cluster time, `utc_ms` the wall clock's as the leader of
-    that time had it. `asked_by`: which user of which member; empty for what nefia does itself.
-    """
+    """One event of the cluster's history."""
 
     number: int
+    """Events are numbered consecutively."""
     index: int
+    """The index of the event's log entry."""
     term: int
+    """The term of the leader that recorded it."""
     kind: str
+    """The kind of a `commands.RecordEvent`, such as "elected", or of a configuration's `Note`."""
     node_id: str
     detail: str
+    """A clause that describes the event."""
     reason: str
+    """The reason that the operator gave."""
     time_ms: int
     utc_ms: int
+    """The wall-clock time, according to the leader of that time."""
     asked_by: str = ""
+    """The user who asked for it, and on which member; empty for nefia's own actions."""
 
     def check(self) -> None:
         limits.event_terms(self)
@@ -505,26 +516,26 @@ class Event:
 
     @property
     def answer_bytes(self) -> int:
-        """No less than the event takes in an answer."""
+        """An upper bound of the event's size in an answer."""
         return _answer_bytes(self.kind, self.node_id, self.detail, self.reason, self.asked_by)
 
 
 @frozen
 class ApplicationState:
-    """What is known of the program's own state machine `machine` besides its state.
-
-    `applied` of its commands have been performed. `chain` is a hash over all of them, with the
-    times and answers: it stands for the machine in the digest.
-    """
+    """The record that nefia keeps about the embedding program's state machine."""
 
     machine: str
+    """The machine's name."""
     applied: int
+    """The number of commands that it has applied."""
     chain: bytes
+    """A hash chain over those commands, their times and results. It represents the machine in the
+    digest."""
 
 
 @frozen
 class ApplicationPart:
-    """A piece of the state of that machine. `more` of the same chunk follow if it is a long one."""
+    """A part of the embedded machine's snapshot. `more` is true if its chunk continues."""
 
     data: bytes
     more: bool = False
@@ -557,16 +568,15 @@ KINDS: dict[str, type[Record]] = {
     "application_part": ApplicationPart,
     "state_limit": StateLimit,
 }
-"""What a snapshot calls its records."""
+"""The name of each kind of record in a snapshot."""
 
 
-# What a change of a session or task means, for those who watch (SPEC 4, `watch`).
 
 MAX_ERROR_CHARACTERS = 200
-"""Of a task's error, in a happening."""
+"""The length to which a task's error is cut in a watch event."""
 
 PENDING, LEASED, DONE, DEAD, CANCELLED = TaskState
-"""Quicker to look up than the members of the enumeration."""
+"""These names are faster to look up than the members of the enumeration."""
 
 _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
     (PENDING, LEASED): "claimed",
@@ -583,13 +593,13 @@ _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
 
 @frozen
 class Happening:
-    """`change` happened to a record, which is as it is since; one that is gone, as it was.
-
-    A task is without its payload and its result, and with the beginning of its error.
-    """
+    """A change of a session or task, as watchers see it."""
 
     change: str
+    """The name of the change, such as "claimed"."""
     record: Session | Task
+    """The record after the change, or its last value if it was removed. A task has no payload or
+    result here, and only the start of its error."""
 
 
 def task_happening(old: Task | None, new: Task | None) -> Happening:
@@ -600,7 +610,7 @@ def task_happening(old: Task | None, new: Task | None) -> Happening:
     elif new is None:
         change = "removed"
     elif new.state in (PENDING, DEAD) and old.state is LEASED and new.lease_expires_ms:
-        change = "lease_lost"  # the end of a lease stays to be seen only if it ran out
+        change = "lease_lost"  # `lease_expires_ms` stays set only if the lease ran out.
     elif new.state is PENDING and old.state is LEASED and new.attempt < old.attempt:
         change = "released"
     else:

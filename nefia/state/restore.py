@@ -1,10 +1,10 @@
-"""Another state in place of this one, brought by the log piece by piece (`nefia snapshot restore`).
+"""Replaces the state with a saved snapshot, through the log (`nefia snapshot restore`).
 
-The command makes the pieces of a saved snapshot and sends them with the action `snapshot_restore`.
-They build up a second state beside the first, entry by entry, on every node alike; the last step
-puts it in place of the first between two changes. It is all or nothing, whoever leads meanwhile,
-and a node that was away gets it like any other entries. What has come in so far is in no snapshot
-and no digest: while there is any, no snapshot is taken, so it is always in the log.
+The command splits the snapshot into steps and sends them with the action `snapshot_restore`. On
+every node, these entries build a second state beside the current one, and the last step swaps it in
+between two changes. So the restore is atomic even if the leader changes, and a node that was down
+gets it like any other entries. The incomplete state is in no snapshot or digest. No snapshot is
+taken while it exists, so the log always has it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Part: TypeAlias = RestorePart | RestoreTunnelPeers | RestoreTunnelPeersV3
 Step: TypeAlias = BeginRestore | Part | EndRestore
 
 PART_BYTES = 64 * 1024
-"""Of the records of a part, which takes one record more: some milliseconds to apply."""
+"""A part ends with the record that reaches this size. Applying it takes a few milliseconds."""
 MAX_PART_TASKS = 500
 MAX_PART_PEERS = 200
 MAX_RESTORED_NETWORKS = (
@@ -51,7 +51,7 @@ _pack = msgspec.msgpack.Encoder().encode
 _unpack_step = msgspec.msgpack.Decoder(Step).decode
 
 PATIENCE_MS = 10 * 60_000
-"""What has come in is dropped when nothing follows for so long."""
+"""An incomplete restore is dropped after this long without a step."""
 
 
 def encode_step(step: Step) -> str:
@@ -70,11 +70,11 @@ def decode_step(text: str) -> Step:
 def steps(
     restore_id: str, records: Iterable[tuple[str, Record]], term: int, level: int = 2
 ) -> Iterator[Step]:
-    """What brings the state of a snapshot, which was taken in `term`: sessions, tasks, peers.
+    """Yield the steps that restore the sessions, tasks and peers of a snapshot taken in `term`.
 
-    Its history is that of another time or cluster, and its request ids are of changes that need
-    not have happened here; both stay behind. `level` is the cluster's feature level.
-    Raises DataDamaged.
+    Its history is left out, because it belongs to another time or cluster. So are its request ids,
+    whose changes may not have happened here. `level` is the cluster's feature level. Raises
+    DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -118,7 +118,7 @@ def _fit_level_2(peers: list[TunnelPeer]) -> bool:
 def _parts(
     records: Iterable[tuple[str, Record]], peers: list[TunnelPeer], disabled: list[DisabledKey]
 ) -> Iterator[tuple[list[Session], list[Task]]]:
-    """The tunnels' records are put into `peers` and `disabled` meanwhile."""
+    """Yield the sessions and tasks of each part. Tunnel records go to `peers` and `disabled`."""
     sessions: list[Session] = []
     tasks: list[Task] = []
     size_bytes = 0
@@ -144,11 +144,12 @@ def _parts(
 
 
 class PendingRestore:
-    """`parts` have come in, the last at `touched_ms`. `queue` and `sessions` are what they held."""
+    """The state that an incomplete restore has built so far."""
 
     def __init__(self, begin: BeginRestore, now: int) -> None:
         self.begin = begin
         self.touched_ms = now
+        """The time of the last step."""
         self.parts = self._size_bytes = 0
         counters = Counters(
             applied_index=0,
@@ -171,7 +172,7 @@ class PendingRestore:
         return (part.restore_id, part.number) == (self.begin.restore_id, self.parts)
 
     def add(self, part: Part, now: int) -> None:
-        """Raises InvalidArgument for what cannot be part of a state; then no other can follow."""
+        """Raises InvalidArgument for invalid records. The restore cannot continue after that."""
         if isinstance(part, RestorePart):
             self._add_records(part)
         else:
@@ -204,5 +205,5 @@ class PendingRestore:
 
     @property
     def end_ms(self) -> int:
-        """When it is given up."""
+        """The time at which the restore is abandoned."""
         return self.touched_ms + PATIENCE_MS

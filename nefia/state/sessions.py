@@ -1,4 +1,4 @@
-"""SSH sessions: opened, used, updated, closed; gone when their time or their idle time is over."""
+"""SSH sessions. A session lasts until it is closed, its TTL ends or its idle timeout runs out."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ def updated(session: Session, command: UpdateSession, now: int) -> Session:
 
 
 class Sessions:
-    """All sessions, and where to find them; everything but `table` is derived from it.
+    """All sessions and their indexes. Only `table` is replicated; the rest is derived from it.
 
-    `now` is always the time of the state. A session that has expired by then does not exist for
-    any caller, even while its turn to be removed has not come: that is at the next collection.
+    `now` is always the time of the state. An expired session is invisible to all callers, even
+    before the next collection removes it.
     """
 
     def __init__(self, sessions: Iterable[Session]) -> None:
@@ -45,7 +45,7 @@ class Sessions:
         )
         self.size_bytes = sum([session.size_bytes for session in records.values()])
         self.footprint_bytes = sum(map(footprint.of_session, records.values()))
-        """What the sessions count against the state limit."""
+        """The bytes that the sessions count against the state limit."""
         self.format3 = False
         """True while an entry of the first release is applied (see `nefia.state.format3`)."""
 
@@ -71,14 +71,14 @@ class Sessions:
             idle_timeout_ms=command.idle_timeout_ms,
         )
         if not self._has_room(1, session.size_bytes):
-            self.expire(now)  # earlier than their turn, to make room
+            self.expire(now)  # Collect expired sessions early, to make room.
         if not self._has_room(1, session.size_bytes):
             return self._full()
         self.insert(session)
         return SessionOutcome(session)
 
     def insert(self, session: Session) -> None:
-        """One whose id is not here yet."""
+        """Add a session whose id is not in use."""
         self.table.put(session.id, session)
         self.ids.add(session.id)
         self._ids_of_host.setdefault(session.host, SortedList()).add(session.id)
@@ -114,7 +114,7 @@ class Sessions:
     # Time.
 
     def expire(self, now: int) -> bool:
-        """Whether nothing is overdue any more."""
+        """Remove a bounded number of expired sessions. Returns True if none are left overdue."""
         for _ in range(MAX_EXPIRIES_PER_APPLY):
             if not self._by_expiry or self._by_expiry[0][0] > now:
                 return True
@@ -122,7 +122,7 @@ class Sessions:
         return False
 
     def next_expiry_ms(self, now: int, gc_ms: int) -> int | None:
-        """When the next session expires, or those that have are collected, every `gc_ms`."""
+        """Return when the next session expires, or the next collection (every `gc_ms`) has work."""
         following = next(self._by_expiry.irange((now + 1, ""), inclusive=(True, True)), None)
         times = [] if following is None else [following[0]]
         if self._by_expiry and (first_ms := self._by_expiry[0][0]) <= now:
@@ -132,7 +132,7 @@ class Sessions:
     # Reading.
 
     def find(self, prefix: str, now: int) -> Session | Refusal:
-        """The session whose id is `prefix`, or else the only one whose id begins with it."""
+        """Return the session whose id is `prefix`, or else the only one whose id starts with it."""
         exact = self.table.records.get(prefix)
         if exact is not None and now < exact.expires_ms:
             return exact
@@ -160,7 +160,7 @@ class Sessions:
         sessions = (self.table.records[session_id] for session_id in ids)
         return (session for session in sessions if now < session.expires_ms)
 
-    # Keeping the records and what is derived from them together.
+    # Keeping the indexes in step with the table.
 
     def _has_room(self, added: int, added_bytes: int) -> bool:
         return len(self.ids) + added <= MAX_SESSIONS and (

@@ -1,10 +1,12 @@
-"""Records by their keys: with a digest of them all, snapshots that are references, and pages.
+"""Tables of records, with an incremental digest, copy-on-write snapshots and paging.
 
-The digest of a table is the sum modulo 2^256 of one BLAKE2b per record, so that records can come,
-change and go in any order, and it costs only what has changed since it was last asked for. It finds
-nodes that have diverged by mistake; it is no defence against anyone who makes up records to match.
+The digest of a table is the sum, modulo 2^256, of one BLAKE2b hash per record. Records can
+therefore be added, changed and removed in any order, and updating the digest costs only the changed
+records. The digest detects nodes that diverged by mistake. It does not resist an attacker who
+crafts records to match it.
 
-`Table` is for any key. `Numbered` is for the many, whose keys are numbers: small, quick, in order.
+`Table` takes any key. `NumberedTable` is compact, fast and ordered, for the numerous records whose
+keys are numbers.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ DIGEST_BYTES = 32
 DIGEST_MODULUS = 1 << (8 * DIGEST_BYTES)
 
 MAX_UNCOUNTED_RECORDS = 256
-"""Changed records that wait for the digest: a third of a millisecond of hashing, at a time.
+"""The most changed records that wait to be hashed. Hashing them takes a third of a millisecond.
 
-More would be hashed less often where the same ones change again and again, and hold up more
+A larger number would save work when the same records change repeatedly, but would delay more
 changes each time.
 """
 
@@ -91,10 +93,10 @@ def canonical_plain(value: object) -> bytes:
 
 
 def sum_of(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
-    """Of the hashes of records, all of one kind; None is no record.
+    """Return the sum of the hashes of records of one class. None stands for no record.
 
-    A hash is over the name of the kind and the record. It goes on from a copy of one that has begun
-    with the name, and that is a third quicker than to begin each.
+    Each hash covers the class's name and the record, so renaming a record class changes the digest.
+    Copying a hasher that has the name already is a third faster than starting a new one.
     """
     present = [record for record in records if record is not None]
     if not present:
@@ -113,19 +115,19 @@ def sum_of(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
 
 
 class Counted(Generic[K, R]):
-    """Records of one kind by their key, and the sum of their hashes.
-
-    Whoever changes a record notes in `_uncounted` what the sum has of it: nothing for a new one.
-    `observe(old, new)` is called with each change, if anybody has set it; None is no record.
-    """
+    """The base of both tables: it maintains the sum of the records' hashes."""
 
     def __init__(self) -> None:
         self.observe: Callable[[R | None, R | None], object] | None = None
+        """If set, it is called with the old and the new record of each change. None is no
+        record.
+        """
         self._sum = 0
         self._uncounted: dict[K, R | None] = {}
+        """For each changed key, the record that `_sum` still includes; None if the key is new."""
 
     def all_of(self, keys: Iterable[K]) -> Iterable[R | None]:
-        """The records of these keys, None where there is none."""
+        """Return the records of these keys, with None for each missing one."""
         raise NotImplementedError
 
     def digest(self) -> int:
@@ -137,7 +139,7 @@ class Counted(Generic[K, R]):
 
 
 class Table(Counted[K, R]):
-    """A persistent map: `records` may be kept by anyone as a snapshot.
+    """A table in a persistent map, so a reference to `records` is a snapshot.
 
     Its iteration order differs between processes.
     """
@@ -160,7 +162,7 @@ class Table(Counted[K, R]):
             self.digest()
 
     def remove(self, key: K) -> R:
-        """Take out the record of `key`, which must be there, and return it."""
+        """Remove and return the record of `key`, which must exist."""
         record = self.records[key]
         if self._uncounted.setdefault(key, record) is None:
             del self._uncounted[key]
@@ -179,7 +181,7 @@ _NOTHING = [None] * BLOCK_SIZE
 
 
 class Snapshot(Generic[R]):
-    """The records of a `Numbered` at one moment. Iterates in the order of the numbers."""
+    """The records of a `NumberedTable` at one moment. Iteration is in the order of numbers."""
 
     def __init__(self, blocks: dict[int, list[R | None]]) -> None:
         self._blocks = blocks
@@ -196,11 +198,11 @@ class Snapshot(Generic[R]):
 
 
 class Numbered(Counted[int, R]):
-    """The records of one kind by their number, from 0 on, in blocks; `len`: how many there are.
+    """A table of records by a non-negative number, stored in blocks.
 
-    A snapshot takes the blocks as they are and marks them as shared; a shared block is copied
-    before it is first changed. So taking one costs a step for each block, and a change never costs
-    more than one block, however many records there are.
+    A snapshot marks all blocks as shared, and a shared block is copied before its first change. A
+    snapshot therefore costs one step per block, and a change copies at most one block, however many
+    records there are.
     """
 
     def __init__(self, records: Iterable[tuple[int, R]] = ()) -> None:
@@ -225,13 +227,13 @@ class Numbered(Counted[int, R]):
         return [blocks.get(key >> BLOCK_SHIFT, _NOTHING)[key & BLOCK_MASK] for key in keys]
 
     def __getitem__(self, number: int) -> R:
-        """The record of a number that has one."""
+        """Return the record of `number`, which must exist."""
         record = self._blocks[number >> BLOCK_SHIFT][number & BLOCK_MASK]
         assert record is not None, number
         return record
 
     def put(self, number: int, record: R, before: R | None) -> None:
-        """`before` is the record that it takes the place of, if there is one."""
+        """Store `record`. `before` is the record that it replaces, or None."""
         uncounted = self._uncounted
         uncounted.setdefault(number, before)
         self._own_block(number)[number & BLOCK_MASK] = record
@@ -243,7 +245,7 @@ class Numbered(Counted[int, R]):
             self.digest()
 
     def extend(self, first: int, records: Sequence[R]) -> None:
-        """`records` are new, and their numbers follow one another from `first` on."""
+        """Add new records with consecutive numbers, starting at `first`."""
         uncounted, block = self._uncounted, self._own_block(first)
         for number, record in enumerate(records, first):
             position = number & BLOCK_MASK
@@ -259,13 +261,13 @@ class Numbered(Counted[int, R]):
             self.digest()
 
     def remove(self, number: int) -> R:
-        """Take out the record of `number`, which must be there, and return it."""
+        """Remove and return the record of `number`, which must exist."""
         record = self[number]
         if self._uncounted.setdefault(number, record) is None:
             del self._uncounted[number]
         block = self._own_block(number)
         block[number & BLOCK_MASK] = None
-        if block[-1] is None and not any(block):  # mostly the last of a block is the last to go
+        if block[-1] is None and not any(block):  # A block's last record usually goes last.
             del self._blocks[number >> BLOCK_SHIFT]
         self._count -= 1
         if self.observe is not None:
@@ -275,12 +277,12 @@ class Numbered(Counted[int, R]):
         return record
 
     def snapshot(self) -> Snapshot[R]:
-        """The records as they are now, however they change."""
+        """Return a view of the current records that later changes do not affect."""
         self._shared = set(self._blocks)
         return Snapshot(self._blocks.copy())
 
     def _own_block(self, number: int) -> list[R | None]:
-        """The block of `number`, in no snapshot."""
+        """Return the block of `number`, after copying it if a snapshot shares it."""
         key = number >> BLOCK_SHIFT
         block = self._blocks.get(key)
         if block is None:
@@ -301,9 +303,10 @@ S = TypeVar("S", bound=_Sized)
 
 
 def page_of(records: Iterable[S], limit: int) -> tuple[tuple[S, ...], bool]:
-    """The first records, at most `limit` and at least one if there is any; whether more follow.
+    """Return the first page of `records`, and whether more follow.
 
-    Raises InvalidArgument for a limit that is not from 1 to MAX_PAGE_RECORDS.
+    A page has at most `limit` records. It ends early at MAX_ANSWER_BYTES, but always includes the
+    first record. Raises InvalidArgument unless `limit` is from 1 to MAX_PAGE_RECORDS.
     """
     if not 1 <= limit <= MAX_PAGE_RECORDS:
         raise InvalidArgument(f'"limit" must be from 1 to {MAX_PAGE_RECORDS}, not {limit}.')

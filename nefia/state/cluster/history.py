@@ -1,10 +1,10 @@
-"""What has become of the cluster: elections, changes of members, recoveries (SPEC 3, `history`).
+"""The cluster's history: elections, membership changes and recoveries (`nefia cluster history`).
 
-Two sources, both in the log. Every configuration says in its `Note` what it changed, so a change
-of members cannot be committed without its event. All else is a `RecordEvent` of the leader's: first
-of all, in each term, that it was elected and why. That tells its wall clock too, with which the
-cluster time of the notes that follow is shown as UTC. Later jumps of clocks, and outages of the
-whole cluster, during which cluster time stands still, move no event of the past.
+Events come from two kinds of log entries. Every configuration has a `Note` that says what it
+changed, so a membership change cannot be committed without its event. All other events are
+`RecordEvent` commands. The first of each term says that the leader was elected and why. It also has
+the leader's wall clock, which converts the cluster time of later notes to UTC. So past events keep
+their times when a clock jumps, or when an outage of the whole cluster stops cluster time.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ COMMAND_FAILED = "command_failed"
 
 
 class History:
-    """The newest `MAX_EVENTS` events, by their numbers, which go up by one."""
+    """The newest `MAX_EVENTS` events, which are numbered consecutively."""
 
     def __init__(self, events: Iterable[Event]) -> None:
         self.table: Table[int, Event] = Table((event.number, event) for event in events)
         self._newest = max(self.table.records, default=0)
         failures = [e.index for e in self.table.records.values() if e.kind == COMMAND_FAILED]
         self.failed_index = max(failures, default=None)
+        """The index of the newest entry with a failed command, or None."""
 
     def record(self, index: int, time_ms: int, command: RecordEvent) -> Outcome:
         self._append(
@@ -47,7 +48,7 @@ class History:
         return TimeOutcome()
 
     def configured(self, index: int, term: int, time_ms: int, configuration: Configuration) -> None:
-        """A configuration was committed; one without a note is of no interest to anyone."""
+        """Record the event of a committed configuration, if it has a note."""
         note = configuration.note
         if not note.kind:
             return
@@ -68,7 +69,7 @@ class History:
         )
 
     def failed(self, index: int, time_ms: int, action: str) -> None:
-        """A command of entry `index` could not be applied, on any node."""
+        """Record that a command of entry `index` could not be applied on any node."""
         newest = self.table.records.get(self._newest)
         self._append(
             Event(
@@ -87,12 +88,12 @@ class History:
 
     @property
     def is_of_one_member(self) -> bool:
-        """Whether the cluster has never had another; False once its beginning is forgotten."""
+        """True if the cluster never had a second member. False once its first event is dropped."""
         kinds = {event.kind for event in self.table.records.values()}
         return BOOTSTRAPPED in kinds and ADDED not in kinds
 
     def newest(self, limit: int) -> list[Event]:
-        """Up to `limit` events, and no more than an answer holds, the oldest of them first."""
+        """Return up to `limit` of the newest events that fit into one answer, oldest first."""
         page, _ = page_of((self.table.records[n] for n in reversed(self.numbers())), limit)
         return list(reversed(page))
 
@@ -116,7 +117,10 @@ class History:
 
 
 def _described(configuration: Configuration) -> str:
-    """Who votes now; where a member is that was moved."""
+    """Return the event's detail: a moved member's address, or else the voters and learners.
+
+    The text is replicated, so rewording it would make the digests of mixed versions differ.
+    """
     moved = configuration.get(configuration.note.node_id)
     if configuration.note.kind == MOVED and moved:
         return f"now at {moved.address}"

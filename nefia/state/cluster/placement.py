@@ -1,6 +1,7 @@
-"""What decides who serves and is kept in the replicated state: memories of nefia's own (SPEC 9).
+"""The replicated facts that decide which node should lead: drains, stopped services and faults.
 
-Only leaders write it, by `Remember`; every node reads it. Times are milliseconds of cluster time.
+They are stored as `Remember` values under reserved service names. Only leaders write them, and
+every node reads them. Times are milliseconds of cluster time.
 """
 
 from __future__ import annotations
@@ -16,40 +17,42 @@ from nefia.state.commands import Remember
 from nefia.state.limits import HOUR_MS, MAX_TIME_MS, SECOND_MS
 
 DRAINED = f"{OWN_PREFIX}drained"
-"""By node: an operator has taken it out of service."""
+"""The keys are the nodes that an operator has drained."""
 STOPPED = f"{OWN_PREFIX}stopped"
-"""By service: an operator has stopped it, on whichever node leads."""
+"""The keys are the services that an operator has stopped, on whichever node leads."""
 FAULTS = f"{OWN_PREFIX}faults"
-"""By node: `Faults`."""
+"""Maps each node to its `Faults`."""
 PASSED_OVER = f"{OWN_PREFIX}passed over"
-"""By node: an operator has taken the lead from it, so that until the next failure its priority does
-not count."""
+"""The keys are the nodes from which an operator has transferred leadership. Their priority is
+ignored until the next failure."""
 SERVED = f"{OWN_PREFIX}served"
-"""Under `NODE`, who ran the services last; under `SERVICES`, which the last fit leader ran; under
-`CALLED`, for whom a leader makes way, until the next one has seen whether that came about."""
+"""Holds the keys below, for `PlacementState.served`, `.services` and `.called`."""
 NODE, SERVICES, CALLED = "node", "services", "called"
 MORE_SERVICES, NAMES_PER_VALUE = "more services", 112
 """One remembered value has room for 112 of the longest names. The rest are under this key."""
 YES = "yes"
 
 FIRST_SUSPICION_MS = 15 * SECOND_MS
+"""How long other nodes are preferred after a node's first fault. It doubles with each fault."""
 MAX_SUSPICION_MS = 600 * SECOND_MS
 FIRST_PATIENCE_MS, SECOND_PATIENCE_MS = 15 * SECOND_MS, 60 * SECOND_MS
+"""The failback delay after at most one recent fault, and after two. It then doubles."""
 MAX_COUNTED = 16
 FORGOTTEN_MS = HOUR_MS
-"""After so long without another, faults do not count any more."""
+"""A node's faults stop counting after this long without another."""
 
 _Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
 
 
 @frozen
 class Faults:
-    """How often a node has failed lately, the last time at `at_ms`. Until `suspect_until_ms` others
-    are better leaders."""
+    """A node's recent failures."""
 
     count: Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNTED)] = 0
     at_ms: _Time = 0
+    """The time of the last failure."""
     suspect_until_ms: _Time = 0
+    """Other nodes are preferred as leaders until this time."""
 
     def __attrs_post_init__(self) -> None:
         are_times = all(0 <= ms < 2**63 for ms in (self.at_ms, self.suspect_until_ms))
@@ -57,7 +60,7 @@ class Faults:
             raise ValueError("no leader has counted these")
 
     def with_another(self, now_ms: int, *, is_suspect: bool) -> Faults:
-        """`is_suspect`: it may fail again at once, other than after a mere crash of its process."""
+        """Add a fault. `is_suspect` means that it may recur at once, unlike a process crash."""
         count = min(self.counted(now_ms) + 1, MAX_COUNTED)
         until_ms = self.suspect_until_ms
         if is_suspect:
@@ -68,23 +71,25 @@ class Faults:
         return self.count if now_ms < self.at_ms + FORGOTTEN_MS else 0
 
     def patience_ms(self, now_ms: int) -> int:
-        """For how long it has to be fit and level before its priority counts."""
+        """Return how long the node must be eligible and caught up before its priority counts."""
         again = self.counted(now_ms) - 1
         return SECOND_PATIENCE_MS << (again - 1) if again > 0 else FIRST_PATIENCE_MS
 
 
 @frozen
 class PlacementState:
-    """All of it, as of one state. `served` is the node that ran the services last, "" if unknown;
-    `services` those that the last fit leader ran; `called`: see `SERVED`."""
+    """All placement facts of one state."""
 
     drained: frozenset[str] = frozenset()
     stopped: frozenset[str] = frozenset()
     passed_over: frozenset[str] = frozenset()
     faults: Mapping[str, Faults] = field(factory=dict)
     served: str = ""
+    """The node that last ran the services; "" if unknown."""
     called: str = ""
+    """The node to which a leader is transferring, until the next leader has seen the result."""
     services: tuple[str, ...] = ()
+    """The services that the last eligible leader ran."""
 
     @classmethod
     def of(cls, succession: ServiceLease) -> PlacementState:
@@ -105,7 +110,7 @@ class PlacementState:
         )
 
     def recording(self, services: tuple[str, ...]) -> list[Remember]:
-        """The commands that make these the services that every node has to have."""
+        """Return the commands that record `services` as those that every node must have."""
         first, more = services[:NAMES_PER_VALUE], services[NAMES_PER_VALUE:]
         commands = [Remember(SERVED, SERVICES, text_of(first))]
         if more or len(self.services) > NAMES_PER_VALUE:
@@ -113,7 +118,7 @@ class PlacementState:
         return commands
 
     def forgetting(self, members: frozenset[str]) -> list[Remember]:
-        """What is remembered of nodes that are no longer members."""
+        """Return the commands that delete the facts about nodes that are no longer members."""
         known = {DRAINED: self.drained, FAULTS: frozenset(self.faults)}
         known[PASSED_OVER] = self.passed_over
         return [Remember(of, gone, "") for of in known for gone in sorted(known[of] - members)]
@@ -127,8 +132,7 @@ def text_of(value: Faults | tuple[str, ...]) -> str:
 
 
 def _read(text: str, kind: type[T], default: T) -> T:
-    """What `text_of` has made; anything else, which only a member that lies can have written, is as
-    good as nothing."""
+    """Decode the output of `text_of`. Invalid text, from a faulty member, gives `default`."""
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.MsgspecError, RecursionError):

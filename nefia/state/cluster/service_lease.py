@@ -1,4 +1,4 @@
-"""What the leader's services leave to their successors on other nodes (SPEC 9)."""
+"""The replicated record of who runs the services, and the values they leave to the next leader."""
 
 from __future__ import annotations
 
@@ -11,55 +11,54 @@ from nefia.state.records import Counters, Memory, Outcome, Refusal, TimeOutcome
 from nefia.state.tables import Table
 
 OWN_PREFIX = "/"
-"""Of the names under which nefia itself remembers something (`state.cluster.placement`): no
-service has one."""
+"""Marks the names under which nefia stores its own values. No service name starts with it."""
 _PLEDGE = (f"{OWN_PREFIX}pledge", "acquired")
-"""Where the pledge stands: a record of its own kind could not be read by older versions."""
+"""The key of the guard's commitment. Older versions could not read a new kind of record for it."""
 
 
 class ServiceLease:
-    """`term` and `held`: `tenure_term` and `tenure_held` of `Counters`.
-
-    In `table` is what services have learned, by service and key, at most `MAX_MEMORIES`; and the
-    guard's pledge for the tenure of `term`.
-    """
+    """The newest tenure, and the values that services have stored with `Remember`."""
 
     def __init__(self, counters: Counters, memories: Iterable[Memory]) -> None:
         self.term = counters.tenure_term
+        """See `Counters.tenure_term`."""
         self.held = counters.tenure_held
+        """See `Counters.tenure_held`."""
         self.table: Table[tuple[str, str], Memory] = Table(
             ((each.service, each.key), each) for each in memories
         )
+        """The stored values by service and key, and the guard's commitment for the tenure of
+        `term`."""
         self.own_changes = 0
-        """How often something under `OWN_PREFIX` has changed, so that nobody looks in vain."""
+        """Counts changes under `OWN_PREFIX`, so that readers can skip an unchanged state."""
 
     @property
     def pledge(self) -> str:
-        """That came with the last `acquired`; empty if none did."""
+        """The guard's commitment for the newest tenure; empty if it gave none."""
         memory = self.table.records.get(_PLEDGE)
         return memory.value if memory else ""
 
     @property
     def acquired_ms(self) -> int:
-        """When that pledge was given, in cluster time; 0 if there is none."""
+        """The cluster time of that commitment; 0 if there is none."""
         memory = self.table.records.get(_PLEDGE)
         return memory.time_ms if memory else 0
 
     def is_released_for(self, term: int) -> bool:
-        """Whether the leader of `term` has nobody to wait for. Asked as `pledge_for` is."""
+        """Return True if the leader of `term` need not wait. Call it as `commitment_for` says."""
         return not self.held and epoch_of(term) == epoch_of(self.term)
 
     def pledge_for(self, term: int) -> str:
-        """Whose proof tells the leader of `term` that all tenures before its own are over.
+        """Return the commitment whose proof tells the leader of `term` that earlier tenures ended.
 
-        To be asked once an entry of that term is applied: only then is the last `acquired` known.
-        Empty if only time can tell. `recover` may have lost the last `acquired`, so it is so for
-        the first tenure of an epoch.
+        Call it only after an entry of that term is applied, because only then is the newest tenure
+        known. An empty result means that the leader has to wait out the time. That is always so for
+        the first tenure of an epoch, since `recover` may have lost the newest tenure's entry.
         """
         return self.pledge if epoch_of(self.term) == epoch_of(term) else ""
 
     def acquire(self, command: AcquireTenure | PledgeTenure, now: int) -> Outcome:
-        """Terms in the log never go back, and neither does this."""
+        """Record a new tenure. Like the terms in the log, `term` never decreases."""
         self.term, self.held = max(self.term, command.term), True
         pledge = command.pledge if isinstance(command, PledgeTenure) else ""
         self._note(_PLEDGE, pledge, now)
@@ -83,14 +82,14 @@ class ServiceLease:
         return TimeOutcome()
 
     def _note(self, place: tuple[str, str], value: str, now: int) -> None:
-        """An empty value is none."""
+        """Store `value`, or delete the key if `value` is empty."""
         if value:
             self.table.put(place, Memory(*place, value, now))
         elif place in self.table.records:
             self.table.remove(place)
 
     def remembered(self, service: str) -> dict[str, str]:
-        """What `service` has learned, by key in order."""
+        """Return the values that `service` has stored, ordered by key."""
         return {key: each.value for (name, key), each in self.in_order() if name == service}
 
     def in_order(self) -> list[tuple[tuple[str, str], Memory]]:

@@ -1,15 +1,15 @@
-"""The changes that the log carries: every way in which the shared state can be altered.
+"""The commands that log entries carry. They are the only way to change the replicated state.
 
-All times are milliseconds of cluster time (`cluster_clock`). Payloads, results and labels are JSON
-text in UTF-8 bytes exactly as the caller sent it, since msgpack holds neither 2**70 nor a lone
-surrogate. Ids and tokens that need randomness are made by the leader before it proposes, so that
-applying a command is a pure function of the state.
+All times are milliseconds of cluster time (`state.cluster.clock`). Payloads and results are JSON
+text in UTF-8, exactly as the caller sent it, because msgpack can hold neither 2**70 nor a lone
+surrogate. The leader generates random ids before it proposes, so that applying a command is a pure
+function of the state.
 
-A new one is a class here and its handler, in `Machine`. It needs a higher `level`, since older
-nodes cannot read it.
+To add a command, define its class here and its handler in `Machine`. Give it a new `level`, because
+older nodes cannot decode it.
 
-These are msgspec's classes and not attrs', because every node makes or decodes one for every
-change: a batch decodes in a tenth of the time that hooks in Python take.
+Commands are msgspec structs, not attrs classes, because every node builds or decodes one for every
+change. A batch decodes in a tenth of the time that hooks in Python would take.
 """
 
 from __future__ import annotations
@@ -35,24 +35,23 @@ if TYPE_CHECKING:
     AnyCommand: TypeAlias = Command
 else:
     AnyCommand = Union[COMMAND_KINDS]  # noqa: UP007
-    """A decoder has to know all of them."""
+    """The decoder needs the union of all command classes."""
 
 
 class Change(CommandPart, frozen=True):
-    """One command. `time_ms`: the leader's cluster time when it was proposed.
-
-    A `request_id` (empty: none) makes a repetition within an hour answer as the first did.
-    """
+    """One command, as the leader proposed it."""
 
     time_ms: int
+    """The leader's cluster time at the proposal."""
     request_id: str
+    """If not empty, a retry with this id within an hour gets the first answer again."""
     command: AnyCommand
 
 
 class Batch(CommandPart, frozen=True):
-    """What the bytes of a command entry hold: changes that were proposed together, in order.
+    """The payload of a command entry: changes that were proposed together, in order.
 
-    They are committed together, so that what an entry costs is paid once for all of them.
+    They are committed together, so the cost of an entry is paid once for all of them.
     """
 
     changes: tuple[Change, ...]

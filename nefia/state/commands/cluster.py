@@ -1,4 +1,4 @@
-"""Commands of the cluster's own: time, history, restores, tenures, a program's machine."""
+"""Commands about the cluster itself: time, history, restores, tenures and embedded machines."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nefia.state.records import Session, Task
 
 
 class AdvanceTime(Command, frozen=True, tag=12):
-    """Nothing but the time it is stamped with: expiries and garbage collection happen."""
+    """Advances cluster time to the change's timestamp, which runs expiry and garbage collection."""
 
     action = "advance_time"
 
@@ -30,9 +30,9 @@ class AdvanceTime(Command, frozen=True, tag=12):
 
 
 class SetRetention(Command, frozen=True, tag=14):
-    """How long finished tasks are kept, and how often expired sessions are collected.
+    """Sets how long finished tasks are kept, and how often expired sessions are collected.
 
-    Of the leader's own, from its configuration.
+    The leader proposes it from its own configuration.
     """
 
     action = "set_retention"
@@ -50,7 +50,7 @@ DEFAULT_RETENTION = SetRetention(limits.DEFAULT_RETENTION_MS, limits.DEFAULT_SES
 
 
 class SetStateLimit(Command, frozen=True, tag=41):
-    """How much clients can make the state hold (see `budget`). Only the leader proposes it."""
+    """Sets how much clients can make the state hold (`memory_limit`). The leader proposes it."""
 
     action = "set_state_limit"
     level = 3
@@ -62,11 +62,7 @@ class SetStateLimit(Command, frozen=True, tag=41):
 
 
 class RecordEvent(Command, frozen=True, tag=13):
-    """An event for `history`, of the leader's own.
-
-    `term` is the leader's, `utc_ms` its wall clock's reading, `detail` a clause for people,
-    `reason` what the operator gave, and `asked_by` who that was.
-    """
+    """Adds an event to the history. The leader proposes it. The fields are those of `Event`."""
 
     action = "record_event"
     may_differ = frozenset({"utc_ms"})
@@ -84,9 +80,9 @@ class RecordEvent(Command, frozen=True, tag=13):
 
 
 class BeginRestore(Command, frozen=True, tag=15):
-    """The state is going to be replaced by that of a saved snapshot (see `replacing`).
+    """Starts to replace the state with that of a saved snapshot (see `state.restore`).
 
-    `restore_id` is random; the rest is what `records.Counters` of the snapshot say.
+    `restore_id` is random. The other fields are from the snapshot's `records.Counters`.
     """
 
     action = "begin_restore"
@@ -110,15 +106,18 @@ class BeginRestore(Command, frozen=True, tag=15):
 
 
 class RestorePart(Command, frozen=True, tag=16):
-    """Some of its records, as lists in msgpack. `number` counts the parts from 0."""
+    """Carries some sessions and tasks of a restore."""
 
     action = "restore_part"
     may_differ = frozenset({"sessions", "tasks"})
 
     restore_id: str
     number: int
+    """The position of this part in the restore, from 0."""
     sessions: bytes
+    """A msgpack list of `Session` records."""
     tasks: bytes
+    """A msgpack list of `Task` records."""
 
     def check(self) -> None:
         not_empty("restore_id", self.restore_id)
@@ -132,10 +131,10 @@ class RestorePart(Command, frozen=True, tag=16):
             task.check()
 
     def records(self) -> tuple[list[Session], list[Task]]:
-        """Raises InvalidArgument if that is not what the bytes are."""
+        """Decode the sessions and tasks. Raises InvalidArgument."""
         try:
             return _sessions_of(self.sessions), _tasks_of(self.tasks)
-        except (msgspec.MsgspecError, ValueError) as error:  # the latter: no UTF-8
+        except (msgspec.MsgspecError, ValueError) as error:  # ValueError means invalid UTF-8.
             raise InvalidArgument(f"These are no records of a snapshot: {error}") from error
 
 
@@ -144,18 +143,17 @@ _tasks_of = msgspec.msgpack.Decoder(list[Task]).decode
 
 
 class EndRestore(Command, frozen=True, tag=17):
-    """That was all, `parts` of them. `first` is the smallest token of the epoch that begins.
-
-    It is larger than any term or token that was ever given out, here or where the snapshot is
-    from; the leader raises its term to that epoch too.
-    """
+    """Completes a restore, and replaces the state."""
 
     action = "end_restore"
     may_differ = frozenset({"first"})
 
     restore_id: str
     parts: int
+    """The number of parts that must have been applied."""
     first: int
+    """The smallest token of the new epoch. It is larger than every term and token issued so far,
+    here or in the snapshot's cluster. The leader raises its term to that epoch too."""
 
     def check(self) -> None:
         not_empty("restore_id", self.restore_id)
@@ -164,7 +162,7 @@ class EndRestore(Command, frozen=True, tag=17):
 
 
 class AcquireTenure(Command, frozen=True, tag=18):
-    """The leader of `term` is about to run the services (SPEC 9)."""
+    """Records that the leader of `term` is about to run the services."""
 
     action = "acquire_tenure"
 
@@ -175,7 +173,9 @@ class AcquireTenure(Command, frozen=True, tag=18):
 
 
 class ReleaseTenure(Command, frozen=True, tag=19):
-    """The leader of `term` has stopped all its services, so its successor need not wait."""
+    """Records that the leader of `term` has stopped all services, so its successor need not
+    wait.
+    """
 
     action = "release_tenure"
 
@@ -186,9 +186,9 @@ class ReleaseTenure(Command, frozen=True, tag=19):
 
 
 class Remember(Command, frozen=True, tag=20):
-    """Something that a service has learned and its successor elsewhere should know.
+    """Stores a value that a service has learned, for the same service on the next leader.
 
-    A WireGuard peer's endpoint, for instance. An empty `value` forgets it.
+    An example is the endpoint of a WireGuard peer. An empty `value` deletes the key.
     """
 
     action = "remember"
@@ -202,7 +202,7 @@ class Remember(Command, frozen=True, tag=20):
 
 
 class ApplicationCommand(Command, frozen=True, tag=21):
-    """`body` is for the state machine called `machine`, which a program has brought (embedding)."""
+    """Passes `body` to the state machine named `machine` of a program that embeds nefia."""
 
     action = "apply"
 
@@ -215,7 +215,7 @@ class ApplicationCommand(Command, frozen=True, tag=21):
 
 
 class PledgeTenure(Command, frozen=True, tag=22):
-    """`AcquireTenure` with its guard's pledge for this tenure (`nefia.base.commitment`)."""
+    """`AcquireTenure` with the guard's commitment for this tenure (`nefia.base.commitment`)."""
 
     action = "pledge_tenure"
     level = 2

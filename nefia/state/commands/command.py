@@ -1,4 +1,4 @@
-"""What every command is."""
+"""The base classes of commands."""
 
 from __future__ import annotations
 
@@ -16,40 +16,42 @@ from nefia.state.limits import (
 
 
 class CommandPart(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Encoded as the list of its fields. Strict: what has the wrong type is not decoded.
+    """A struct that is encoded as the list of its fields. Decoding refuses wrong types.
 
-    A field is added only at the end of a class and with a default, behind a feature level.
+    A new field must come last, have a default, and require a new feature level.
     """
 
 
 class Command(CommandPart, frozen=True):
-    """What is asked of the state. A tag, the first item of the list, is never given to another."""
+    """A change of the state. Its tag, the first item of the encoded list, is never reused."""
 
     action: ClassVar[str]
-    """What it is called in a fingerprint; never changed."""
+    """The command's name in fingerprints. It must never change."""
 
     level: ClassVar[int] = 1
-    """The feature level (`wire.FEATURES`) from which on it may be proposed."""
+    """The feature level (`codec.FEATURES`) that must be in force before the command is proposed."""
 
     may_differ: ClassVar[frozenset[str]] = frozenset()
-    """Fields that may differ when the same is asked again: the leader fills them in, mostly."""
+    """The fields that may differ in a retry of the same request. The leader fills in most of
+    them.
+    """
 
     def check(self) -> None:
-        """Raise InvalidArgument or TooLarge for what no leader should propose."""
+        """Raise InvalidArgument or TooLarge if the command must not be proposed."""
         raise NotImplementedError
 
     def content(self) -> object:
-        """What the caller asked for, made of plain values: a repetition has the same."""
+        """Return the caller's request as plain values. They are equal for a retry."""
         return _asked(type(self))(self)
 
     @property
     def ends_later(self) -> bool:
-        """Whether all that it begins ends after its time, so that it leaves nothing overdue."""
+        """True if every deadline that the command sets is in the future, so nothing is overdue."""
         return False
 
     @property
     def weight(self) -> int:
-        """How many records it may change, however few bytes it has: what applying it costs."""
+        """The cost of applying the command: the most records that it can change."""
         return 1
 
 
@@ -60,6 +62,6 @@ def _asked(kind: type[Command]) -> Callable[[Command], object]:
 
 
 def validate(command: Command, request_id: str = "") -> None:
-    """Raise InvalidArgument or TooLarge for what no leader should propose."""
+    """Raise InvalidArgument or TooLarge if this request must not be proposed."""
     printable("request_id", request_id, limits.MAX_REQUEST_ID_BYTES)
     command.check()

@@ -18,7 +18,8 @@ from nefia.state.limits import (
 
 
 class OpenSession(Command, frozen=True, tag=1):
-    """`id` is 16 random hex digits, made by the leader. Lifetimes come from its configuration."""
+    """Opens a session. The leader generates `id`, 16 random hex digits, and takes the lifetimes
+    from its configuration."""
 
     action = "session_open"
     may_differ = frozenset({"id", "ttl_ms", "idle_timeout_ms"})
@@ -48,6 +49,7 @@ class OpenSession(Command, frozen=True, tag=1):
 
 
 class TouchSession(Command, frozen=True, tag=2):
+    """Restarts the idle timeout of a session."""
     action = "session_touch"
     ends_later = True
 
@@ -58,7 +60,7 @@ class TouchSession(Command, frozen=True, tag=2):
 
 
 class UpdateSession(Command, frozen=True, tag=3):
-    """None leaves a field as it is; `labels` replaces all labels."""
+    """Updates a session. A field that is None stays unchanged, and `labels` replaces all labels."""
 
     action = "session_update"
     ends_later = True

@@ -22,15 +22,15 @@ from nefia.state.records import TaskState
 
 DEFAULT_QUEUE = "default"
 OWN_QUEUE_PREFIX = "_"
-"""Of the names of nefia's own queues: only who asks for such a queue by its name gets of it."""
+"""Marks nefia's internal queues. A request sees such a queue only if it names it."""
 NO_HOST = "\0"
-"""Among the hosts of a claim: the tasks that are for none. No host has this name."""
+"""As a host filter, it selects the tasks that have no host. No real host can have this name."""
 DEFAULT_MAX_ATTEMPTS = 3
 DEFAULT_LEASE_MS = 30_000
 
 
 class NewTask(CommandPart, frozen=True):
-    """One task of a push. `key`, if not empty, makes the push idempotent within its queue."""
+    """One task of a push. A non-empty `key` makes the push idempotent within its queue."""
 
     payload: bytes
     queue: str = DEFAULT_QUEUE
@@ -73,28 +73,29 @@ class PushTasks(Command, frozen=True, tag=5):
 
 
 class ClaimTasks(Command, frozen=True, tag=6):
-    """Lease up to `limit` of the best ready tasks to `worker`.
-
-    `queue` "" means any queue's and `host` "" any host's. `wait` says that the caller goes on
-    waiting if nothing is ready: an empty answer is then not the outcome of its request. `rotation`,
-    which the leader counts up, says which queue has the first turn.
-    """
+    """Leases up to `limit` ready tasks to `worker`, the highest priority first."""
 
     action = "queue_claim"
     may_differ = frozenset({"wait", "rotation"})
 
     worker: str
     queue: str
+    """The queue to claim from; "" means any."""
     host: str
+    """The host whose tasks to claim; "" means any."""
     lease_ms: int
     limit: int
     wait: bool = False
+    """True if the caller keeps waiting when nothing is ready. An empty answer is then not the
+    request's final outcome."""
     or_no_host: bool = False
+    """Also claim tasks without a host. If `host` is "", claim only those."""
     rotation: int = 0
+    """Selects the queue that is served first. The leader increments it."""
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """Whose tasks it takes: "" is any host's or none's, `NO_HOST` those for none."""
+        """The host filters of this claim: "" selects all tasks, `NO_HOST` those without a host."""
         if not self.or_no_host:
             return (self.host,)
         return (self.host, NO_HOST) if self.host else (NO_HOST,)
@@ -155,7 +156,7 @@ class AckTask(Command, frozen=True, tag=8):
 
 
 class FailTask(Command, frozen=True, tag=9):
-    """`retry_after_ms` None: the machine's own backoff."""
+    """Reports a failed attempt. If `retry_after_ms` is None, the default backoff applies."""
 
     action = "queue_fail"
     ends_later = True
@@ -184,7 +185,7 @@ class CancelTask(Command, frozen=True, tag=10):
 
 
 class RetryTask(Command, frozen=True, tag=11):
-    """Give a dead or cancelled task another life."""
+    """Requeues a dead or cancelled task."""
 
     action = "queue_retry"
     ends_later = True
@@ -196,9 +197,9 @@ class RetryTask(Command, frozen=True, tag=11):
 
 
 class SweepTasks(Command, frozen=True, tag=40):
-    """Retry finished tasks, or cancel unfinished ones: those in `state`, behind `cursor`.
+    """Retries finished tasks, or cancels unfinished ones, that are in `state` and after `cursor`.
 
-    At most `limits.MAX_SWEPT_TASKS`. `queue` and `host` "" mean any.
+    It covers at most `limits.MAX_SWEPT_TASKS`. An empty `queue` or `host` means any.
     """
 
     action = "queue_sweep"
@@ -222,7 +223,9 @@ class SweepTasks(Command, frozen=True, tag=40):
 
 
 class ReleaseClaim(Command, frozen=True, tag=23):
-    """Nobody has heard what the claim with the request id `claim` has brought: give it back."""
+    """Requeues the tasks of the claim with the request id `claim`, whose answer was not
+    delivered.
+    """
 
     action = "queue_release"
     level = 2
@@ -236,7 +239,7 @@ class ReleaseClaim(Command, frozen=True, tag=23):
 
 
 class RemoveTasks(Command, frozen=True, tag=24):
-    """Tasks go for good, whatever became of them: those of a trial, for instance."""
+    """Deletes tasks in any state but leased, such as those that a benchmark or a drill pushed."""
 
     action = "queue_remove"
     level = 2

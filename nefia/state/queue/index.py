@@ -1,8 +1,11 @@
-"""Where to find tasks: what is derived from them, so that no operation looks at all of them.
+"""The index of the tasks, which keeps every operation from scanning all of them.
 
-A task stands on the shelf of its queue and on that of all queues, and also on its host's shelf of
-either, or that of no host: each filter is one shelf. nefia's own queues are not among "all".
-`TaskIndex.place_of` says where on a shelf it stands; adding and removing both follow it.
+There is one bucket for each filter by queue and host. A task is in four: those of its queue and of
+all queues, each for any host and for the task's own host (or no host). nefia's internal queues are
+left out of the buckets of all queues.
+
+Within a bucket, tasks are grouped by stage. `TaskIndex.stage_of` defines a task's stage, for both
+adding and removing it.
 """
 
 from __future__ import annotations
@@ -19,29 +22,33 @@ from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTa
 from nefia.state.records import QueueRates, Task, TaskState
 
 ANY = ""
-"""In place of a queue or host: all of them."""
+"""As a queue or host filter, it matches all."""
 
 KEY_MEMORY_MS = 24 * 3_600_000
-"""How long a key is held after its task is finished (SPEC 8)."""
+"""How long a key is held after its task has finished."""
 
 Line: TypeAlias = tuple[int, str]
-"""Where a ready task waits: the negative of its priority, so that the best is first; its queue."""
+"""Groups ready tasks by their negated priority, so that the highest sorts first, and their
+queue.
+"""
 
 Turn: TypeAlias = int
-"""A time, and in the last `NUMBER_BITS` bits the number of the task whose turn it is then.
+"""A time, followed by a task's number in the low `NUMBER_BITS` bits.
 
-As one integer it takes half of the memory of a pair, and is compared in half the time.
+One integer takes half the memory of a pair, and compares in half the time.
 """
 
 NUMBER_BITS = 80
-"""What is counted on from 64 bits, the most that comes in, stays well below that."""
+"""Task numbers from outside have at most 64 bits, so counting on from them stays well below
+this.
+"""
 _NUMBER_MASK = (1 << NUMBER_BITS) - 1
 
 MAX_GROUPED_TASKS = 1024
-"""So many of another state are placed at a time, so that little is kept twice meanwhile."""
+"""Loaded tasks are indexed in batches of this size, which bounds the temporary memory."""
 
 READY, DELAYED, LEASED, DONE, DEAD, CANCELLED = range(6)
-"""The places on a shelf: the states of a task, but for pending ones that wait for their time."""
+"""The stages. They are the task states, with pending split into ready and delayed."""
 
 PLACES_OF: dict[TaskState, tuple[int, ...]] = {
     TaskState.PENDING: (READY, DELAYED),
@@ -54,7 +61,7 @@ OFFERED = PLACES_OF[TaskState.PENDING]
 _PLACE = {state: places[0] for state, places in PLACES_OF.items()}
 
 PUSHED, CLAIMED, COMPLETED, FAILED = range(4)
-"""What a `Flow` counts; FAILED: attempts that failed or whose lease ran out."""
+"""The events that a `RateCounter` counts. FAILED includes leases that ran out."""
 _FLOWS = {
     (READY, LEASED): CLAIMED,
     (LEASED, DONE): COMPLETED,
@@ -62,7 +69,7 @@ _FLOWS = {
     (LEASED, DELAYED): FAILED,
     (LEASED, DEAD): FAILED,
 }
-"""What a move from one place to another counts as."""
+"""The event that each move between two stages counts as."""
 
 BLOCK_SHIFT = 9
 BLOCK_MASK = (1 << BLOCK_SHIFT) - 1
@@ -72,7 +79,7 @@ BITS = tuple([1 << position for position in range(BLOCK_MASK + 1)])
 MINUTE_MS = 60_000
 
 Group: TypeAlias = tuple[str, str, int, int, int]
-"""Queue, host, place and priority, and a block of numbers: what is added to a shelf at once."""
+"""Queue, host, stage, priority and block: the key of tasks that enter a bucket together."""
 
 
 def turn_ms(turn: Turn) -> int:
@@ -84,36 +91,38 @@ def turn_number(turn: Turn) -> int:
 
 
 class TaskIndex:
-    """`ready_before` is state, not derived (see `Counters`): which delayed tasks had their turn.
-
-    `later`: all that become ready by themselves, by when: delayed ones and leased ones. `finished`
-    is ordered by when a task was finished; tasks with a key are apart, at True, since their time is
-    another. `by_key` has the number of the task that holds a key, or held it last, by (queue, key).
-    `size_bytes` is the sum over all tasks, `largest_bytes` the most that one has had.
-    `content_bytes` is the sum of `footprint.of_content`.
-    """
+    """The buckets, timers and keys of all tasks."""
 
     def __init__(self, tasks: Sequence[Task] = (), ready_before: tuple[int, int] = (0, 0)) -> None:
         self.ready_before = ready_before
+        """See `Counters.ready_before_ms`. Unlike the other attributes, it is replicated."""
         self.everything = QueueIndex()
         self.later: SortedList[Turn] = SortedList()
+        """The timers of delayed tasks and of leases, in order."""
         self.finished: dict[bool, SortedList[Turn]] = {False: SortedList(), True: SortedList()}
+        """The finished tasks in the order of finishing. Those with a key are under True, because
+        their retention differs."""
         self.by_key: dict[tuple[str, str], int] = {}
+        """For each queue and key, the number of the task that holds the key or held it last."""
         self.size_bytes = self.largest_bytes = self.content_bytes = 0
+        """The sum of `Task.size_bytes`, its highest value so far, and the sum of
+        `footprint.of_content`."""
         self._shelves: dict[tuple[str, str], QueueIndex] = {(ANY, ANY): self.everything}
-        """By queue and host. Only `everything` stays when it is empty."""
+        """The buckets by queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
-        """The names of those that hold any task."""
+        """The names of the queues that hold any task."""
         self.offers: dict[tuple[str, str], None] = {}
-        """Queue and host of what has become ready or delayed, until `Machine.take_offers`."""
+        """The queue and host of tasks that became ready or delayed since `Machine.take_offers`."""
         self._groups: dict[tuple[str, str], tuple[QueueIndex, ...]] = {}
-        """The shelves of a task, by its queue and host: the first is its queue's."""
+        """The buckets of a task, by its queue and host. The first is that of its queue."""
         self._ends: dict[tuple[str, str], tuple[bool, int]] = {}
+        """While tasks are inserted, it ranks the holders of each key: unfinished, then finished
+        last."""
         self.insert(tasks)
         self.inserted()
 
     def insert(self, tasks: Sequence[Task]) -> None:
-        """Tasks of another state, all of which come one after the other; see `inserted`."""
+        """Index loaded or restored tasks. Call `finish_insert` after the last batch."""
         for task in tasks:
             self.count(task.size_bytes)
             if task.key:
@@ -126,7 +135,7 @@ class TaskIndex:
                 self._enter(group, bits)
 
     def inserted(self) -> None:
-        """That were all of them."""
+        """Free the memory that `insert` needed."""
         self._ends = {}
 
     def place_of(self, task: Task) -> int:
@@ -135,22 +144,24 @@ class TaskIndex:
             return DELAYED
         return place
 
-    # Keeping up with the tasks.
+    # Updating the index.
 
     def count(self, size_bytes: int, former_bytes: int = 0) -> None:
-        """A task has this size from now on."""
+        """Account for a task whose size has changed from `former_bytes`."""
         self.size_bytes += size_bytes - former_bytes
         if size_bytes > self.largest_bytes:
             self.largest_bytes = size_bytes
 
     def add(self, tasks: Sequence[Task]) -> None:
-        """New tasks, pushed at one time, whose size and keys are known already."""
+        """Index tasks that were pushed at the same time. Their sizes and keys are counted
+        already.
+        """
         for group, bits in self._grouped(tasks).items():
             shelves = self._enter(group, bits)
             shelves[0].flow.note(PUSHED, tasks[0].created_ms, bits.bit_count())
 
     def replace(self, old: Task, new: Task) -> None:
-        """`old` has become `new`. Its number, queue, host, priority and key are the same."""
+        """Reindex a changed task. Its number, queue, host, priority and key must be unchanged."""
         if new.result is not old.result or new.error is not old.error:
             self.count(new.size_bytes, old.size_bytes)
             self.content_bytes += len(new.result) - len(old.result)
@@ -159,7 +170,7 @@ class TaskIndex:
         shelves = self._groups[old.queue, old.host]
         old_place, new_place = self.place_of(old), self.place_of(new)
         what = _FLOWS.get((old_place, new_place))
-        if what is not None and new.attempt >= old.attempt:  # else it is given back
+        if what is not None and new.attempt >= old.attempt:  # A release lowers `attempt`.
             shelves[0].flow.note(what, new.updated_ms, 1)
         if old_place != READY:
             self._wait_no_more(old, old_place, shelves)
@@ -169,11 +180,11 @@ class TaskIndex:
             self._wait(new, new_place, shelves)
 
     def hold_key(self, task: Task) -> None:
-        """A task is new, or lives again: it takes its key from whichever task had it."""
+        """Give a new or retried task its key, whichever task held it before."""
         self.by_key[task.queue, task.key] = task.number
 
     def remove(self, task: Task) -> None:
-        """A task that nobody has goes for good."""
+        """Remove a task that is not leased."""
         self.size_bytes -= task.size_bytes
         self.content_bytes -= footprint.of_content((task,))
         name = (task.queue, task.key)
@@ -192,20 +203,20 @@ class TaskIndex:
                     self.queues.remove(queue)
 
     def promote(self, task: Task) -> None:
-        """`task`, the first of all that are delayed, becomes ready."""
+        """Make `task`, the first of the delayed tasks, ready."""
         shelves = self._groups[task.queue, task.host]
         self._wait_no_more(task, DELAYED, shelves)
         self._move(task, DELAYED, READY, shelves)
         self.ready_before = (task.run_at_ms, task.number + 1)
 
     def _grouped(self, tasks: Sequence[Task]) -> dict[Group, int]:
-        """Tasks as `_enter` takes them, many at once. Those that wait for a turn do so already."""
+        """Group tasks for `_enter`, and start the timers of those that are not ready."""
         self.content_bytes += footprint.of_content(tasks)
         groups: dict[Group, int] = {}
         ready_ms = self.ready_before[0]
         for task in tasks:
             number, place = task.number, _PLACE[task.state]
-            if place == READY and task.run_at_ms >= ready_ms:  # all earlier ones are ready
+            if place == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
                 place = self.place_of(task)
             group = task.queue, task.host, place, task.priority, number >> BLOCK_SHIFT
             groups[group] = groups.get(group, 0) | BITS[number & BLOCK_MASK]
@@ -231,7 +242,7 @@ class TaskIndex:
             if READY in (old, new):
                 shelf.remove(old, line, block, bit)
                 shelf.add(new, line, block, bit)
-            else:  # the same in fewer steps, for every ack
+            else:  # A shortcut, because every ack passes here.
                 shelf.places[old].remove(block, bit)
                 shelf.places[new].add(block, bit)
 
@@ -250,7 +261,7 @@ class TaskIndex:
                 shelf.delayed.remove(turn)
 
     def _waiting(self, task: Task, place: int) -> tuple[SortedList[Turn], Turn]:
-        """Where a task that is not ready waits for what time brings, and as what."""
+        """Return the timer list and the timer of a task that is not ready."""
         if place == LEASED:
             return self.later, (task.lease_expires_ms << NUMBER_BITS) + task.number
         if place == DELAYED:
@@ -272,30 +283,30 @@ class TaskIndex:
 
     @property
     def shelves(self) -> int:
-        """How many there are, besides the one that always is."""
+        """The number of buckets besides `everything`."""
         return len(self._shelves) - 1
 
     def new_shelves(self, tasks: Iterable[NewTask]) -> int:
-        """How many shelves these tasks would add."""
+        """Return how many buckets these tasks would add."""
         groups = {(new.queue or DEFAULT_QUEUE, new.host) for new in tasks}
         names = {name for group in groups if group not in self._groups for name in filters(*group)}
         return sum([name not in self._shelves for name in names])
 
     def shelf(self, queue: str, host: str) -> QueueIndex:
-        """That of `queue` and `host`, each of which may be ANY. It is for reading only."""
+        """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
         return self._shelves.get((queue, host), _NOTHING)
 
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str
     ) -> Iterator[int]:
-        """The numbers above `number` of the tasks that pass the filters, in order."""
+        """Yield, in order, the numbers above `number` of the tasks that match the filters."""
         places = range(6) if state is None else PLACES_OF[state]
         shelf = self.shelf(queue, host)
         return merge(*[shelf.at(place).above(number) for place in places])
 
 
 def filters(queue: str, host: str) -> list[tuple[str, str]]:
-    """The shelves of tasks of `queue` and `host`, by their own queue and host."""
+    """Return the keys of the buckets that hold a task of `queue` and `host`."""
     names = [(queue, ANY), (queue, host or NO_HOST)]
     if not queue.startswith(OWN_QUEUE_PREFIX):
         names += [(ANY, host) for _, host in names]
@@ -303,18 +314,18 @@ def filters(queue: str, host: str) -> list[tuple[str, str]]:
 
 
 class QueueIndex:
-    """The numbers of its tasks by their places; `ready` is that of READY, `places` has the others.
-
-    `delayed` says of those at DELAYED when they become ready. `flow` is for a queue's own shelf.
-    """
+    """The numbers of the tasks that match one filter, by stage."""
 
     __slots__ = ("delayed", "flow", "places", "ready")
 
     def __init__(self) -> None:
         self.ready = Lines()
         self.places = {place: NumberSet() for place in range(DELAYED, CANCELLED + 1)}
+        """The tasks in each stage other than READY."""
         self.delayed: SortedList[Turn] = SortedList()
+        """The timers of the delayed tasks."""
         self.flow = Flow()
+        """It is used only in the bucket of a whole queue."""
 
     def add(self, place: int, line: Line, block: int, bits: int) -> None:
         if place == READY:
@@ -340,17 +351,18 @@ class QueueIndex:
 
 
 class Lines:
-    """The numbers of a shelf's ready tasks: `all`, and `by_line`, whose keys are in `order`."""
+    """The numbers of a bucket's ready tasks, in all and by lane."""
 
     __slots__ = ("_by_rank", "all", "by_line", "order")
 
     def __init__(self) -> None:
         self.all = NumberSet()
         self.by_line: dict[Line, NumberSet] = {}
-        """None is empty."""
+        """No set in it is empty."""
         self.order: SortedList[Line] = SortedList()
+        """The keys of `by_lane`, sorted."""
         self._by_rank: dict[int, NumberSet] | None = None
-        """The numbers by the first item of their line. Kept only once `oldest` has needed it."""
+        """The numbers by negated priority. It is maintained only after `oldest` has needed it."""
 
     def __len__(self) -> int:
         return len(self.all)
@@ -378,7 +390,7 @@ class Lines:
                 del self._by_rank[line[0]]
 
     def oldest(self) -> tuple[int, int]:
-        """The rank of the highest priority and the number of its oldest task. Not when empty."""
+        """Return the best negated priority and its oldest task's number. A task must be ready."""
         best = self.order[0][0]
         if best == self.order[-1][0]:
             return best, self.all.first()
@@ -392,17 +404,17 @@ class Lines:
 
 
 def oldest_to_claim(among: Sequence[Lines]) -> int | None:
-    """The number of the oldest task of the highest priority, whichever queue it is in."""
+    """Return the number of the oldest task of the highest priority, whichever queue it is in."""
     candidates = [lines.oldest() for lines in among if lines.by_line]
     return min(candidates)[1] if candidates else None
 
 
 def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
-    """The number of a task of the highest priority: the oldest of the queue whose turn it is.
+    """Return the number of a task of the highest priority: the oldest in the queue served next.
 
-    As `rotation` counts up, each queue that has such a task has its turn, once for each of `among`.
+    As `rotation` increases, each queue with such a task is served once for each item of `among`.
     """
-    if len(among) == 1 and len(among[0].by_line) == 1:  # one queue and priority, as is common
+    if len(among) == 1 and len(among[0].by_line) == 1:  # The common case: one queue and priority.
         return among[0].all.first()
     orders = [lines.order for lines in among if lines.by_line]
     if not orders:
@@ -418,11 +430,11 @@ def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
 
 
 class NumberSet:
-    """A sorted set of numbers from 0 on, a bit each, in blocks; `len` is how many there are.
+    """A sorted set of non-negative numbers, stored as a bitmap in blocks.
 
-    Task numbers are dense, since they are given out in order and tasks go after a while; so a
-    member costs about a bit, and adding, removing and finding the first cost the same in a large
-    set and in a small one.
+    Task numbers are dense, because they are assigned in order and tasks are removed after a while.
+    So a member costs about one bit. Adding, removing and finding the first member cost the same in
+    a large set as in a small one.
     """
 
     __slots__ = ("_blocks", "_count", "_order")
@@ -439,11 +451,11 @@ class NumberSet:
         return self.above(-1)
 
     def blocks(self) -> Iterable[tuple[int, int]]:
-        """Each block with its bits, as `add` takes them."""
+        """Return each block with its bits, in the form that `add` takes."""
         return self._blocks.items()
 
     def add(self, block: int, bits: int) -> None:
-        """None of the numbers is in the set yet."""
+        """Add numbers, none of which may be in the set."""
         former = self._blocks.get(block)
         if former is None:
             self._order.insert(bisect_left(self._order, block), block)
@@ -452,7 +464,7 @@ class NumberSet:
         self._count += bits.bit_count()
 
     def remove(self, block: int, bits: int) -> None:
-        """All of the numbers are in the set."""
+        """Remove numbers, all of which must be in the set."""
         rest = self._blocks[block] ^ bits
         if rest:
             self._blocks[block] = rest
@@ -462,13 +474,13 @@ class NumberSet:
         self._count -= bits.bit_count()
 
     def first(self) -> int:
-        """The smallest number of a set that is not empty."""
+        """Return the smallest number. The set must not be empty."""
         block = self._order[0]
         bits = self._blocks[block]
         return (block << BLOCK_SHIFT) + (bits & -bits).bit_length() - 1
 
     def above(self, number: int) -> Iterator[int]:
-        """The numbers above `number`, in order. The set must not change meanwhile."""
+        """Yield the numbers above `number` in order. The set must not change meanwhile."""
         block, position = (number + 1) >> BLOCK_SHIFT, (number + 1) & BLOCK_MASK
         start = bisect_left(self._order, block)
         if start < len(self._order) and self._order[start] == block:
@@ -487,10 +499,10 @@ def _numbers(block: int, bits: int) -> Iterator[int]:
 
 
 class Flow:
-    """How much comes and goes on a queue, by the minute: for people who watch it.
+    """Counts a queue's events in the current and the previous minute of cluster time.
 
-    Counts of this minute of cluster time and of the one before, of what this node has applied since
-    it started or took over a snapshot: they are in no snapshot and no digest.
+    The counts cover only the entries that this node applied since it started or installed a
+    snapshot. They are in no snapshot or digest.
     """
 
     __slots__ = ("_current", "_minute", "_previous")
@@ -501,13 +513,13 @@ class Flow:
         self._previous = [0, 0, 0, 0]
 
     def note(self, what: int, now_ms: int, count: int) -> None:
-        """`count` times."""
         if now_ms // MINUTE_MS != self._minute:
             self._turn(now_ms // MINUTE_MS)
         self._current[what] += count
 
     def rates(self, now_ms: int) -> QueueRates:
-        """What of the last minute lies in the minute before counts as if that had been even."""
+        """Return the rates per minute. Events of the previous minute are assumed to be evenly
+        spread."""
         if now_ms // MINUTE_MS != self._minute:
             self._turn(now_ms // MINUTE_MS)
         rest = 1 - now_ms % MINUTE_MS / MINUTE_MS

@@ -1,4 +1,4 @@
-"""The task queue: pending -> leased -> done | pending (again) | dead, and cancelled (SPEC 8).
+"""The task queue. A task changes state as follows:
 
 | from               | by                               | to                            |
 |--------------------|----------------------------------|-------------------------------|
@@ -7,21 +7,21 @@
 | leased             | extend                           | leased                        |
 | leased             | ack                              | done                          |
 | leased             | fail, or the lease runs out      | pending; dead at max_attempts |
-| leased             | release, of what was not begun   | pending, with an attempt less |
+| leased             | release of an undelivered claim  | pending, with an attempt less |
 | pending, leased    | cancel                           | cancelled                     |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
-| done, dead, canc.  | the retention after its end      |                               |
-| all but leased     | remove                           |                               |
+| done, dead, canc.  | the end of its retention         | removed                       |
+| all but leased     | remove                           | removed                       |
 
-A task is ready when it is pending and its `run_at_ms` has come. Of those that are ready a claim
-takes the highest priority first, then the oldest: the smallest number, whenever it became ready.
-Where it may take of several queues, those with that priority take turns, so that a flooded one
-starves no other.
+A task is ready when it is pending and its `run_at_ms` has come. A claim takes the ready task with
+the highest priority, and among those the oldest: the one with the smallest number, whenever it
+became ready. If a claim covers several queues, those with that priority are served in turn, so that
+a flooded queue starves no other.
 
-A key names one task of its queue while that task lives and for `KEY_MEMORY_MS` after. A push under
-a key that is taken answers with that task, unchanged, even if what it pushes is different: whoever
-uses a key says that it is the same task. So a task with a key is kept that long in any case; one
-that is kept longer holds its key no more, and cannot be retried while another has it.
+A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
+key in use returns the existing task unchanged, even if the payload differs: using the key says that
+it is the same task. So a task with a key is kept at least that long. If it is kept longer it loses
+its key, and it cannot be retried while another task has that key.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ from nefia.state.records import (
 from nefia.state.tables import Numbered, page_of
 
 BACKOFF_MS = (10_000, 300_000, 600_000)
-"""After the first failure, the second, and every later one. A hiccup costs seconds, and the three
-attempts that a task has by default outlast a restart of what it talks to."""
+"""The delay after the first failure, the second, and every later one. A brief fault costs seconds,
+and the default three attempts outlast a restart of a service that the task depends on."""
 
 _NAMES_TOO_MUCH = Refusal(
     "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
@@ -87,10 +87,10 @@ _NO_ROOM_FOR_TEXT = Refusal(
 
 
 def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS) -> int:
-    """How long a task waits after its failure at `attempt`, which counts from 1.
+    """Return how long a task waits after `attempt`, which counts from 1, has failed.
 
-    Half of its delay and a part of the other half that depends on task and attempt only: tasks
-    that failed together do not come back together, and all nodes agree.
+    The wait is between half of the delay and all of it. The jitter depends only on the task and the
+    attempt, so tasks that failed together do not return together, and all nodes agree.
     """
     delay_ms = delays_ms[min(attempt, len(delays_ms)) - 1]
     jitter = blake2b(f"{number} {attempt}".encode(), digest_size=4).digest()
@@ -99,15 +99,15 @@ def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS)
 
 
 def shared(task: Task) -> Task:
-    """The same, with names that are kept once for all tasks that have them."""
+    """Return the task with interned names, so that all tasks share one copy of each name."""
     queue, host, worker = intern(task.queue), intern(task.host), intern(task.worker)
     return replace(task, queue=queue, host=host, worker=worker)
 
 
 class Queue:
-    """All tasks; everything but `table` and the two counters is derived from them.
+    """All tasks and their index. `now` is always the time of the state.
 
-    `now` is always the time of the state. `last_task` and `last_token`: see `Counters`.
+    `table` is replicated, and so are the values that `Counters` holds. The rest is derived.
     """
 
     def __init__(self, tasks: Sequence[Task], counters: Counters) -> None:
@@ -118,14 +118,14 @@ class Queue:
         ready_before = (counters.ready_before_ms, counters.ready_before_task)
         self.index = TaskIndex(tasks, ready_before)
         self._pushed: list[Task] = []
-        """Not yet where it is found (see `settle`)."""
+        """Pushed tasks that are not yet in the table and the index (see `flush`)."""
         self.format3 = False
         """True while an entry of the first release is applied (see `nefia.state.format3`)."""
         self.removed: Callable[[Task], None] = lambda task: None
-        """Called with each task that goes for good."""
+        """Called with each task that is removed."""
 
     def insert(self, tasks: Sequence[Task]) -> None:
-        """Tasks whose numbers are not here yet."""
+        """Add restored tasks whose numbers are not in use."""
         tasks = [shared(task) for task in tasks]
         for task in tasks:
             self.table.put(task.number, task, None)
@@ -133,13 +133,13 @@ class Queue:
 
     @property
     def footprint_bytes(self) -> int:
-        """What the tasks count against the state limit. Pushes must have been settled."""
+        """The bytes that the tasks count against the state limit. Call `flush` first."""
         index, count = self.index, len(self.table)
         unfinished = count - len(index.finished[False]) - len(index.finished[True])
         return footprint.of_tasks(count, unfinished, index.content_bytes, index.shelves)
 
     def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
-        """What a push of these tasks would add to `footprint_bytes`, at most."""
+        """Return the most that a push of these tasks adds to `footprint_bytes`."""
         added = [
             new
             for new in tasks
@@ -152,7 +152,7 @@ class Queue:
     # Commands.
 
     def push(self, command: commands.PushTasks, now: int) -> Outcome:
-        """All tasks or none. Before anything but another push, `settle` has to follow."""
+        """Add all tasks or none. The caller must `flush` before anything but another push."""
         added_bytes = 0
         for new in command.tasks:
             added_bytes += RECORD_OVERHEAD_BYTES + len(new.payload)
@@ -172,7 +172,7 @@ class Queue:
         )
 
     def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
-        """Of the tasks with which those that have a key would be answered."""
+        """Return the size of the tasks in the answer to those of `tasks` that have a key."""
         sizes: dict[tuple[str, str], int] = {}
         total_bytes = 0
         for new in tasks:
@@ -215,14 +215,14 @@ class Queue:
         return task, True
 
     def settle(self) -> None:
-        """Put what was pushed into the table and on its shelves: all at once costs half as much."""
+        """Move pushed tasks into the table and the index. Doing so in a batch halves the cost."""
         if self._pushed:
             self.table.extend(self._pushed[0].number, self._pushed)
             self.index.add(self._pushed)
             self._pushed = []
 
     def _holder(self, queue: str, key: str, now: int) -> Task | None:
-        """The task that has this key now."""
+        """Return the task that holds this key, if any."""
         number = self.index.by_key.get((queue, key))
         if number is None:
             return None
@@ -232,7 +232,7 @@ class Queue:
         return None if released else task
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
-        """Fewer than `limit` tasks where an answer would get too big, but at least one."""
+        """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
         among = [self.index.shelf(command.queue, host).ready for host in command.hosts]
         worker = intern(command.worker)
         claimed: list[Task] = []
@@ -263,7 +263,7 @@ class Queue:
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
 
     def extend(self, command: commands.ExtendTask, now: int) -> Outcome:
-        """The lease lasts `lease_ms` from now on, or as long as it did if that is longer."""
+        """Extend the lease to `lease_ms` from now. A lease is never shortened."""
         task = self._leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
@@ -305,7 +305,7 @@ class Queue:
         return self.index.size_bytes > MAX_GROWN_TASKS_BYTES and not self.format3
 
     def release(self, claimed: Sequence[Task], now: int) -> TasksOutcome:
-        """Take tasks back that were claimed like this and not begun: it was no attempt."""
+        """Requeue the tasks of an undelivered claim. The claim does not count as an attempt."""
         released: list[Task] = []
         for was in claimed:
             task = self._leased(was.id, was.token, now)
@@ -322,7 +322,7 @@ class Queue:
         return TasksOutcome(tuple(released), (True,) * len(released))
 
     def cancel(self, command: commands.CancelTask, now: int) -> Outcome:
-        """A task that is cancelled already stays as it is."""
+        """Cancel a task. Cancelling it again changes nothing."""
         task = self.find(command.id)
         if isinstance(task, Refusal):
             return task
@@ -358,7 +358,7 @@ class Queue:
         return self._change(task, reborn)
 
     def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
-        """Each as if it were asked for alone; one whose key another has by now is passed over."""
+        """Retry or cancel each matching task. A task whose key another task holds is skipped."""
         after, state = task_number(command.cursor) or 0, TaskState(command.state)
         numbers = self.index.numbers_after(after, command.queue, state, command.host)
         tasks: list[Task] = []
@@ -379,7 +379,7 @@ class Queue:
         return SweepOutcome(len(tasks), affected, cursor)
 
     def remove(self, command: commands.RemoveTasks, _: int) -> Outcome:
-        """Those that are there; none of them if a worker has one."""
+        """Remove the tasks that exist. If any of them is leased, none is removed."""
         numbers = dict.fromkeys(map(task_number, command.ids))
         tasks = [task for number in numbers if (task := self.table.get(number or 0))]
         if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
@@ -394,15 +394,15 @@ class Queue:
     # Time.
 
     def expire(self, now: int) -> bool:
-        """Delayed tasks get ready, lost leases end, finished tasks go; a bounded number of each.
+        """Make delayed tasks ready, end expired leases and remove old finished tasks.
 
-        Whether nothing is overdue any more.
+        It handles a bounded number of each. Returns True if none are left overdue.
         """
         later = self.index.later
         all_ready, left = False, MAX_EXPIRIES_PER_APPLY
         while left > 0:
             if not later or turn_ms(turn := later[0]) > now:
-                self.index.ready_before = (now + 1, 0)  # never back: see `limits.turns_had`
+                self.index.ready_before = (now + 1, 0)  # It never decreases.
                 all_ready = True
                 break
             task = self.table[turn_number(turn)]
@@ -430,7 +430,7 @@ class Queue:
         return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms
 
     def _remove_finished(self, has_key: bool, now: int) -> bool:
-        """Whether none is overdue any more."""
+        """Remove a bounded number of old finished tasks. Returns True if none are left overdue."""
         finished = self.index.finished[has_key]
         kept_ms = self._kept_ms(has_key)
         left = MAX_EXPIRIES_PER_APPLY
@@ -449,7 +449,7 @@ class Queue:
         return min(times, default=None)
 
     def _lose_lease(self, task: Task, now: int) -> None:
-        """Its attempt is counted. The token stays known, for the worker may yet be heard."""
+        """End an expired lease. The attempt counts. The token stays, to answer a late worker."""
         error = f'The lease of worker "{task.worker}" has expired.'
         if task.attempt >= task.max_attempts:
             end = DEAD
@@ -470,7 +470,7 @@ class Queue:
     def page(
         self, queue: str, state: TaskState | None, host: str, limit: int, after: int
     ) -> tuple[tuple[Task, ...], str | None]:
-        """See `Machine.list_tasks`; `after` is the number of the last task of the page before."""
+        """See `Machine.list_tasks`. `after` is the number of the previous page's last task."""
         numbers = self.index.numbers_after(after, queue, state, host)
         page, more = page_of((self.table[number] for number in numbers), limit)
         return page, page[-1].id if more else None
@@ -486,10 +486,10 @@ class Queue:
             oldest_ready_ms=self.table[ready.first()].run_at_ms if ready else None,
         )
 
-    # Keeping the records and what is derived from them together.
+    # Keeping the index in step with the table.
 
     def _leased(self, task_id: str, token: int, now: int) -> Task | Refusal:
-        """The task, if `token` is that of its newest claim and the lease has not run out."""
+        """Return the task if `token` is that of its newest claim and the lease has not run out."""
         task = self.find(task_id)
         if isinstance(task, Refusal):
             return task
