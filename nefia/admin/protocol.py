@@ -88,6 +88,10 @@ Or gives back a stream, whose events are the answer.
 """
 
 
+AnswerLine: TypeAlias = Callable[[bytes], Awaitable[bytes]]
+"""Answers a request line with an answer line, within this process. It never raises."""
+
+
 class LineBuffer:
     """Collects what arrives and gives out whole lines without their newline.
 

@@ -1,245 +1,381 @@
-"""Why there is a leader or none, and whether all is well, in plain words: status in, text out.
+"""Explains a node's status in plain sentences, for `why`, `status --check`, MCP and the page.
 
-All of it rests on what one node knows by itself (`status`, with its `evidence`), so that it can be
-asked when nothing else works. Pure, and imports nothing heavy: the command line explains with it.
+The functions need only the node's own status, so they work when the cluster does not. On a follower
+the caller also passes the leader's services, if it could get them, since only the leader knows
+whether they run. The module is pure and imports little, because the command line uses it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeAlias
 
 from nefia.base.text import format_duration
 
-Status = Mapping[str, Any]
+Status: TypeAlias = Mapping[str, Any]
+"""The result of the admin action `status`."""
+Service: TypeAlias = Mapping[str, Any]
+"""One of the `services` of a status."""
+LeaderServices: TypeAlias = Sequence[Service] | None
+"""The leader's services, which a follower has fetched; None if it has not."""
 
 LAG_ENTRIES = 1000
-"""Committed and not yet applied here: more is worth a word."""
+"""A node that has more committed entries left to apply is reported as lagging."""
+MOVING_MS = 10_000
+"""How long a follower takes a service that has not failed to be part of a switchover."""
 
 
-def explain(status: Status) -> list[str]:
-    """Sentences, the conclusion first, what to do last; none for a daemon of an earlier version."""
+def explain(status: Status, leader_services: LeaderServices = None) -> list[str]:
+    """Return sentences: the services that are down, who leads, other problems, and what to do.
+
+    The list is empty for a daemon of the first release, whose status has no `evidence`.
+    """
     if "evidence" not in status:
         return []
-    sentences = [*_story(status)]
+    sentences = [_capitalized(each) for each in services_down(status, leader_services)]
+    match status["state"]:
+        case "Uninitialized":
+            sentences += _uninitialized(status)
+        case "Removed":
+            sentences += _removed(status)
+        case "Leader":
+            sentences += _leading(status)
+        case _ if status["leader_id"] is None:
+            sentences += _leaderless(status)
+        case _:
+            sentences += _following(status, leader_services)
     if status.get("warning"):
-        sentences.append(f"Warning: {status['warning']}.")
+        sentences.append(_sentence(f"Warning: {status['warning']}"))
     return sentences
 
 
-def _story(status: Status) -> Iterator[str]:
-    match status["state"]:
-        case "Uninitialized":
-            return _uninitialized(status)
-        case "Removed":
-            return _removed(status)
-        case "Leader":
-            return _leading(status)
-    return _leaderless(status) if status["leader_id"] is None else _following(status)
+def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
+    """Return a clause for each problem that a monitor should report, the most urgent first.
 
-
-def degradations(status: Status) -> list[str]:
-    """What a monitor should know of, a clause each; empty if all is well.
-
-    These count: no known leader; this node being no voter; a voter that does not answer (as the
-    leader hears it, and elsewhere by connections); a damaged log that has not healed yet; a hung
-    disk; a warning; on the leader, a service that does not run.
+    A follower leaves out services that are merely moving, so that a switchover raises no alarm.
     """
-    if "evidence" not in status:  # a daemon of an earlier version
+    if "evidence" not in status:  # a daemon of the first release
         return [] if status["healthy"] else ["no leader is known, or not all voters answer"]
     found = []
     node, state = status["node_id"], status["state"]
     if state in ("Uninitialized", "Removed", "Learner"):
-        found.append(f"{node} is no voter: its state is {state}")
+        found.append(f"{node} is not a voter: its state is {state}")
     elif status["leader_id"] is None:
         found.append("no leader is known")
-    found += [f"{_who(peer)} {_silence(peer)}" for peer in _silent_voters(status)]
-    found += [f"{healing} heals from a damage of its log" for healing in _who_heal(status)]
+    found += [*_unreachable_voters(status), *_logs_in_repair(status)]
     if not status["healthy"] and not found:
         found.append("not all voters answer")
     if _disk_hangs(status):
-        found.append(_disk(status))
+        found.append(_hung_disk(status))
     if _fitness(status)["fitness"] == "unfit":
-        found.append(f"{node} could not run the services now: {_fitness(status)['unfit_because']}")
+        found.append(_not_eligible(status))
     if status.get("warning"):
         found.append(str(status["warning"]))
-    return found + services_down(status)
+    return services_down(status, leader_services, ignore_moving=True) + found
 
 
-# Each state's story.
+def needs_leader_services(status: Status) -> bool:
+    """Return whether another node leads, whose services the caller should fetch."""
+    return status["leader_id"] not in (None, status["node_id"])
+
+
+def services_in(members: Mapping[str, Any], status: Status) -> LeaderServices:
+    """Return the leader's services from a result of `members`, if the leader has answered it."""
+    is_leaders = needs_leader_services(status) and members.get("source") == status["leader_id"]
+    return members.get("services") if is_leaders else None
+
+
+# Services.
+
+
+def services_down(
+    status: Status, leader_services: LeaderServices = None, *, ignore_moving: bool = False
+) -> list[str]:
+    """Return a clause for each service that should run on the leader and does not."""
+    leader = status["leader_id"]
+    if status["state"] == "Leader":
+        services, missing = status["services"], status.get("services_left_out", [])
+        ignore_moving = False
+    elif leader_services is not None:
+        services, names = leader_services, {each["name"] for each in leader_services}
+        missing = [
+            each["name"] for each in _wanted(status["services"]) if each["name"] not in names
+        ]
+    else:
+        return []
+    down = [
+        _service_down(each, leader)
+        for each in _wanted(services)
+        if each["state"] != "running" and not (ignore_moving and _is_moving(each))
+    ]
+    return down + [f"service {name} is down: leader {leader} does not have it" for name in missing]
+
+
+def _wanted(services: Sequence[Service]) -> list[Service]:
+    """Return the services that no operator has stopped."""
+    return [each for each in services if each.get("wanted", True)]
+
+
+def _is_moving(service: Service) -> bool:
+    """Return whether a service that is not running may be starting or stopping as planned."""
+    state, error = service["state"], service.get("error")
+    if error and state in ("waiting", "starting"):
+        return False
+    if state == "stopped" and not error:
+        return True  # A new leader has not begun its tenure, and `since_ms` is from before.
+    # The error of a service that stops, or has just stopped, may be from long ago.
+    return bool(service.get("since_ms", 0) < MOVING_MS)
+
+
+def _service_down(service: Service, leader: str) -> str:
+    error = f": {service['error']}" if service.get("error") else ""
+    return f"service {service['name']} is down ({service['state']} on {leader}){error}"
+
+
+def _service_summary(services: Sequence[Service]) -> str:
+    """Return sentences on the services that are as the operator wants them, each after a space."""
+    running = [each["name"] for each in services if each["state"] == "running"]
+    stopped = [each["name"] for each in services if not each.get("wanted", True)]
+    if not running:
+        summary = ""
+    elif len(running) == 1:
+        summary = f" Service {running[0]} is running."
+    elif len(running) == len(services):
+        summary = f" All {len(running)} services are running."
+    else:
+        summary = f" {len(running)} of {len(services)} services are running."
+    return summary + (f" An operator has stopped {_listed(stopped)}." if stopped else "")
+
+
+# One explanation for each state.
 
 
 def _uninitialized(status: Status) -> Iterator[str]:
-    yield f"{status['node_id']} belongs to no cluster yet, so it neither votes nor leads."
-    yield _sentence(
-        status.get("hint")
-        or "to join one, have this node added on its leader with nefia cluster add-peer"
+    yield f"{status['node_id']} does not belong to a cluster yet."
+    yield _capitalized(
+        status.get("hint") or "to add it to one, run nefia cluster add-peer on the leader"
     )
 
 
 def _removed(status: Status) -> Iterator[str]:
     node = status["node_id"]
-    yield f"{node} was removed from the cluster, so it does not vote and never leads."
+    yield f"{node} was removed from the cluster."
     if status.get("locked_out"):
-        yield "Its key was locked out with it and stays so."
         yield (
-            f"Stop its daemon. To come back it needs a new key: nefia cluster invite {node} on a "
-            f"member, or nefia cert issue --node {node} --replace and then add-peer."
+            f"Its key is revoked. Stop its daemon. To rejoin it needs a new key: run nefia cluster "
+            f"invite {node} on a member, or nefia cert issue --node {node} --replace and then "
+            "add-peer."
         )
-        return
-    yield f"Stop its daemon, or add it again on the leader: nefia cluster add-peer --id {node} ..."
+    else:
+        yield "Stop its daemon, or add it again with nefia cluster add-peer on the leader."
 
 
 def _leading(status: Status) -> Iterator[str]:
-    evidence = status["evidence"]
+    node, evidence = status["node_id"], status["evidence"]
     left_ms = evidence["lease_left_ms"]
-    lease = "may not act now, since its lease has run out"
     if left_ms is not None and left_ms > 0:
-        lease = f"may act, since its lease holds for another {_duration(left_ms)}"
-    yield f"{status['node_id']} leads in term {status['term']} and {lease}."
+        yield f"{node} is the leader.{_service_summary(status['services'])}"
+    else:
+        yield f"{node} is the leader, but its lease has expired, so it must not run the services."
     if not evidence["may_lead"]:
-        yield "It is a witness (may_lead: false): it runs no services, and hands over once it can."
-    yield from _disk_sentence(status, "it will hand leadership over")
-    yield from _voters_that_are_silent(status)
-    yield from (f"{node} heals from a damage of its log." for node in _who_heal(status))
-    if evidence["may_lead"] and _fitness(status)["unfit_because"]:
         yield (
-            f"It makes way for a node that can serve, once there is one: "
-            f"{_fitness(status)['unfit_because']}."
+            "It is a witness (may_lead: false), so it runs no services. It transfers leadership as "
+            "soon as another node can lead."
         )
-    yield from (_sentence(each) for each in services_down(status))
-    yield from _tolerance(status)
+    elif _fitness(status)["unfit_because"]:
+        yield _sentence(_not_eligible(status))
+        yield "It transfers leadership as soon as a better node is available."
+    if _disk_hangs(status):
+        yield f"{_capitalized(_hung_disk(status))} It will transfer leadership."
+    yield from map(_sentence, (*_unreachable_voters(status), *_logs_in_repair(status)))
+    yield _failure_tolerance(status)
 
 
-def _following(status: Status) -> Iterator[str]:
-    heard = status.get("last_contact_ms")
-    ago = f", and was heard {_duration(heard)} ago" if heard is not None else ""
-    leader, addr = status["leader_id"], status["leader_addr"]
-    yield f"{leader} at {addr} leads in term {status['term']}{ago}."
-    obstacles = [*_obstacles(status)]
-    if obstacles:
-        yield f"{status['node_id']} could not take over now:"
+def _following(status: Status, leader_services: LeaderServices) -> Iterator[str]:
+    node, leader = status["node_id"], status["leader_id"]
+    summary = _service_summary(leader_services or ())
+    yield f"{leader} ({status['leader_addr']}) is the leader.{summary}"
+    if leader_services is None and status["services"]:
+        yield f"{leader} did not report whether the services are running."
+    if obstacles := [*_obstacles(status)]:
         yield from obstacles
     else:
         reached, voters = _reached(status), status["evidence"]["voters"]
         yield (
-            f"{status['node_id']} could take over: it votes, its disk works, and it is in contact "
-            f"with {len(reached)} of {len(voters)} voters, itself included."
+            f"{node} is a follower and can take over. It reaches {len(reached)} of {len(voters)} "
+            "voters, including itself."
         )
-        yield from _voters_that_are_silent(status)
+    yield from map(_sentence, _unreachable_voters(status))
 
 
 def _leaderless(status: Status) -> Iterator[str]:
-    heard = status.get("last_contact_ms")
-    since = (
-        f"; the last was heard {_duration(heard)} ago"
-        if heard is not None
-        else "; none was heard since it started"
-    )
-    yield f"{status['node_id']} knows no leader in term {status['term']}{since}."
+    node, evidence, heard_ms = status["node_id"], status["evidence"], status.get("last_contact_ms")
+    since = "since it started" if heard_ms is None else f"for {_duration(heard_ms)}"
+    # The node may be alone in a network partition while a majority runs the services.
+    services = "The services may be down: " if status["services"] else ""
+    yield f"{services}{node} has had no leader {since}."
     obstacles = [*_obstacles(status)]
     yield from obstacles
+    yield from map(_sentence, _unreachable_voters(status))
     yield from _votes(status)
-    evidence = status["evidence"]
     if len(_reached(status)) < evidence["quorum"]:
-        if parted := [peer["id"] for peer in evidence["peers"] if peer.get("parted")]:
-            yield (
-                f"nefia cluster recover has parted {status['node_id']} from {_listed(parted)}, so "
-                "do not run it again. Whoever it left out is stopped, emptied, started, and added "
-                "on the leader; whoever it kept runs nefia cluster recover --follow with what it "
-                "has printed."
-            )
-            return
-        yield (
-            "Start the daemons that are down or mend the network between the nodes: the cluster "
-            "goes on by itself then. If a majority is lost for good, see nefia cluster recover."
-        )
-        return
-    yield from _voters_that_are_silent(status)
-    if waiting := _repair(status).get("waiting"):
+        yield _restore_quorum(status)
+    elif waiting := _repair(status).get("waiting"):
         yield (
             f"{_listed(waiting)} cannot lead, and may be unable to vote, until corrupt data there "
             "are repaired."
         )
         if not _repair(status)["wanted_index"]:
-            yield _way_out(status)
+            yield _stalled_repair(status)
     elif not obstacles and evidence["election"] is None:
         timeout = _duration(evidence["heartbeat_timeout_ms"])
-        yield f"A majority is in contact, so an election is due within about {timeout}."
+        yield f"It reaches a majority, so an election should start within {timeout}."
 
 
-# What stands in the way, and who.
+def _failure_tolerance(status: Status) -> str:
+    left = status["failure_tolerance"]
+    if len(status["evidence"]["voters"]) == 1:
+        return "It is the only voter, so there is no failover."
+    if left > 0:
+        return f"The cluster survives the failure of {left} {'voter' if left == 1 else 'voters'}."
+    if left == 0:
+        return "If another voter fails, the cluster stops."
+    return "It does not reach a majority, so it accepts no changes and will step down."
+
+
+def _restore_quorum(status: Status) -> str:
+    if separated := [peer["id"] for peer in status["evidence"]["peers"] if peer.get("parted")]:
+        return (
+            f"nefia cluster recover has separated {status['node_id']} from {_listed(separated)}, "
+            "so do not run it again. On a node that it left out, stop the daemon, empty the data "
+            "directory, start the daemon, and add the node on the leader. On a node that it kept, "
+            "run the nefia cluster recover --follow command that it printed."
+        )
+    return (
+        "Start the daemons that are down, or fix the network between the nodes. The cluster then "
+        "recovers by itself. If a majority is permanently lost, see nefia cluster recover."
+    )
+
+
+def _votes(status: Status) -> Iterator[str]:
+    election = status["evidence"]["election"]
+    if election is None:
+        return
+    granted, refused, silent = election["granted"], election["refused"], election["silent"]
+    yield (
+        f"It has {len(granted)} of the {status['evidence']['quorum']} {election['kind']}s that it "
+        f"needs (granted: {_listed(granted)}; refused: {_listed(refused)}; no answer: "
+        f"{_listed(silent)})."
+    )
+    if refused:
+        yield (
+            "A voter refuses if it still hears a leader, has voted for another node in this term, "
+            f"or has entries that {status['node_id']} lacks. Run nefia cluster why on "
+            f"{_listed(refused)}."
+        )
+
+
+# Why a node cannot lead.
 
 
 def _obstacles(status: Status) -> Iterator[str]:
-    """Why this node could not win an election."""
+    """Yield the reasons why this node should not, or could not, win an election."""
     evidence = status["evidence"]
     node, voters = status["node_id"], evidence["voters"]
-    if node not in voters and (voters or not evidence["healing"]):  # else it no longer knows
-        yield f"{node} is a learner: it stores the log, but does not vote and cannot lead yet."
+    # A node whose corrupt log has lost the list of members does not know whether it votes.
+    if node not in voters and (voters or not evidence["healing"]):
+        yield f"{node} is a learner: it receives the log, but cannot vote or lead yet."
     if not evidence["may_lead"]:
-        yield (
-            f"{node} is a witness (may_lead: false): it leads only while nobody else can, to hand "
-            "over at once."
-        )
+        yield f"{node} is a witness (may_lead: false): it votes, but never runs the services."
     elif _fitness(status)["fitness"] == "drained":
-        yield f"{node} is drained: it runs no services until nefia cluster resume {node}."
-    elif because := _fitness(status)["unfit_because"]:
-        yield f"{node} leads only while no other node can serve: {because}."
-    yield from _damage(status)
+        yield f"{node} is drained: it runs no services until you run nefia cluster resume {node}."
+    elif _fitness(status)["unfit_because"]:
+        yield _sentence(_not_eligible(status))
+    yield from _corrupt_log(status)
     yield from _repair_progress(status)
-    yield from _disk_sentence(status, "it can neither vote nor lead")
+    if _disk_hangs(status):
+        yield f"{_capitalized(_hung_disk(status))} It can neither vote nor lead."
     behind = status["commit_index"] - status["applied_index"]
     if behind > LAG_ENTRIES and not _lacks_snapshot(status):
-        yield f"{node} has still to apply {behind} committed entries."
+        yield f"{node} is lagging: it has {behind} committed entries left to apply."
     reached = _reached(status)
     if len(reached) < evidence["quorum"]:
         yield (
-            f"{node} is in contact with {len(reached)} of {len(voters)} voters "
-            f"({_listed(reached)}), and {evidence['quorum']} are needed."
+            f"{node} reaches only {len(reached)} of {len(voters)} voters ({_listed(reached)}), and "
+            f"an election needs {evidence['quorum']}."
         )
-        yield from _voters_that_are_silent(status)
 
 
-def _who_heal(status: Status) -> list[str]:
+def _fitness(status: Status) -> Mapping[str, Any]:
+    fitness: Mapping[str, Any] = status["evidence"]["fitness"]
+    return fitness
+
+
+def _not_eligible(status: Status) -> str:
+    fitness = _fitness(status)
+    # A suspect node can run the services, but has failed recently.
+    verdict = (
+        "is not preferred as leader"
+        if fitness["fitness"] == "suspect"
+        else "is not eligible to lead"
+    )
+    return f"{status['node_id']} {verdict}: {fitness['unfit_because']}"
+
+
+def _disk_hangs(status: Status) -> bool:
     evidence = status["evidence"]
-    return [*([status["node_id"]] if evidence["healing"] else []), *evidence["healing_members"]]
+    pending_ms = evidence["write_out_ms"]
+    return pending_ms is not None and pending_ms >= evidence["heartbeat_timeout_ms"]
 
 
-def _damage(status: Status) -> Iterator[str]:
-    """What this node's log has lost, and who can bring it back."""
+def _hung_disk(status: Status) -> str:
+    pending = _duration(status["evidence"]["write_out_ms"])
+    return f"the disk of {status['node_id']} hangs: a write has been pending for {pending}"
+
+
+# Corrupt logs and snapshots.
+
+
+def _logs_in_repair(status: Status) -> list[str]:
     evidence = status["evidence"]
-    node, healing = status["node_id"], evidence["healing"]
-    if healing is None or (healing["first"] == 1 and _lacks_snapshot(status)):
+    nodes = [*([status["node_id"]] if evidence["healing"] else []), *evidence["healing_members"]]
+    return [f"{node} is repairing its corrupt log" for node in nodes]
+
+
+def _corrupt_log(status: Status) -> Iterator[str]:
+    """Yield what this node's log has lost, and which nodes can restore it."""
+    evidence = status["evidence"]
+    node, lost = status["node_id"], evidence["healing"]
+    if lost is None or (lost["first"] == 1 and _lacks_snapshot(status)):
         return
     others = [voter for voter in evidence["voters"] if voter != node]
     silent = [peer["id"] for peer in _silent_voters(status)]
-    if healing["last"] is None:
+    if lost["last"] is None:
         yield (
-            f"The log of {node} was damaged, so that it no longer knows what it has voted and "
-            "acknowledged: it counts for nothing until a majority without it has decided something "
-            "new, and it has stored that entry."
+            f"The log of {node} is corrupt, and it has lost the record of its votes and "
+            "acknowledgements. It does not count toward a majority until the other voters have "
+            "committed a new entry and it has stored that entry."
         )
-        beyond_healing = len(others) < evidence["quorum"]
+        is_irreparable = len(others) < evidence["quorum"]
     else:
         yield (
-            f"{node} has lost entries {healing['first']} to {healing['last']} of its log to a "
-            "damage: it votes, and can lead once another node has given them back."
+            f"The log of {node} is corrupt: entries {lost['first']} to {lost['last']} are lost. It "
+            "votes, and can lead once it has fetched them from another node."
         )
-        beyond_healing = not others
+        is_irreparable = not others
     if not evidence["voters"]:
-        yield "The log has lost who the members are, too: their leader tells it by itself."
-    elif beyond_healing:
+        yield "The list of members is lost too. The leader will send it without your help."
+    elif is_irreparable:
         yield (
-            "No other nodes can make up for that. Put the data directory back if you have it as it "
-            "was; else nefia cluster recover goes on with what is left."
+            "Too few other nodes exist to repair it. Restore the data directory if you have an "
+            "exact copy. Otherwise run nefia cluster recover to continue with what is left."
         )
     elif silent and status["leader_id"] is None:
-        yield f"For that {_listed(silent)} may have to come back."
+        yield f"The repair may have to wait until {_listed(silent)} can be reached."
 
 
 def _repair(status: Status) -> Mapping[str, Any]:
-    """The evidence of `node.snapshot.repair`; empty while no node waits for a repair."""
+    """Return the evidence of `node.snapshot.repair`, which is empty unless a node awaits repair."""
     repair: Mapping[str, Any] = status["evidence"].get("repair", {})
     return repair
 
@@ -249,31 +385,30 @@ def _lacks_snapshot(status: Status) -> bool:
 
 
 def _repair_progress(status: Status) -> Iterator[str]:
-    """What this node asks the members for, what each of them has, and what to do if none helps."""
+    """Yield what this node needs, what each member has, and what to do if none can help."""
     node, repair = status["node_id"], _repair(status)
     wanted, members = repair.get("wanted_index") or 0, repair.get("members", [])
     if repair.get("lacks_snapshot"):
         last = status["last_index"]
         kept = f"Its log is kept, with entries {wanted + 1} to {last}. " if last > wanted else ""
         yield (
-            f"{node} has no sound snapshot of entries 1 to {wanted}. {kept}It votes, and can lead "
+            f"{node} has no intact snapshot of entries 1 to {wanted}. {kept}It votes, and can lead "
             f"once a member has sent it a snapshot that reaches entry {wanted}."
         )
     elif not members:
         return
-    yield from (_holdings(member) for member in members)
+    yield from (_member_data(member) for member in members)
     if status["leader_id"] is not None or any(member.get("sending") for member in members):
         return
     if len(members) < len(set(status["evidence"]["voters"]) - {node}):
-        return  # Not all have been asked yet.
+        return  # Not all members have been asked yet.
     reach = max([member.get("state_index", 0) for member in members], default=0)
     if repair["lacks_snapshot"] and reach < wanted:
         yield f"No member that answers has entries {reach + 1} to {wanted}, or a snapshot of them."
-    yield _way_out(status)
+    yield _stalled_repair(status)
 
 
-def _way_out(status: Status) -> str:
-    """What to do about a repair that makes no progress."""
+def _stalled_repair(status: Status) -> str:
     if down := [peer["id"] for peer in status["evidence"]["peers"] if not peer["connected"]]:
         return (
             f"Start {_listed(down)}, and delete nothing. If that is impossible or brings no "
@@ -285,7 +420,7 @@ def _way_out(status: Status) -> str:
     )
 
 
-def _holdings(member: Mapping[str, Any]) -> str:
+def _member_data(member: Mapping[str, Any]) -> str:
     name = member["id"]
     if member.get("sending"):
         return f"{name} is sending a snapshot."
@@ -294,37 +429,16 @@ def _holdings(member: Mapping[str, Any]) -> str:
     reach, first, last = member["state_index"], member["first_index"], member["last_index"]
     if reach >= last:
         return f"{name} has everything up to entry {reach}." if reach else f"{name} has nothing."
-    snapshot = f"only a snapshot of entry {reach}" if reach else "no sound snapshot"
-    return f"{name} has {snapshot}, and " + (
-        f"entries {first} to {last}." if first <= last else "no entries."
-    )
+    snapshot = f"only a snapshot of entry {reach}" if reach else "no intact snapshot"
+    entries = f"entries {first} to {last}" if first <= last else "no entries"
+    return f"{name} has {snapshot}, and {entries}."
 
 
-def _votes(status: Status) -> Iterator[str]:
-    election = status["evidence"]["election"]
-    if election is None:
-        return
-    granted, refused, silent = election["granted"], election["refused"], election["silent"]
-    needed = status["evidence"]["quorum"]
-    yield (
-        f"It asks for {election['kind']}s: {len(granted)} granted ({_listed(granted)}) of {needed} "
-        f"needed, {len(refused)} refused ({_listed(refused)}), {len(silent)} missing "
-        f"({_listed(silent)})."
-    )
-    if refused:
-        yield (
-            f"{_listed(refused)} refused: whoever does still hears a leader, has voted for another "
-            f"in this term, or has entries that {status['node_id']} lacks. See nefia cluster why "
-            "there."
-        )
-
-
-def _voters_that_are_silent(status: Status) -> Iterator[str]:
-    yield from (f"{_who(peer)} {_silence(peer)}." for peer in _silent_voters(status))
+# Voters that do not answer.
 
 
 def _silent_voters(status: Status) -> list[Mapping[str, Any]]:
-    """The leader goes by answers, another node by connections."""
+    """The leader judges by answers to its heartbeats. Other nodes see only their connections."""
     evidence = status["evidence"]
     limit_ms = evidence["heartbeat_timeout_ms"]
     silent = []
@@ -339,15 +453,20 @@ def _silent_voters(status: Status) -> list[Mapping[str, Any]]:
     return silent
 
 
+def _unreachable_voters(status: Status) -> list[str]:
+    return [f"{peer['id']} ({peer['address']}) {_silence(peer)}" for peer in _silent_voters(status)]
+
+
 def _silence(peer: Mapping[str, Any]) -> str:
     if peer["connected"]:
         heard_ms = peer["heard_ms"]
         since = "yet" if heard_ms is None else f"for {_duration(heard_ms)}"
         return f"is connected, but has not answered {since}"
     error = peer["error"].removeprefix(f"{peer['address']}: ")
-    why = "it said that it stops" if peer["said_goodbye"] else error
-    because = f" ({why})" if why else ""
-    return f"has been out of reach for {_duration(peer['since_ms'])}{because}"
+    cause = "its daemon was stopped" if peer["said_goodbye"] else error
+    return f"has been unreachable for {_duration(peer['since_ms'])}" + (
+        f": {cause}" if cause else ""
+    )
 
 
 def _reached(status: Status) -> list[str]:
@@ -357,87 +476,23 @@ def _reached(status: Status) -> list[str]:
     return [voter for voter in evidence["voters"] if voter in known - silent]
 
 
-def _disk_hangs(status: Status) -> bool:
-    evidence = status["evidence"]
-    out_ms = evidence["write_out_ms"]
-    return out_ms is not None and out_ms >= evidence["heartbeat_timeout_ms"]
-
-
-def _disk(status: Status) -> str:
-    out = _duration(status["evidence"]["write_out_ms"])
-    return f"the disk of {status['node_id']} hangs: a write has been out for {out}"
-
-
-def _disk_sentence(status: Status, consequence: str) -> Iterator[str]:
-    if _disk_hangs(status):
-        yield _sentence(f"{_disk(status)}, so that {consequence}")
-
-
-def _fitness(status: Status) -> Mapping[str, Any]:
-    """Of this node."""
-    fitness: Mapping[str, Any] = status["evidence"]["fitness"]
-    return fitness
-
-
-def services_down(status: Status) -> list[str]:
-    """Those that should run and do not. Nobody but the leader runs any."""
-    if status["state"] != "Leader":
-        return []
-    return [
-        _condition(service)
-        for service in status["services"]
-        if service["wanted"] and service["state"] != "running"
-    ]
-
-
-def services_failing(listed: Mapping[str, Any]) -> list[str]:
-    """Those of a leader's `service_list` that it tries to run and cannot; none that only moves.
-
-    The error of one that stops, or is stopped, may be long past.
-    """
-    return [
-        f"on {listed['node_id']}, {_condition(service)}"
-        for service in listed["services"]
-        if service["wanted"] and service["error"] and service["state"] in ("waiting", "starting")
-    ]
-
-
-def _condition(service: Mapping[str, Any]) -> str:
-    because = f" ({service['error']})" if service.get("error") else ""
-    return f"the service {service['name']} is {service['state']}{because}"
-
-
-def _tolerance(status: Status) -> Iterator[str]:
-    left = status["failure_tolerance"]
-    if len(status["evidence"]["voters"]) == 1:
-        yield "It is the only voter, so nobody takes over when it fails."
-    elif left > 0:
-        yield f"{left} more {'voter' if left == 1 else 'voters'} may fail."
-    elif left == 0:
-        yield "The next failure of a voter stops the cluster."
-    else:
-        yield "No majority answers: nothing can change, and it steps down."
-
-
-# Words.
-
-
-def _who(peer: Mapping[str, Any]) -> str:
-    return f"{peer['id']} ({peer['address']})"
+# Formatting.
 
 
 def _listed(ids: Sequence[str]) -> str:
-    return ", ".join(ids) or "nobody"
+    return ", ".join(ids) or "none"
 
 
 def _duration(ms: float) -> str:
-    """To the second where it is long, so that it can be read at a glance."""
+    """Round long durations to seconds, so that they can be read at a glance."""
     seconds = max(0.0, ms / 1000)
     return format_duration(round(seconds) if seconds >= 10 else round(seconds, 2))
 
 
 def _sentence(clause: str) -> str:
-    """A name such as node-1 stays as it is."""
-    begins_with_a_word = clause.split(maxsplit=1)[0].isalpha()
-    text = clause[:1].upper() + clause[1:] if begins_with_a_word else clause
-    return text if text.endswith(".") else f"{text}."
+    return clause if clause.endswith((".", "?", "!")) else f"{clause}."
+
+
+def _capitalized(clause: str) -> str:
+    """Make a sentence of a clause that begins with a word, rather than with a node's id."""
+    return _sentence(clause[:1].upper() + clause[1:])

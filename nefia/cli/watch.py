@@ -1,4 +1,4 @@
-"""What a node sees: `nefia watch` as it happens, `nefia cluster why|watch` in words and live."""
+"""`nefia watch`, `nefia cluster why` and `nefia cluster watch`: three views of what a node sees."""
 
 from __future__ import annotations
 
@@ -13,7 +13,14 @@ import click
 from attrs import frozen
 
 from nefia.admin.client import AdminClient
-from nefia.admin.why import degradations, explain
+from nefia.admin.history import describe
+from nefia.admin.why import (
+    LeaderServices,
+    degradations,
+    explain,
+    needs_leader_services,
+    services_in,
+)
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, output_option, timeout_option
@@ -26,16 +33,17 @@ if TYPE_CHECKING:
 TOPICS = ("role", "leader", "membership", "service", "queue", "session")
 CHANGE_WIDTH = 10
 TOPIC_WIDTH = 10
-SHOWN = {
+SHOWN_FIELDS = {
     "queue": ("id", "queue", "host", "state", "attempt", "worker", "token", "error"),
     "session": ("id", "host", "user", "cwd"),
 }
-"""What a line tells of a task or session, if it is not empty."""
+"""The fields of a task or session that `nefia watch` prints, unless they are empty."""
 
 MIN_INTERVAL_SECONDS = 0.2
-"""The screen is drawn no more often."""
 MAX_INTERVAL_SECONDS = 60.0
 READ_SECONDS = 2.0
+LEADER_SECONDS = 1.0
+"""How long a follower waits for the leader to list its services."""
 SHOWN_EVENTS = 6
 MEMBER_COLUMNS = ("id", "address", "state", "voter", "last_contact_ms", "lag")
 STATE_STYLES = {
@@ -52,7 +60,7 @@ STATE_STYLES = {
     "events",
     multiple=True,
     type=click.Choice(TOPICS),
-    help="Only of this kind. May be given several times.",
+    help="Show only this kind of event. Can be repeated.",
 )
 @click.option(
     "-o",
@@ -60,13 +68,14 @@ STATE_STYLES = {
     "form",
     type=click.Choice(["table", "json"]),
     default="table",
-    help="A line for people or a JSON object for each event.",
+    help="Print each event as a line of text or as a JSON object.",
 )
 @pass_setup
 def watch(setup: Setup, events: tuple[str, ...], form: str) -> None:
-    """Show what happens on this node until Ctrl-C: roles, leaders, members, tasks, sessions.
+    """Print this node's events as they happen, until Ctrl-C.
 
-    A follower shows the changes of tasks and sessions that it applies, as the leader does.
+    Events are changes of its role, the leader, the members, services, tasks and sessions. A
+    follower prints the changes of tasks and sessions too, as it applies them.
     """
     asked = {"events": list(events)} if events else {}
     with AdminClient(setup.socket_path()) as client:
@@ -83,7 +92,9 @@ def _described(event: dict[str, Any]) -> str:
     change = event.pop("change", "")
     record = event.pop("task", None) or event.pop("session", None)
     if record is not None:
-        event = {name: record[name] for name in SHOWN[topic] if record.get(name) not in ("", None)}
+        event = {
+            name: record[name] for name in SHOWN_FIELDS[topic] if record.get(name) not in ("", None)
+        }
     if "members" in event:
         event["members"] = [
             member["id"] + ("" if member["voter"] else " (learner)") for member in event["members"]
@@ -102,21 +113,33 @@ def _short(value: object) -> str:
 @timeout_option
 @pass_setup
 def why(setup: Setup, form: str, timeout: float | None) -> None:
-    """Why there is no leader, or why this node cannot lead: what it knows, in plain words.
+    """Explain the state of the cluster: what is down, who leads, and what to do.
 
-    It asks nobody but the daemon here, so it works when the cluster does not.
+    It needs only the local daemon, so it also works when the cluster has no leader.
     """
     status = setup.ask("status", timeout=timeout)
-    sentences = explain(status)
-    if not sentences:
+    if "evidence" not in status:
         raise NewerFormat(
-            "the daemon that answers is of an earlier version, which has nothing to say of this",
-            hint="restart it",
+            "the running daemon is an earlier version, which does not support this command",
+            hint="restart the daemon to run the installed version",
         )
+    sentences = explain(status, fetch_leader_services(setup, status))
     if form in STRUCTURED:
         STRUCTURED[form]({"why": sentences, "evidence": status["evidence"]})
     else:
         line("\n".join(sentences))
+
+
+def fetch_leader_services(setup: Setup, status: Mapping[str, Any]) -> LeaderServices:
+    """Ask the leader for its services, if it is another node. None if it does not answer."""
+    if not needs_leader_services(status):
+        return None
+    try:
+        listed = setup.read("service_list", consistency=None, timeout=LEADER_SECONDS)
+    except NefiaError:
+        return None  # A switchover may be under way. A lost leader soon shows in the status.
+    services: LeaderServices = listed["services"]
+    return services
 
 
 @click.command("watch", cls=NefiaCommand)
@@ -126,11 +149,11 @@ def why(setup: Setup, form: str, timeout: float | None) -> None:
     default="1s",
     show_default=True,
     callback=duration,
-    help="How often to look and draw.",
+    help="How often to refresh.",
 )
 @pass_setup
 def live(setup: Setup, interval: float) -> None:
-    """Show the cluster live in the terminal until Ctrl-C; elsewhere, show it once."""
+    """Show a live view of the cluster until Ctrl-C. Without a terminal, print it once."""
     if not MIN_INTERVAL_SECONDS <= interval <= MAX_INTERVAL_SECONDS:
         raise InvalidArgument("--interval must be between 200ms and 1m")
     from rich.console import Console
@@ -138,20 +161,20 @@ def live(setup: Setup, interval: float) -> None:
 
     console = Console()
     if not sys.stdout.isatty():
-        glance = look(setup)
-        if glance.status is None and glance.error is not None:
-            raise glance.error  # a script must be able to tell that there was nothing to show
-        console.print(frame(glance))
+        observation = observe(setup)
+        if observation.status is None and observation.error is not None:
+            raise observation.error  # A script must be able to tell that no daemon answered.
+        console.print(frame(observation))
         return
     with Live(console=console, screen=True, auto_refresh=False) as screen:
         while True:
-            screen.update(frame(look(setup)), refresh=True)
+            screen.update(frame(observe(setup)), refresh=True)
             time.sleep(interval)
 
 
 @frozen
 class Observation:
-    """What one look has found. `error` is why something is missing, None if nothing is."""
+    """The data for one frame. `error` says why a part is missing."""
 
     status: Mapping[str, Any] | None
     members: Mapping[str, Any] | None
@@ -160,8 +183,8 @@ class Observation:
     at: str
 
 
-def look(setup: Setup) -> Observation:
-    """Never raises for what may pass: a daemon that is down, a cluster without a leader."""
+def observe(setup: Setup) -> Observation:
+    """Query the daemon. Errors are returned, so that the view outlasts a restart or an election."""
     status = members = error = None
     events: list[dict[str, Any]] = []
     try:
@@ -174,26 +197,30 @@ def look(setup: Setup) -> Observation:
     return Observation(status, members, tuple(events), error, time.strftime("%H:%M:%S"))
 
 
-def frame(glance: Observation) -> RenderableType:
+def frame(observation: Observation) -> RenderableType:
     from rich.console import Group
     from rich.text import Text
 
     parts: list[RenderableType] = []
-    if glance.status is not None:
-        parts.append(_headline(glance.status, glance.at))
-        parts += [Text(f"  {each}") for each in explain(glance.status)]
-    if glance.members is not None:
-        parts += [Text(), _members(glance.members)]
-        if glance.members.get("services"):
-            parts += [Text(), _services(glance.members)]
-    if glance.events:
-        parts += [Text(), _events(glance.events)]
-    if glance.error is not None:
-        parts += [Text(), Text(f"{glance.error.code}: {glance.error.message}", style="red")]
+    if observation.status is not None:
+        services = services_in(observation.members or {}, observation.status)
+        parts.append(_headline(observation.status, services, observation.at))
+        parts += [Text(f"  {each}") for each in explain(observation.status, services)]
+    if observation.members is not None:
+        if observation.members.get("services"):
+            parts += [Text(), _services(observation.members)]
+        parts += [Text(), _members(observation.members)]
+    if observation.events:
+        parts += [Text(), _events(observation.events)]
+    if observation.error is not None:
+        parts += [
+            Text(),
+            Text(f"{observation.error.code}: {observation.error.message}", style="red"),
+        ]
     return Group(*parts)
 
 
-def _headline(status: Mapping[str, Any], at: str) -> Text:
+def _headline(status: Mapping[str, Any], services: LeaderServices, at: str) -> Text:
     from rich.text import Text
 
     state = str(status["state"])
@@ -204,7 +231,7 @@ def _headline(status: Mapping[str, Any], at: str) -> Text:
         f"  leader {cell(status['leader_id'])}  term {status['term']}"
         f"  applied {status['applied_index']} of {status['commit_index']}  {at}  ",
     )
-    found = degradations(status)
+    found = degradations(status, services)
     return text.append("degraded" if found else "healthy", style="red" if found else "green")
 
 
@@ -219,7 +246,7 @@ def _members(members: Mapping[str, Any]) -> RenderableType:
 
 
 def _services(members: Mapping[str, Any]) -> RenderableType:
-    """Of the node whose view it is: the leader, if one is known."""
+    """Show the services of the node that answered `members`: the leader, if one is known."""
     from rich.text import Text
 
     rows = [
@@ -232,9 +259,8 @@ def _services(members: Mapping[str, Any]) -> RenderableType:
 def _events(events: Iterable[Mapping[str, Any]]) -> RenderableType:
     from rich.text import Text
 
-    keys = ("at", "kind", "node_id", "term", "detail")
-    rows = [[Text(cell(event.get(key) or None)) for key in keys] for event in events]
-    return _table(("AT", "EVENT", "NODE", "TERM", "DETAIL"), rows)
+    rows = [[Text(cell(event["at"])), Text(cell(describe(event)))] for event in events]
+    return _table(("AT", "EVENT"), rows)
 
 
 def _table(headers: tuple[str, ...], rows: Iterable[Iterable[Text]]) -> RenderableType:

@@ -1,4 +1,4 @@
-"""A node's evidence in plain words: each case of `nefia.admin.why`."""
+"""The sentences of `nefia.admin.why`, for each state that a node can be in."""
 
 from __future__ import annotations
 
@@ -22,102 +22,98 @@ def election(kind: str, granted: str, refused: str, silent: str) -> dict[str, An
 GAP = {"first": 31, "last": 40}
 FORGOTTEN = {"first": 31, "last": None}
 HAS_A_GAP = (
-    "node-1 has lost entries 31 to 40 of its log to a damage: it votes, and can lead once another "
-    "node has given them back."
+    "The log of node-1 is corrupt: entries 31 to 40 are lost. It votes, and can lead once it has "
+    "fetched them from another node."
 )
 HAS_FORGOTTEN = (
-    "The log of node-1 was damaged, so that it no longer knows what it has voted and acknowledged: "
-    "it counts for nothing until a majority without it has decided something new, and it has "
-    "stored that entry."
+    "The log of node-1 is corrupt, and it has lost the record of its votes and acknowledgements. "
+    "It does not count toward a majority until the other voters have committed a new entry and it"
+    " has stored that entry."
 )
-BEYOND_HEALING = (
-    "No other nodes can make up for that. Put the data directory back if you have it as it was; "
-    "else nefia cluster recover goes on with what is left."
+IRREPARABLE = (
+    "Too few other nodes exist to repair it. Restore the data directory if you have an exact "
+    "copy. Otherwise run nefia cluster recover to continue with what is left."
 )
 
 CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "a follower that could take over": (
         status(BOTH),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could take over: it votes, its disk works, and it is in contact with 3 of 3 "
-            "voters, itself included.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is a follower and can take over. It reaches 3 of 3 voters, including itself.",
         ],
     ),
     "a follower that sees a voter missing": (
         status([peer("node-2"), gone("node-3")]),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could take over: it votes, its disk works, and it is in contact with 2 of 3 "
-            "voters, itself included.",
-            "node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there).",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is a follower and can take over. It reaches 2 of 3 voters, including itself.",
+            "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
         ],
     ),
     "a learner": (
         status(BOTH, voters=["node-2", "node-3"], learners=["node-1"], state="Learner"),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could not take over now:",
-            "node-1 is a learner: it stores the log, but does not vote and cannot lead yet.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is a learner: it receives the log, but cannot vote or lead yet.",
         ],
     ),
     "a witness": (
         status(BOTH, may_lead=False),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could not take over now:",
-            "node-1 is a witness (may_lead: false): it leads only while nobody else can, to hand "
-            "over at once.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is a witness (may_lead: false): it votes, but never runs the services.",
         ],
     ),
     "a witness that leads": (
         status([gone("node-2"), gone("node-3")], **LEADING, may_lead=False, failure_tolerance=0),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
-            "It is a witness (may_lead: false): it runs no services, and hands over once it can.",
-            "node-2 (10.99.0.2:9700) has been out of reach for 2m5s (nothing listens there).",
-            "node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there).",
-            "The next failure of a voter stops the cluster.",
+            "node-1 is the leader.",
+            "It is a witness (may_lead: false), so it runs no services. It transfers leadership "
+            "as soon as another node can lead.",
+            "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: nothing listens there.",
+            "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
+            "If another voter fails, the cluster stops.",
         ],
     ),
     "a follower that lags in applying": (
         status(BOTH, commit_index=5000),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could not take over now:",
-            "node-1 has still to apply 4960 committed entries.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is lagging: it has 4960 committed entries left to apply.",
         ],
     ),
     "a follower whose disk hangs": (
         status(BOTH, write_out_ms=3200),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could not take over now:",
-            "The disk of node-1 hangs: a write has been out for 3.2s, so that it can neither vote "
-            "nor lead.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "The disk of node-1 hangs: a write has been pending for 3.2s. It can neither vote nor"
+            " lead.",
         ],
     ),
     "no majority in reach": (
         status([gone("node-2"), gone("node-3", error="", said_goodbye=True)], **NONE),
         [
-            "node-1 knows no leader in term 7; the last was heard 12s ago.",
-            "node-1 is in contact with 1 of 3 voters (node-1), and 2 are needed.",
-            "node-2 (10.99.0.2:9700) has been out of reach for 2m5s (nothing listens there).",
-            "node-3 (10.99.0.3:9700) has been out of reach for 2m5s (it said that it stops).",
-            "Start the daemons that are down or mend the network between the nodes: the cluster "
-            "goes on by itself then. If a majority is lost for good, see nefia cluster recover.",
+            "node-1 has had no leader for 12s.",
+            "node-1 reaches only 1 of 3 voters (node-1), and an election needs 2.",
+            "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: nothing listens there.",
+            "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: its daemon was stopped.",
+            "Start the daemons that are down, or fix the network between the nodes. The cluster "
+            "then recovers by itself. If a majority is permanently lost, see nefia cluster "
+            "recover.",
         ],
     ),
     "a majority that has gone on without it": (
         status([gone("node-2", parted=True, error="of another lineage"), gone("node-3")], **NONE),
         [
-            "node-1 knows no leader in term 7; the last was heard 12s ago.",
-            "node-1 is in contact with 1 of 3 voters (node-1), and 2 are needed.",
-            "node-2 (10.99.0.2:9700) has been out of reach for 2m5s (of another lineage).",
-            "node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there).",
-            "nefia cluster recover has parted node-1 from node-2, so do not run it again. Whoever "
-            "it left out is stopped, emptied, started, and added on the leader; whoever it kept "
-            "runs nefia cluster recover --follow with what it has printed.",
+            "node-1 has had no leader for 12s.",
+            "node-1 reaches only 1 of 3 voters (node-1), and an election needs 2.",
+            "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: of another lineage.",
+            "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
+            "nefia cluster recover has separated node-1 from node-2, so do not run it again. On a"
+            " node that it left out, stop the daemon, empty the data directory, start the daemon,"
+            " and add the node on the leader. On a node that it kept, run the nefia cluster "
+            "recover --follow command that it printed.",
         ],
     ),
     "votes missing": (
@@ -127,10 +123,10 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             election=election("pre-vote", "node-1", "", "node-2 node-3"),
         ),
         [
-            "node-1 knows no leader in term 7; the last was heard 12s ago.",
-            "It asks for pre-votes: 1 granted (node-1) of 2 needed, 0 refused (nobody), 2 missing "
-            "(node-2, node-3).",
-            "node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there).",
+            "node-1 has had no leader for 12s.",
+            "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there.",
+            "It has 1 of the 2 pre-votes that it needs (granted: node-1; refused: none; no "
+            "answer: node-2, node-3).",
         ],
     ),
     "votes refused, as to a node whose log lags": (
@@ -141,33 +137,33 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             election=election("vote", "node-1", "node-2 node-3", ""),
         ),
         [
-            "node-1 knows no leader in term 7; none was heard since it started.",
-            "It asks for votes: 1 granted (node-1) of 2 needed, 2 refused (node-2, node-3), "
-            "0 missing (nobody).",
-            "node-2, node-3 refused: whoever does still hears a leader, has voted for another in "
-            "this term, or has entries that node-1 lacks. See nefia cluster why there.",
+            "node-1 has had no leader since it started.",
+            "It has 1 of the 2 votes that it needs (granted: node-1; refused: node-2, node-3; no "
+            "answer: none).",
+            "A voter refuses if it still hears a leader, has voted for another node in this term,"
+            " or has entries that node-1 lacks. Run nefia cluster why on node-2, node-3.",
         ],
     ),
     "an election that is about to begin": (
         status(BOTH, **NONE | {"last_contact_ms": 800}),
         [
-            "node-1 knows no leader in term 7; the last was heard 800ms ago.",
-            "A majority is in contact, so an election is due within about 1s.",
+            "node-1 has had no leader for 800ms.",
+            "It reaches a majority, so an election should start within 1s.",
         ],
     ),
     "no leader, and a hung disk": (
         status(BOTH, **NONE, write_out_ms=61_000),
         [
-            "node-1 knows no leader in term 7; the last was heard 12s ago.",
-            "The disk of node-1 hangs: a write has been out for 1m1s, so that it can neither vote "
-            "nor lead.",
+            "node-1 has had no leader for 12s.",
+            "The disk of node-1 hangs: a write has been pending for 1m1s. It can neither vote nor"
+            " lead.",
         ],
     ),
     "the leader": (
         status([peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)], **LEADING),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
-            "1 more voter may fail.",
+            "node-1 is the leader.",
+            "The cluster survives the failure of 1 voter.",
         ],
     ),
     "the leader, with one that is connected and silent": (
@@ -177,9 +173,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             failure_tolerance=0,
         ),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
+            "node-1 is the leader.",
             "node-3 (10.99.0.3:9700) is connected, but has not answered for 9.8s.",
-            "The next failure of a voter stops the cluster.",
+            "If another voter fails, the cluster stops.",
         ],
     ),
     "a leader that a majority has left": (
@@ -189,17 +185,17 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             failure_tolerance=-1,
         ),
         [
-            "node-1 leads in term 7 and may not act now, since its lease has run out.",
-            "node-2 (10.99.0.2:9700) has been out of reach for 2m5s (nothing listens there).",
+            "node-1 is the leader, but its lease has expired, so it must not run the services.",
+            "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: nothing listens there.",
             "node-3 (10.99.0.3:9700) is connected, but has not answered yet.",
-            "No majority answers: nothing can change, and it steps down.",
+            "It does not reach a majority, so it accepts no changes and will step down.",
         ],
     ),
     "the only voter": (
         status([], **LEADING, voters=["node-1"], quorum=1, failure_tolerance=0),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
-            "It is the only voter, so nobody takes over when it fails.",
+            "node-1 is the leader.",
+            "It is the only voter, so there is no failover.",
         ],
     ),
     "a leader with a hung disk": (
@@ -207,10 +203,10 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             [peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)], **LEADING, write_out_ms=1000
         ),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
-            "The disk of node-1 hangs: a write has been out for 1s, so that it will hand "
-            "leadership over.",
-            "1 more voter may fail.",
+            "node-1 is the leader.",
+            "The disk of node-1 hangs: a write has been pending for 1s. It will transfer "
+            "leadership.",
+            "The cluster survives the failure of 1 voter.",
         ],
     ),
     "a leader whose service fails": (
@@ -220,40 +216,38 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             services=[FAILED, FAILED | {"name": "hub", "state": "running", "error": None}],
         ),
         [
-            "node-1 leads in term 7 and may act, since its lease holds for another 430ms.",
-            "The service vpn is waiting (wg-quick ended with 1).",
-            "1 more voter may fail.",
+            "Service vpn is down (waiting on node-1): wg-quick ended with 1.",
+            "node-1 is the leader. Service hub is running.",
+            "The cluster survives the failure of 1 voter.",
         ],
     ),
     "removed": (
         status(BOTH, state="Removed", **NONE),
         [
-            "node-1 was removed from the cluster, so it does not vote and never leads.",
-            "Stop its daemon, or add it again on the leader: nefia cluster add-peer --id node-1 "
-            "...",
+            "node-1 was removed from the cluster.",
+            "Stop its daemon, or add it again with nefia cluster add-peer on the leader.",
         ],
     ),
     "revoked": (
         status(BOTH, state="Removed", **NONE) | {"locked_out": True},
         [
-            "node-1 was removed from the cluster, so it does not vote and never leads.",
-            "Its key was locked out with it and stays so.",
-            "Stop its daemon. To come back it needs a new key: nefia cluster invite node-1 on a "
-            "member, or nefia cert issue --node node-1 --replace and then add-peer.",
+            "node-1 was removed from the cluster.",
+            "Its key is revoked. Stop its daemon. To rejoin it needs a new key: run nefia cluster"
+            " invite node-1 on a member, or nefia cert issue --node node-1 --replace and then "
+            "add-peer.",
         ],
     ),
     "drained": (
         status(BOTH, fitness={"fitness": "drained", "unfit_because": "an operator has drained it"}),
         [
-            "node-2 at 10.99.0.2:9700 leads in term 7, and was heard 30ms ago.",
-            "node-1 could not take over now:",
-            "node-1 is drained: it runs no services until nefia cluster resume node-1.",
+            "node-2 (10.99.0.2:9700) is the leader.",
+            "node-1 is drained: it runs no services until you run nefia cluster resume node-1.",
         ],
     ),
     "waiting, with a hint": (
         status([], state="Uninitialized", **NONE, hint="on node-2, run nefia cluster add-peer x"),
         [
-            "node-1 belongs to no cluster yet, so it neither votes nor leads.",
+            "node-1 does not belong to a cluster yet.",
             "On node-2, run nefia cluster add-peer x.",
         ],
     ),
@@ -267,31 +261,29 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         (status(BOTH, **NONE, healing=GAP), [HAS_A_GAP]),
         (
             status([peer("node-2"), gone("node-3")], **NONE, healing=FORGOTTEN),
-            [HAS_FORGOTTEN, "For that node-3 may have to come back."],
+            [HAS_FORGOTTEN, "The repair may have to wait until node-3 can be reached."],
         ),
         (
             status([peer("node-2")], **NONE, voters=["node-1", "node-2"], healing=FORGOTTEN),
-            [HAS_FORGOTTEN, BEYOND_HEALING],
+            [HAS_FORGOTTEN, IRREPARABLE],
         ),
         (
             status([], **NONE, voters=["node-1"], quorum=1, healing=GAP),
-            [HAS_A_GAP, BEYOND_HEALING],
+            [HAS_A_GAP, IRREPARABLE],
         ),
         (
             status([], **NONE, voters=[], quorum=0, healing=GAP),
             [
                 HAS_A_GAP,
-                "The log has lost who the members are, too: their leader tells it by itself.",
+                "The list of members is lost too. The leader will send it without your help.",
             ],
         ),
     ],
 )
-def test_a_damaged_log_says_who_can_make_up_for_it(
-    shown: dict[str, Any], sentences: list[str]
-) -> None:
+def test_a_corrupt_log_names_who_can_repair_it(shown: dict[str, Any], sentences: list[str]) -> None:
     said = explain(shown)
     assert said[said.index(sentences[0]) :][: len(sentences)] == sentences
-    assert BEYOND_HEALING not in said or BEYOND_HEALING in sentences
+    assert IRREPARABLE not in said or IRREPARABLE in sentences
     assert "is a learner" not in " ".join(said), "a voter that no longer knows the members is none"
 
 
@@ -324,40 +316,97 @@ class TestDegradations:
             (status(BOTH, **NONE, healthy=False), ["no leader is known"]),
             (
                 status([peer("node-2"), gone("node-3")], healthy=False),
-                ["node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there)"],
+                ["node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there"],
             ),
             (status(BOTH, healthy=False), ["not all voters answer"]),
             ({"healthy": False}, ["no leader is known, or not all voters answer"]),
             (
                 status(BOTH, state="Learner", voters=["node-2", "node-3"]),
-                ["node-1 is no voter: its state is Learner"],
+                ["node-1 is not a voter: its state is Learner"],
             ),
             (
                 status(BOTH, state="Removed", **NONE, healthy=False),
-                ["node-1 is no voter: its state is Removed"],
+                ["node-1 is not a voter: its state is Removed"],
             ),
             (
                 status(BOTH, write_out_ms=1500),
-                ["the disk of node-1 hangs: a write has been out for 1.5s"],
+                ["the disk of node-1 hangs: a write has been pending for 1.5s"],
             ),
             (status(BOTH, warning="the certificate ends soon"), ["the certificate ends soon"]),
-            (status(BOTH, healing=GAP), ["node-1 heals from a damage of its log"]),
+            (status(BOTH, healing=GAP), ["node-1 is repairing its corrupt log"]),
             (
                 status(
                     [peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)],
                     **LEADING,
                     healing_members=["node-3"],
                 ),
-                ["node-3 heals from a damage of its log"],
+                ["node-3 is repairing its corrupt log"],
             ),
             (
                 status(
                     [peer("node-2", heard_ms=1), peer("node-3", heard_ms=1)],
                     **LEADING | {"services": [FAILED]},
                 ),
-                ["the service vpn is waiting (wg-quick ended with 1)"],
+                ["service vpn is down (waiting on node-1): wg-quick ended with 1"],
             ),
         ],
     )
     def test_what_counts(self, shown: dict[str, Any], found: list[str]) -> None:
         assert degradations(shown) == found
+
+
+class TestServicesComeFirst:
+    RUNS = FAILED | {"state": "running", "error": None}
+    DOWN = "ervice vpn is down (waiting on node-2): wg-quick ended with 1"
+
+    def follower(self, **changes):
+        standby = self.RUNS | {"state": "stopped"}
+        return status([peer("node-2"), gone("node-3")], services=[standby], **changes)
+
+    def test_on_a_follower_that_has_other_problems_too(self):
+        shown = self.follower(warning="the disk is nearly full", healthy=False)
+        assert explain(shown, [FAILED])[0] == f"S{self.DOWN}."
+        assert degradations(shown, [FAILED])[0] == f"s{self.DOWN}"
+
+    def test_on_a_leader_that_has_other_problems_too(self):
+        shown = status([gone("node-2"), gone("node-3")], **LEADING, services=[FAILED])
+        assert degradations(shown)[0].startswith("service vpn is down")
+
+    def test_without_a_leader(self):
+        assert explain(self.follower(**NONE))[0].startswith("The services may be down: ")
+
+    def test_a_service_that_the_leader_does_not_have(self):
+        missing = "ervice vpn is down: leader node-{} does not have it."
+        assert explain(self.follower(), [])[0] == "S" + missing.format(2)
+        leader = status(BOTH, **LEADING, services_left_out=["vpn"])
+        assert explain(leader)[0] == "S" + missing.format(1)
+
+    def test_a_silent_leader_is_not_taken_for_a_healthy_one(self):
+        assert "node-2 did not report whether the services are running." in explain(self.follower())
+
+    @pytest.mark.parametrize(
+        ("changes", "is_reported"),
+        [
+            ({"state": "starting", "since_ms": 300}, False),
+            ({"state": "starting", "since_ms": 20_000}, True),
+            ({"state": "stopped", "since_ms": 20_000}, False),
+            ({"state": "stopped", "since_ms": 20_000, "error": "it is drained"}, True),
+        ],
+    )
+    def test_a_follower_raises_no_alarm_during_a_switchover(self, changes, is_reported):
+        services = [self.RUNS | changes]
+        assert explain(status(BOTH), services)[0].startswith("Service vpn is down")
+        assert bool(degradations(status(BOTH), services)) == is_reported
+
+    def test_all_is_well(self):
+        services = [self.RUNS, self.RUNS | {"name": "web"}]
+        first = explain(self.follower(), services)[0]
+        assert first == "node-2 (10.99.0.2:9700) is the leader. All 2 services are running."
+        services[1] |= {"state": "stopped", "wanted": False}
+        first = explain(self.follower(), services)[0]
+        assert first.endswith("Service vpn is running. An operator has stopped web.")
+
+
+def test_a_node_id_is_never_capitalized():
+    shown = status([peer("node-2"), gone("gamma")], voters=["node-1", "node-2", "gamma"])
+    assert explain(shown)[-1].startswith("gamma (")

@@ -44,13 +44,15 @@ SICK = status([peer("node-2"), gone("node-3")], healthy=False)
 
 
 def test_why_prints_sentences(tmp_path: Path) -> None:
-    result, _ = ask(tmp_path, "status", SICK, "cluster", "why")
+    with FakeDaemon(tmp_path, status=SICK, service_list=on_leader()):
+        result = run("cluster", "why")
     assert result.exit_code == 0
     assert result.stdout.splitlines() == explain(SICK)
 
 
 def test_why_for_programs(tmp_path: Path) -> None:
-    result, _ = ask(tmp_path, "status", SICK, "cluster", "why", "-o", "json")
+    with FakeDaemon(tmp_path, status=SICK, service_list=NoLeader("none")):
+        result = run("cluster", "why", "-o", "json")
     assert json.loads(result.stdout) == {"why": explain(SICK), "evidence": SICK["evidence"]}
 
 
@@ -80,8 +82,17 @@ def test_check_of_a_follower_tells_what_fails_on_the_leader(tmp_path: Path, stat
     result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": state}))
     assert result.exit_code == 3
     assert result.stderr == (
-        f"degraded: on node-2, the service vpn is {state} (wg-quick ended with 1)\n"
+        f"degraded: service vpn is down ({state} on node-2): wg-quick ended with 1\n"
     )
+
+
+def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> None:
+    shown = SICK | {"warning": "the disk is nearly full"}
+    with FakeDaemon(tmp_path, status=shown, service_list=on_leader(FAILED)):
+        why, check = run("cluster", "why"), run("cluster", "status", "--check")
+    assert why.output.startswith("Service vpn is down (waiting on node-2): wg-quick")
+    assert check.stderr.startswith("degraded: service vpn is down")
+    assert check.output.count("nearly full") == 1
 
 
 @pytest.mark.parametrize(
@@ -103,7 +114,7 @@ def test_check_of_a_degraded_one(tmp_path: Path, form: str) -> None:
     result = checked(tmp_path, SICK, on_leader(), "-o", form)
     assert result.exit_code == 3
     assert result.stderr == (
-        "degraded: node-3 (10.99.0.3:9700) has been out of reach for 2m5s (nothing listens there)\n"
+        "degraded: node-3 (10.99.0.3:9700) has been unreachable for 2m5s: nothing listens there\n"
     )
     assert ("evidence" in result.stdout.lower()) == (form == "json")
 
@@ -121,8 +132,8 @@ class TestWatch:
         with FakeDaemon(tmp_path, **self.answers()) as daemon:
             result = run("cluster", "watch")
         assert result.exit_code == 0, result.stderr
-        for text in ("node-1", "degraded", "out of reach", "Unreachable", "4711", "broken fan"):
-            assert (text in result.stdout) == (text != "broken fan"), text
+        for text in ("node-1", "degraded", "unreachable for", "Unreachable", "4711", "broken fan"):
+            assert text in result.stdout, text
         assert "voters: node-1, node-2" in result.stdout
         assert [request.action for request in daemon.requests] == ["status", "members", "history"]
         assert daemon.requests[-1].consistency == "local"
@@ -178,7 +189,7 @@ class TestWatch:
         os.close(ours)
         assert len(daemon.requests) >= 9
         assert took > 2 * 0.2
-        assert b"out of reach" in shown
+        assert b"unreachable for" in shown
 
 
 def test_the_words_without_a_leader(tmp_path: Path) -> None:

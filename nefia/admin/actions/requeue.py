@@ -7,21 +7,18 @@ read the answer to its claim is another matter: it may have begun, and its lease
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
 
 import structlog
 import trio
 
 from nefia.admin.parameters import json_bytes
+from nefia.admin.protocol import AnswerLine
 
 RETURNERS = 4
 MAX_RETURNS = 4096
 """Claims that wait to be given back; beyond it their leases have to run out."""
 TRIES = 10
 AGAIN_SECONDS = 0.5
-
-AnswerLine = Callable[[bytes], Awaitable[bytes]]
-"""A line of the admin protocol to the line that answers it."""
 
 _log = structlog.get_logger()
 

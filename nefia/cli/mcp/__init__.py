@@ -1,4 +1,7 @@
-"""`nefia mcp serve`: the cluster as tools for agents."""
+"""`nefia mcp serve`: the cluster as MCP tools for AI agents.
+
+`tools` has the tools, `models` their schemas, `server` the MCP server, and `runbook` its prompt.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,11 @@ from nefia.cli.framework import Group, Setup, pass_setup
 
 @click.group(cls=Group)
 def mcp() -> None:
-    """The Model Context Protocol, for agents."""
+    """Offer the cluster to AI agents over the Model Context Protocol."""
 
 
 @mcp.command()
-@click.option("--read-only", is_flag=True, help="Neither list nor perform what changes anything.")
+@click.option("--read-only", is_flag=True, help="Offer only the tools that change nothing.")
 @click.option(
     "--tool-names",
     "names",
@@ -28,13 +31,13 @@ def mcp() -> None:
 )
 @pass_setup
 def serve(setup: Setup, read_only: bool, names: Literal["dotted", "underscore"]) -> None:
-    """Speak MCP on stdin and stdout, and ask the daemon for what an agent wants."""
+    """Run an MCP server on stdin and stdout, whose tools query and manage the cluster."""
     if find_spec("mcp") is None:
         raise NotFound(
-            "this nefia was installed without what MCP needs",
-            hint="install it again as nefia[mcp]: in its checkout, pipx install --force '.[mcp]' "
+            "nefia was installed without MCP support",
+            hint="reinstall it as nefia[mcp]: in its checkout, run pipx install --force '.[mcp]' "
             "or uv tool install '.[mcp]'",
         )
-    from nefia.cli.mcp.tools import serve  # it takes a second to import
+    from nefia.cli.mcp.server import serve  # It takes a second to import.
 
     serve(setup, read_only=read_only, names=names)

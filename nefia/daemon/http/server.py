@@ -14,11 +14,13 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, LifespanState
 from hypercorn.utils import wrap_app
 
+from nefia.admin.protocol import AnswerLine
 from nefia.base.errors import NefiaError
 from nefia.base.streams import TcpNetwork
 from nefia.daemon import ports
-from nefia.daemon.http.app import AnswerLine, Source, make_app
+from nefia.daemon.http.app import make_app
 from nefia.daemon.http.metrics import Meters
+from nefia.daemon.http.source import Source
 
 MAX_CONNECTIONS = 64
 """One more ends the one that has asked for nothing for the longest time."""

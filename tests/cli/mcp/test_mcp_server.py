@@ -23,8 +23,9 @@ from nefia.base.errors import (
     WouldLoseQuorum,
 )
 from nefia.cli.mcp.models import NOTICE
-from nefia.cli.mcp.tools import TOOLS, DaemonGateway, Server, ToolNames, Tools, build
-from tests.admin.statuses import BOTH, status
+from nefia.cli.mcp.server import Server, build
+from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames, Tools
+from tests.admin.statuses import BOTH, FAILED, status
 
 CHANGING = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
 READING = {
@@ -142,9 +143,10 @@ async def test_a_structured_answer_with_what_later_versions_add() -> None:
 
 async def test_the_status_in_words() -> None:
     shown = status(BOTH) | {"last_index": 40, "digest": "d"}
-    result = await call(server_of(FakeAdmin({"status": shown})), "status")
+    admin = FakeAdmin({"status": shown, "service_list": {"services": [FAILED]}})
+    result = await call(server_of(admin), "status")
     assert result.structured_content is not None
-    assert result.structured_content["why"] == explain(shown)
+    assert result.structured_content["why"] == explain(shown, [FAILED])
     assert result.structured_content["evidence"] == shown["evidence"]
 
 
@@ -272,10 +274,10 @@ class TestReadOnly:
         assert admin.asked == []
 
     @pytest.mark.parametrize("name", ["init", "add_peer", "remove_peer"])
-    async def test_the_door_is_closed_even_to_a_tool_that_is_there(self, name: str) -> None:
+    async def test_the_gateway_refuses_even_a_registered_tool(self, name: str) -> None:
         admin = FakeAdmin({name: {"changed": True, "cluster_id": "c1"}})
         tool = getattr(Tools(DaemonGateway(admin, read_only=True)), name)
-        with pytest.raises(Permission, match="only reads"):
+        with pytest.raises(Permission, match="is read-only"):
             await tool(**ARGUMENTS.get(name, {}))
         assert admin.asked == []
 

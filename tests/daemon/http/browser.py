@@ -1,4 +1,4 @@
-"""A real browser without a screen, for what only that can show."""
+"""Runs a page in headless Chromium."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 BROWSER = shutil.which("chromium") or shutil.which("chromium-browser")
 BROWSER_SECONDS = 60
 LOOK_MS = 3000
-"""For so long the browser lets the page live before it is looked at."""
+"""How long the page runs, in virtual time, before its DOM or a screenshot is taken."""
 
 
 def browse(url: str, profile: Path, *options: str) -> str:

@@ -72,9 +72,9 @@ def test_the_page_in_a_browser(three: tuple[Cluster, dict[str, str]], tmp_path: 
     dom = browse(at[leader.node_id], tmp_path, "--dump-dom")
     for shown in (">healthy<", f">{leader.node_id}<", "node-3", "Follower", "&lt;b&gt;mail"):
         assert shown in dom, shown
-    assert f"{leader.node_id} leads in term" in dom
+    assert f"{leader.node_id} is the leader. Service events is running." in dom
     assert f">Services on {leader.node_id}<" in dom
-    assert '<span class="good">running</span>' in dom
+    assert '<span class="good"><span class="dot"></span>running</span>' in dom
 
     silent = next(daemon for daemon in cluster.daemons if daemon is not leader)
     with paused(silent):

@@ -17,7 +17,7 @@ from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.base.errors import AddressUnavailable, NefiaError, NoLeader, ShuttingDown
 from nefia.daemon import ports
-from nefia.daemon.http import app, server
+from nefia.daemon.http import server, source
 from nefia.daemon.http.server import HttpListener
 from tests.admin.statuses import BOTH, NONE, status
 from tests.daemon.http.client import get
@@ -109,7 +109,7 @@ async def test_a_node_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> N
         await trio.sleep_forever()
         raise AssertionError
 
-    monkeypatch.setattr(app, "ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr(source, "ANSWER_SECONDS", 0.05)
     async with listening(never) as port:
         answered = await get(port, "/leader")
     assert answered.code == 503
@@ -133,7 +133,7 @@ async def test_the_overview_is_made_once_for_many() -> None:
                 nursery.start_soon(get, port, "/api/overview")
         overview = json.loads((await get(port, "/api/overview")).body)
     assert canned.asked.count("status") == 1
-    assert overview["why"][0].startswith("node-1 leads in term 7")
+    assert overview["why"][0].startswith("node-1 is the leader.")
     assert overview["degraded"] == []
     assert overview["queues"] == {"mail": QUEUE}
     assert (overview["services_of"], overview["services"]) == ("node-2", [VPN])

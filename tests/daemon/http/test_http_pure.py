@@ -12,8 +12,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from ruamel.yaml import YAML
 
-from nefia.daemon.http.app import not_following, not_leading, not_ready
 from nefia.daemon.http.metrics import Meters
+from nefia.daemon.http.probes import not_following, not_leading, not_ready
 from nefia.raft.effects import LeaderChanged, Role, RoleChanged
 from tests import ROOT
 from tests.admin.statuses import BOTH, LEADING, NONE, TUNNEL, gone, peer, status

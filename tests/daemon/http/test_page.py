@@ -1,7 +1,8 @@
-"""What the page does when it is drawn anew each second, in a real browser without a daemon."""
+"""The status page in Chromium, with canned data instead of a daemon."""
 
 from __future__ import annotations
 
+import html
 import json
 import re
 from importlib.resources import files
@@ -10,8 +11,11 @@ from typing import Any
 
 import pytest
 
-from tests.admin.statuses import BOTH, LEADING, TUNNEL, status
+from nefia.admin.why import degradations, explain
+from tests.admin.statuses import BOTH, FAILED, LEADING, TUNNEL, gone, peer, status
 from tests.daemon.http.browser import BROWSER, browse
+
+pytestmark = pytest.mark.skipif(BROWSER is None, reason="needs chromium")
 
 LONG = "a-queue-with-a-name-as-long-as-a-name-may-be-" * 3
 COUNTS = {"ready": 7, "pending": 7, "leased": 0, "done": 123456, "dead": 0, "cancelled": 0}
@@ -40,7 +44,7 @@ const sentence = byId("why").firstChild.firstChild;
 getSelection().setBaseAndExtent(sentence, 0, sentence, sentence.length);
 show(FIRST);
 const card = byId("queues").parentElement;
-document.title = JSON.stringify({selected, told, drawn,
+top.document.title = JSON.stringify({selected, told, drawn,
   sentence: getSelection().toString(), regions: regions.length,
   peer: byId("tunnels").innerText.includes("1.5 KiB"),
   hidden: card.scrollWidth - card.clientWidth});
@@ -61,19 +65,30 @@ def overview(last_contact_ms: int) -> dict[str, Any]:
     }
 
 
-@pytest.mark.skipif(BROWSER is None, reason="needs chromium")
+def measured(directory: Path, steps: str, width: int) -> Any:
+    """Run `steps` in the page, and return the JSON that they put into the title.
+
+    The page is in a frame, since Chromium's window cannot be as narrow as a phone.
+    """
+    page = files("nefia.daemon.http").joinpath("page.html").read_text()
+    framed = html.escape(page.replace("\nrefresh();\n", steps))
+    frame = (
+        f'<meta charset="utf-8"><title></title><iframe width={width} srcdoc="{framed}"></iframe>'
+    )
+    (directory / "page.html").write_text(frame)
+    dom = browse(f"file://{directory}/page.html", directory, "--dump-dom")
+    found = re.search("<title>(.*?)</title>", dom)
+    assert found
+    return json.loads(html.unescape(found[1]))
+
+
 def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
     """Selected text stays selected, nothing is read aloud that is as before, and counts stay in
     view beside a long name."""
-    page = files("nefia.daemon.http").joinpath("page.html").read_text()
     steps = STEPS.replace("FIRST", json.dumps(overview(12))).replace(
         "SECOND", json.dumps(overview(731))
     )
-    (tmp_path / "page.html").write_text(page.replace("\nlook();\n", steps))
-    dom = browse(f"file://{tmp_path}/page.html", tmp_path, "--dump-dom", "--window-size=900,800")
-    found = re.search("<title>(.*)</title>", dom)
-    assert found
-    assert json.loads(found[1]) == {
+    assert measured(tmp_path, steps, 900) == {
         "selected": "node-2",
         "sentence": "node-2 was heard 12ms ago.",
         "told": 0,
@@ -81,4 +96,39 @@ def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
         "regions": 1,
         "peer": True,
         "hidden": 0,
+    }
+
+
+def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
+    """The page is a follower's, with a 13-digit term, a warning and long names."""
+    term, warning = 1_798_000_000_123, "the disk is nearly full"
+    shown = status([peer("node-2"), gone("node-3")], term=term, warning=warning, healthy=False)
+    services = [TUNNEL, FAILED | {"kind": "command", "failures": 3}]
+    now = overview(12) | {
+        "status": shown,
+        "why": explain(shown, services),
+        "degraded": degradations(shown, services),
+        "services": services,
+        "services_of": "node-2",
+        "events": [{"at": "2026-01-02T03:04:05.006Z", "description": "x" * 200}],
+    }
+    steps = f"""
+    show({json.dumps(now)});
+    const all = [document.documentElement, ...document.querySelectorAll("section")];
+    const term = [...document.querySelectorAll("b")].find((each) => each.textContent == {term});
+    top.document.title = JSON.stringify({{
+      text: document.querySelector("main").innerText,
+      cut: all.filter((each) => each.scrollWidth > each.clientWidth).length,
+      termLines: Math.round(term.offsetHeight / parseFloat(getComputedStyle(term).lineHeight)),
+      order: [...document.querySelectorAll("section")].slice(0, 2).map((each) => each.id),
+      first: [byId("why").firstChild.textContent, byId("why").firstChild.className]}});
+    """
+    found = measured(tmp_path, steps, 320)
+    text = found.pop("text")
+    assert (text.count(warning), text.count(FAILED["error"])) == (1, 1)
+    assert found == {
+        "cut": 0,
+        "termLines": 1,
+        "order": ["why", "services-card"],
+        "first": ["Service vpn is down (waiting on node-2): wg-quick ended with 1.", "bad"],
     }

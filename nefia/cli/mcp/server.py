@@ -1,0 +1,160 @@
+"""The MCP server on stdio: registers the tools, and reports their errors to the agent."""
+
+from __future__ import annotations
+
+import inspect
+import signal
+from collections.abc import Callable
+from typing import Any, get_args
+
+import trio
+from mcp.server.mcpserver import Context, MCPServer
+from mcp.server.mcpserver.exceptions import ResourceError, ToolError
+from mcp.server.mcpserver.tools import Tool as RegisteredTool
+from mcp_types import CallToolResult, InputRequiredResult, TextContent
+from pydantic import ValidationError
+
+from nefia import __version__
+from nefia.base.errors import InvalidArgument, NefiaError, Permission, UnknownAction
+from nefia.base.text import without_controls
+from nefia.cli.mcp.models import (
+    Answer,
+)
+from nefia.cli.mcp.runbook import INSTRUCTIONS, runbook
+from nefia.cli.mcp.tools import (
+    READ_SECONDS,
+    TOOLS,
+    Admin,
+    DaemonGateway,
+    Tool,
+    ToolNames,
+    Tools,
+    tool_name,
+)
+from nefia.cli.output import next_step
+
+
+class Server(MCPServer[Any]):
+    """Reports every error of a tool, wherever it is raised, with its code and the next step."""
+
+    async def call_tool(
+        self, name: str, arguments: dict[str, Any], context: Context[Any, Any] | None = None
+    ) -> CallToolResult | InputRequiredResult:
+        """Call a tool. ToolError is raised only for a bug in nefia."""
+        try:
+            if name not in {tool.name for tool in await self.list_tools()}:
+                raise _no_such_tool(name)
+            return await super().call_tool(name, arguments, context)
+        except NefiaError as error:
+            return _error_result(error)
+        except ToolError as error:
+            match error.__cause__:
+                case NefiaError() as cause:
+                    return _error_result(cause)
+                case ValidationError() as cause:
+                    return _error_result(_invalid_arguments(cause))
+            raise
+
+
+def _no_such_tool(name: str) -> NefiaError:
+    if any(name == tool_name(tool.name, names) for tool in TOOLS for names in get_args(ToolNames)):
+        return Permission(
+            f"{name} is not available: this server is read-only, or uses other tool names",
+            hint="list the tools, and ask the operator for anything that they cannot do",
+        )
+    return UnknownAction(f"there is no tool {name!r}", hint="list the tools")
+
+
+def _invalid_arguments(error: ValidationError) -> InvalidArgument:
+    mistakes = (
+        f"{'.'.join(map(str, mistake['loc']))}: {mistake['msg']}" for mistake in error.errors()
+    )
+    return InvalidArgument("; ".join(mistakes), hint="see the tool's input schema")
+
+
+def _error_result(error: NefiaError) -> CallToolResult:
+    return CallToolResult(content=[TextContent(text=error_text(error))], is_error=True)
+
+
+def build(admin: Admin, *, read_only: bool, names: ToolNames) -> Server:
+    """Build the server. With `read_only`, tools that change anything are hidden and refused."""
+    gateway = DaemonGateway(admin, read_only)
+    listed = [tool for tool in TOOLS if tool.annotations.read_only_hint or not read_only]
+    server = Server(
+        "nefia",
+        title="nefia cluster",
+        instructions=INSTRUCTIONS,
+        version=__version__,
+        log_level="WARNING",
+        tools=[_registered(tool, Tools(gateway), tool_name(tool.name, names)) for tool in listed],
+    )
+    _add_resource_and_prompt(server, gateway, lambda name: tool_name(f"cluster.{name}", names))
+    return server
+
+
+def _registered(tool: Tool, tools: Tools, name: str) -> RegisteredTool:
+    function = getattr(tools, tool.method)
+    registered = RegisteredTool.from_function(
+        function,
+        name=name,
+        title=tool.title,
+        description=inspect.cleandoc(function.__doc__),
+        annotations=tool.annotations,
+    )
+    # A misspelt dry_run must not be ignored.
+    arguments = registered.fn_metadata.arg_model
+    arguments.model_config["extra"] = "forbid"
+    arguments.model_rebuild(force=True)
+    registered.parameters = arguments.model_json_schema(by_alias=True)
+    return registered
+
+
+def _add_resource_and_prompt(
+    server: MCPServer[Any], gateway: DaemonGateway, named: Callable[[str], str]
+) -> None:
+    @server.resource(
+        "nefia://status",
+        title="Cluster status",
+        description="Status and members as this node sees them, in one JSON object.",
+        mime_type="application/json",
+    )
+    async def nefia_status() -> str:
+        try:
+            status = await gateway.ask("status", READ_SECONDS)
+            members = await gateway.ask("members", READ_SECONDS) if status["cluster_id"] else None
+        except NefiaError as error:
+            raise ResourceError(error_text(error)) from None
+        return _ClusterView(status=status, members=members).model_dump_json(indent=2)
+
+    @server.prompt(
+        "nefia_runbook",
+        title="nefia runbook",
+        description="How to diagnose a nefia cluster, and what to do about each problem.",
+    )
+    def nefia_runbook(symptom: str = "") -> str:
+        return runbook(symptom, named, read_only=gateway.read_only)
+
+
+class _ClusterView(Answer):
+    status: dict[str, Any]
+    members: dict[str, Any] | None
+
+
+def error_text(error: NefiaError) -> str:
+    """Format the code, the message, whether anything changed, and the next step, a line each.
+
+    It is not structured content, since clients check that against the tool's output schema even for
+    errors.
+    """
+    lines = [f"{error.code}: {error.message}", f"changed: {str(error.changed).lower()}"]
+    lines += [f"{name}: {value}" for name, value in error.details.items() if value is not None]
+    lines.append(f"next: {next_step(error, for_agents=True) or 'tell the operator'}")
+    # Text that an error quotes must not be able to add a line.
+    return "\n".join(without_controls(line).replace("\n", " ") for line in lines)
+
+
+def serve(admin: Admin, *, read_only: bool, names: ToolNames) -> None:
+    """Serve MCP on stdin and stdout until the client closes them."""
+    # A thread that reads stdin cannot be interrupted, and nothing here needs cleaning up.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    trio.run(build(admin, read_only=read_only, names=names).run_stdio_async)
