@@ -116,7 +116,13 @@ TRIO_TIME = frozenset(
     {"current_time", "sleep", "sleep_until", "move_on_at", "move_on_after", "fail_at", "fail_after"}
 )
 
-LATE_IMPORTS = ("nefia.cli.dev", "nefia.cli.guard", "nefia.cli.mcp.models", "nefia.cli.mcp.tools")
+LATE_IMPORTS = (
+    "nefia.cli.dev",
+    "nefia.cli.guard",
+    "nefia.cli.mcp.models",
+    "nefia.cli.mcp.server",
+    "nefia.cli.mcp.tools",
+)
 """Commands that do more than ask a daemon import these only when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
 SLOW_IMPORTS = frozenset(

@@ -177,7 +177,7 @@ def errors() -> Iterator[str]:
 
 async def mcp() -> list[str]:
     build = find(
-        "nefia.cli.mcp.tools:build", "nefia.cli.mcp.toolbox:build", "nefia.mcp_server:build"
+        "nefia.cli.mcp.server:build", "nefia.cli.mcp.toolbox:build", "nefia.mcp_server:build"
     )
     server = build(Setup(), read_only=False, names="dotted")
     lines = [f"mcp resource {each.uri}" for each in await server.list_resources()]

@@ -32,8 +32,9 @@ PREVIEW = {
 def test_history_is_a_table(tmp_path: Path) -> None:
     result, request = ask(tmp_path, "history", {"events": [EVENT]}, "cluster", "history")
     assert result.stdout == (
-        "AT                       KIND    NODE-ID TERM DETAIL                 REASON     ASKED-BY\n"
-        "2026-01-02T03:04:05.006Z removed node-3  4    voters: node-1, node-2 broken fan -\n"
+        "AT                       KIND    NODE-ID TERM ASKED-BY DESCRIPTION\n"
+        "2026-01-02T03:04:05.006Z removed node-3  4    -        "
+        "node-3 was removed (voters: node-1, node-2); reason: broken fan\n"
     )
     assert vars(request.params) == {"limit": 100}
     assert request.consistency == "linearizable"

@@ -114,7 +114,7 @@ def test_a_cluster_of_one_with_a_damaged_log_goes_on_with_what_is_left(place: Pa
 
         alone.start()
         why = until(lambda: alone.cli("cluster", "why").stdout, "an answer")
-        assert "No other nodes can make up for that." in why
+        assert "Too few other nodes exist to repair it." in why
         assert "nefia cluster recover" in why
         alone.kill()
         assert "The log of node-1 is damaged" in recover(alone)

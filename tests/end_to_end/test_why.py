@@ -20,9 +20,11 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
     at = cluster.daemons.index(leader)
     one, other = (d for d in cluster.daemons if d is not leader)
     assert leader.cli("cluster", "status", "--check").returncode == 0
-    assert f"{leader.node_id} leads in term" in why(cluster, at)
-    assert "1 more voter may fail." in why(cluster, at)
-    assert f"{one.node_id} could take over" in why(cluster, cluster.daemons.index(one))
+    assert f"{leader.node_id} is the leader." in why(cluster, at)
+    assert "The cluster survives the failure of 1 voter." in why(cluster, at)
+    assert f"{one.node_id} is a follower and can take over" in why(
+        cluster, cluster.daemons.index(one)
+    )
 
     with paused(one):  # connected, and silent
         until(lambda: one.node_id in why(cluster, at), "the silent voter is named")
@@ -35,15 +37,15 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
     leader.kill()  # last, so that nobody elects the survivor
     until(
         lambda: (
-            f"is in contact with 1 of 3 voters ({one.node_id})"
+            f"reaches only 1 of 3 voters ({one.node_id})"
             in why(cluster, cluster.daemons.index(one))
         ),
         "the survivor says what is missing",
     )
     told = why(cluster, cluster.daemons.index(one))
-    assert told.startswith(f"{one.node_id} knows no leader in term ")
+    assert told.startswith(f"{one.node_id} has had no leader for ")
     for dead in (leader, other):
-        assert f"{dead.node_id} ({dead.address}) has been out of reach for " in told
+        assert f"{dead.node_id} ({dead.address}) has been unreachable for " in told
     assert "nefia cluster recover" in told
     checked = one.cli("cluster", "status", "--check")
     assert checked.returncode == 3

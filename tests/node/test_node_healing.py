@@ -100,7 +100,7 @@ async def test_who_has_forgotten_waits_for_a_majority_without_it(nursery: trio.N
     status = await cluster.ask("n1", "status")
     assert not status["healthy"]
     assert status["failure_tolerance"] < 0
-    assert any("n3 may have to come back" in sentence for sentence in explain(status))
+    assert any("wait until n3 can be reached" in sentence for sentence in explain(status))
     await cluster.restart("n1")
     await cluster.start("n3")
     assert await cluster.new_leader() in ("n2", "n3")

@@ -156,7 +156,7 @@ async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     await trio.sleep(5)
     assert not questions
     assert "n2 sends no snapshot: it runs an older nefia" in await why(cluster, "n1")
-    assert "n1 heals" in await why(cluster, "n2")
+    assert "n1 is repairing" in await why(cluster, "n2")
     with pytest.raises(ChangeInProgress):
         await cluster.ask("n1", "snapshot")
     with pytest.raises(DataDamaged, match="no state to read"):
@@ -204,14 +204,16 @@ async def test_why_says_what_is_missing_and_where(nursery: trio.Nursery) -> None
     assert cluster.leader is None
     assert logs == {name: cluster.disks[name].entries for name in ALL}
     said = await why(cluster, "n1")
-    assert f"n1 has no sound snapshot of entries 1 to {base}." in said
-    assert f"n2 has no sound snapshot, and entries {base + 1} to {base + 6}." in said
+    assert f"n1 has no intact snapshot of entries 1 to {base}." in said
+    assert f"n2 has no intact snapshot, and entries {base + 1} to {base + 6}." in said
     assert f"n3 has everything up to entry {reach}." in said
     assert f"No member that answers has entries {reach + 1} to {base}" in said
-    assert any("n1 heals" in each for each in degradations(await cluster.ask("n1", "status")))
+    assert any(
+        "n1 is repairing" in each for each in degradations(await cluster.ask("n1", "status"))
+    )
     for name in ALL:
         assert "only nefia cluster recover helps" in await why(cluster, name)
-        assert "election is due" not in await why(cluster, name)
+        assert "election should start" not in await why(cluster, name)
 
 
 async def test_a_start_without_memory_changes_nothing(nursery: trio.Nursery) -> None:

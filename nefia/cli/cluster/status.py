@@ -7,14 +7,14 @@ from typing import Any
 
 import click
 
-from nefia.admin.why import degradations, services_failing
+from nefia.admin.history import describe
+from nefia.admin.why import degradations
 from nefia.base.errors import (
     EXIT_DEGRADED,
     AddressUnavailable,
     DataDamaged,
     DataInUse,
     DiskFailed,
-    NefiaError,
 )
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
@@ -28,15 +28,13 @@ from nefia.cli.output import (
     show_objects,
     show_table,
 )
-
-CHECK_LEADER_SECONDS = 1.0
-"""How long a follower's `status --check` waits to hear of the leader's services."""
+from nefia.cli.watch import fetch_leader_services
 
 STATUS_FIELDS = ("node_id", "state", "is_leader", "leader_id")
 STATUS_LABEL_WIDTH = 12
 MEMBER_COLUMNS = ("id", "address", "state", "local")
 MEMBER_WIDTHS = (8, 17, 10)
-EVENT_COLUMNS = ("at", "kind", "node_id", "term", "detail", "reason", "asked_by")
+EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
 REMARKS = ("note", "warning", "hint")
 """What an answer says besides the object asked for: shown on stderr, in tables only."""
 FOR_PROGRAMS = ("evidence",)
@@ -56,6 +54,9 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
             raise
         note(f"degraded: {error.message}")
         return EXIT_DEGRADED
+    found = degradations(result, fetch_leader_services(setup, result)) if check else []
+    for each in found:
+        note(f"degraded: {each}")
     if form in STRUCTURED:
         STRUCTURED[form](result)
     else:
@@ -64,10 +65,7 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
         flat = _flattened({key: shown.get(key) for key in keys})
         fields = {label_of(key): value for key, value in flat}
         show_fields(fields, STATUS_LABEL_WIDTH)
-        _remark(result)
-    found = degradations(result) + _failing_on_leader(setup, result) if check else []
-    for each in found:
-        note(f"degraded: {each}")
+        _remark(result | {"warning": None} if result.get("warning") in found else result)
     return EXIT_DEGRADED if found else 0
 
 
@@ -85,17 +83,6 @@ def members(setup: Setup, form: str, timeout: float | None) -> None:
     headers = [header_of(key) for key in keys]
     show_table(headers, ([_member_cell(row, key) for key in keys] for row in rows), MEMBER_WIDTHS)
     _remark(result)
-
-
-def _failing_on_leader(setup: Setup, status: dict[str, Any]) -> list[str]:
-    """A clause for each service that fails there, if another node leads."""
-    if status["leader_id"] in (None, status["node_id"]):
-        return []
-    try:
-        listed = setup.read("service_list", consistency=None, timeout=CHECK_LEADER_SECONDS)
-    except NefiaError:
-        return []  # it may be handing over; if it is gone, the status says so within moments
-    return services_failing(listed)
 
 
 def _services(status: dict[str, Any]) -> str | None:
@@ -147,5 +134,12 @@ def history(
     if form in STRUCTURED:
         STRUCTURED[form](result)
         return
-    keys = EVENT_COLUMNS if form == "table" else _with_others(EVENT_COLUMNS, result["events"])
-    show_objects(result["events"], keys)
+    events = result["events"]
+    if form == "wide":
+        show_objects(events, _with_others(EVENT_COLUMNS, events))
+        return
+    # The description comes last and is never cut, since it may end with the cause of a failure.
+    rows = (
+        [*(event.get(key) or None for key in EVENT_COLUMNS), describe(event)] for event in events
+    )
+    show_table([*map(header_of, EVENT_COLUMNS), "DESCRIPTION"], rows)
