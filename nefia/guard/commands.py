@@ -62,17 +62,19 @@ def environment_for(account: Account | None) -> dict[str, str]:
 
 
 def describe_exit(code: int, output: bytes | bytearray) -> str:
-    """Say how a command ended, and quote the lines of its output that most likely say why.
-
-    `code` is negative for a signal, as in `subprocess`. The cause is usually in the last line, but
-    many programs follow it with a summary or with their clean-up. Indented lines are the frames of
-    a traceback.
-    """
+    """Say how a command ended, and why. `code` is negative for a signal, as in `subprocess`."""
     how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
-    lines = output.decode(errors="replace").strip().splitlines()
-    if not lines:
-        return how
-    errors = [line for line in lines[:-1] if line[:1].strip() and _ERROR_MESSAGE.search(line)]
-    earlier = [line for line in dict.fromkeys(errors) if line != lines[-1]][-MAX_EARLIER_LINES:]
-    quoted = (line.strip()[:MAX_LINE_CHARACTERS] for line in (*earlier, lines[-1]))
-    return f"{how}: {'; '.join(quoted)}"
+    cause = cause_in(output.decode(errors="replace"))
+    return f"{how}: {cause}" if cause else how
+
+
+def cause_in(output: str) -> str:
+    """Return the lines of a program's output that most likely say why it has failed.
+
+    The cause is usually in the last line, but many programs follow it with a summary or with their
+    clean-up. Indented lines are the frames of a traceback.
+    """
+    *others, last = output.strip().splitlines() or [""]
+    errors = [line for line in others if line[:1].strip() and _ERROR_MESSAGE.search(line)]
+    earlier = [line for line in dict.fromkeys(errors) if line != last][-MAX_EARLIER_LINES:]
+    return "; ".join(line.strip()[:MAX_LINE_CHARACTERS] for line in (*earlier, last))

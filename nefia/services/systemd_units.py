@@ -20,6 +20,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
+from nefia.guard.commands import cause_in
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
@@ -29,11 +30,13 @@ POLL_SECONDS = 1.0
 """From one check of the drop-ins, and of the units that run, to the next."""
 
 _OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
+_USABILITY = ("Id", "LoadState", "Type", "RemainAfterExit", "DropInPaths", "ExecCondition")
+_SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
 _SCRIPT = (
     f"PATH={SYSTEM_PATH}; "  # The unit may have a PATH of its own.
     f'[ -e "$$0" ] && flock -ns -E {_LOCKED} 0 < "$$0"; [ $$? = {_LOCKED} ] || '
-    '{ echo "Not started: only the leader runs this unit. See nefia service list."; exit 1; }'
+    f'{{ echo "{_SKIPPED}"; exit 1; }}'
 )
 
 _log = structlog.get_logger("nefia.services")
@@ -203,7 +206,7 @@ class Units:
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
                 f"{_path_of(unit)}"
             )
-        names = ("Id", "LoadState", "ExecCondition", "TriggeredBy")
+        names = (*_USABILITY, "TriggeredBy")
         [shown] = await show([unit], *names)
         if shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]:
             self._changed.add(unit)
@@ -212,7 +215,7 @@ class Units:
         if reason := _why_unusable(unit, shown):
             raise ServiceFailed(reason)
         if str(GATES) not in shown["ExecCondition"]:
-            raise ServiceFailed(f"a drop-in resets ExecCondition=; see systemctl cat {unit}")
+            raise ServiceFailed(_no_gate(unit))
         triggers = await show(_words(shown["TriggeredBy"]), "Id", "ActiveState")
         return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
 
@@ -238,13 +241,24 @@ def _why_unusable(unit: str, shown: dict[str, str]) -> str:
         return f"{unit} is {shown['LoadState']}; see systemctl status {unit}"
     if shown["Id"] != unit:
         return f"{unit} is an alias; write unit: {shown['Id']}"
+    if shown["Type"] == "oneshot" and shown["RemainAfterExit"] != "yes":
+        return f"{unit} has Type=oneshot, and so needs RemainAfterExit=yes"
+    if DROP_IN_NAME in shown["DropInPaths"] and str(GATES) not in shown["ExecCondition"]:
+        return _no_gate(unit)
     return ""
+
+
+def _no_gate(unit: str) -> str:
+    return (
+        f"a drop-in resets ExecCondition=, so {unit} can start on a standby; "
+        f"see systemctl cat {unit}"
+    )
 
 
 async def why_cannot_run(units: Sequence[str]) -> str:
     """Why this node could not start one of the units; empty if it could start all."""
     try:
-        reasons = map(_why_unusable, units, await show(units, "Id", "LoadState"))
+        reasons = map(_why_unusable, units, await show(units, *_USABILITY))
     except ServiceFailed as error:
         return error.message
     return next(filter(None, reasons), "")
@@ -258,6 +272,16 @@ async def why_ended(*units: str) -> list[str]:
         else ""
         for each in await show(units, "Id", "ActiveState", "Result", "Job")
     ]
+
+
+async def last_words(unit: str, seconds: float) -> str:
+    """Return the cause of a failure from what the unit has printed within the last `seconds`."""
+    match = (f"_SYSTEMD_UNIT={unit}", f"--since=-{math.ceil(seconds)}s")
+    try:
+        output = await _run("journalctl", "--quiet", "--output=cat", "--lines=20", *match)
+    except ServiceFailed:
+        return ""
+    return cause_in(output.rpartition(_SKIPPED)[2])
 
 
 async def reload(unit: str) -> str | None:
@@ -288,14 +312,17 @@ async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
 
 async def systemctl(*arguments: str) -> str:
     """Its output. Raises ServiceFailed."""
-    argv = ("systemctl", "--no-ask-password", *arguments)
+    return await _run("systemctl", *arguments, "--no-ask-password")
+
+
+async def _run(*argv: str) -> str:
     try:
         done = await trio.run_process(
             argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False
         )
     except OSError as error:
-        raise ServiceFailed(f"cannot run systemctl: {error.strerror}") from None
+        raise ServiceFailed(f"cannot run {argv[0]}: {error.strerror}") from None
     output = done.stdout.decode(errors="replace")
     if done.returncode:
-        raise ServiceFailed(f"systemctl {arguments[0]} failed: {' '.join(output.split())}")
+        raise ServiceFailed(f"{argv[0]} {argv[1]} failed: {' '.join(output.split())}")
     return output

@@ -161,6 +161,7 @@ def test_a_daemon_removes_only_its_own_drop_ins(tmp_path: Path) -> None:
     [
         ("Id=a.service\nLoadState=not-found", "is not installed"),
         ("Id=b.service\nLoadState=loaded", "is an alias; write unit: b.service"),
+        ("Id=a.service\nLoadState=loaded\nType=oneshot", "needs RemainAfterExit=yes"),
         ("Id=a.service\nLoadState=loaded", "a drop-in resets ExecCondition="),
     ],
 )
@@ -173,3 +174,16 @@ async def test_a_unit_without_a_working_gate_is_not_started(
     monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     with pytest.raises(ServiceFailed, match=said):
         await systemd_units.Units(tmp_path, set, lambda: {"a.service"}).prepare("a.service")
+
+
+@pytest.mark.parametrize(("paths", "is_named"), [("zz-nefia.conf zzz.conf", True), ("", False)])
+async def test_a_standby_notices_a_gate_that_is_reset(monkeypatch, paths, is_named) -> None:
+    """Before the daemon has written its drop-in, the missing gate is no fault."""
+
+    async def systemctl(*arguments: str) -> str:
+        return f"Id=a.service\nLoadState=loaded\nDropInPaths={paths}"
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    assert (
+        "can start on a standby" in await systemd_units.why_cannot_run(["a.service"])
+    ) == is_named

@@ -1,10 +1,14 @@
-"""Commands and systemd units under the shipped units, on three Debian machines with a real systemd.
+"""Every kind of fenced service under the shipped units, on three Debian machines with systemd.
 
     python -m tests.trials.units [--count 20] [TRIAL ...]
 
-As root, with mmdebstrap and systemd-nspawn. The machines run this checkout, with the default
-timeouts. Their cgroups are watched from outside: no service may have processes on two at once.
-A trial named `without_...` takes one mechanism away, and fails unless that shows.
+Run it as root, with mmdebstrap, systemd-nspawn and wireguard-go. The machines run this checkout
+with the default timeouts: virtual IPs, a tunnel, three units and a command. Their cgroups are
+watched from outside, and their frames from a client: no service may show on two machines at once.
+
+`all_stopped` is the proof against split brain with every process of nefia frozen, and `flushed`
+measures the overlap when nftables is flushed too. A trial named `without_...` takes one mechanism
+away, and fails unless that shows.
 """
 
 from __future__ import annotations
@@ -17,12 +21,10 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -30,11 +32,14 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
 from tests import ROOT
+from tests.end_to_end.floating import repeating
 from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.patched import Patch, planted
-from tests.hosts import Switch
+from tests.end_to_end.tunnels import new_pair, write_tunnel
+from tests.hosts import Host, Switch
 from tests.manual.pages import blocks
 from tests.opened import Opened
+from tests.trials.lan_observer import PORT, TUNNEL, Observer, Sightings
 from tests.waiting import at_leisure, until
 from tools.debian_system import system
 
@@ -50,7 +55,10 @@ cluster:
   peers: [{{id: node-1, address: "10.99.0.1:9700"}}]
 """
 NGINX = next(each.text for each in blocks("docs/systemd-units.md") if each.kind == "yaml")
+V4, V6 = "10.99.0.10", "2001:db8::10"
 OTHERS = r"""
+  - {name: ip, kind: address, addresses: [10.99.0.10/24, "2001:db8::10/64"]}
+  - {name: wg0, kind: wireguard, config: /etc/wireguard/wg0.conf}
   - name: stubborn
     kind: systemd
     unit: stubborn@a\x2db
@@ -85,6 +93,20 @@ CGROUPS = {
     "hidden": "nefia-guard.service/nefia-*/hidden-*",
 }
 """By service, where its processes are, below system.slice."""
+ALL = {*CGROUPS, V4, V6, TUNNEL}
+LIFETIME_SECONDS = 4.0
+"""A virtual IP has a lifetime of 3 s, and the kernel may take another second to remove it."""
+INTO_THE_TUNNEL = """
+import socket, time
+sender = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+for _ in range(2_000_000):
+    time.sleep(0.01)
+    try:
+        sender.sendto(b"", ("10.77.0.11", 9))
+    except OSError:
+        pass
+"""
+"""Each machine sends into its tunnel whenever it has one, so that a tunnel that is up shows."""
 
 
 class Site(Opened):
@@ -107,6 +129,7 @@ class Site(Opened):
             for n in (1, 2, 3)
         ]
         stack.push(self._show_journals)
+        self._add_client(stack.enter_context(Host()), switch)
         first, *others = self.machines
         for machine in self.machines:
             until(lambda m=machine: is_active(m, "nginx"), "Debian has started nginx")
@@ -117,6 +140,35 @@ class Site(Opened):
         for machine in others:
             peer = ("--id", machine.name, "--addr", f"{machine.address}:9700")
             first.run("nefia", "cluster", "add-peer", "--forward", *peer)
+
+    def _add_client(self, client: Host, switch: Switch) -> None:
+        """The tunnel uses each machine's own address, so the lease of a virtual IP cannot hide it."""
+        switch.plug_in(client, "10.99.0.100/24")
+        client.run("ip", "address", "add", "2001:db8::1100/64", "dev", "eth0", "nodad")
+        hub, remote = new_pair(), new_pair()
+        self._by_mac = {}
+        for n, machine in enumerate(self.machines, 1):
+            machine.host.run("ip", "address", "add", f"2001:db8::1{n}/64", "dev", "eth0", "nodad")
+            self._by_mac[machine.host.run("ip", "-brief", "link", "show", "eth0").split()[2]] = (
+                machine
+            )
+            write_tunnel(
+                machine.root / "etc/wireguard",
+                {"PrivateKey": hub.private, "ListenPort": PORT, "Address": "10.77.0.1/24"},
+                {
+                    "PublicKey": remote.public,
+                    "AllowedIPs": "10.77.0.11",
+                    "Endpoint": "10.99.0.100:1",
+                },
+            )
+            machine.host.keep(sys.executable, "-c", INTO_THE_TUNNEL)
+        file = write_tunnel(
+            self._directory / "client",
+            {"PrivateKey": remote.private, "ListenPort": 1, "Address": "10.77.0.11/24"},
+            {"PublicKey": hub.public, "AllowedIPs": "10.77.0.1"},
+        )
+        client.run("wg-quick", "up", str(file))
+        self._observer = Observer(client, [V4, V6])
 
     def _software(self) -> Path:
         """A layer above Debian with nefia, its units and the units that it is to run."""
@@ -166,43 +218,33 @@ class Site(Opened):
         first = [machine for machine in self.machines if runs(machine, service)]
         return [machine for machine in first if runs(machine, service)]
 
-    @contextmanager
-    def watched(self) -> Iterator[dict[tuple[str, Machine], list[float]]]:
-        """By service and machine, the times at which it had processes there."""
-        seen: dict[tuple[str, Machine], list[float]] = {}
-        ended = threading.Event()
+    def fail_over(self, fault, then_wait: float = 0.2) -> dict[str, float]:
+        """Return for each service the seconds from its last sign on the old leader to its first on
+        the new one. A negative gap is a split brain."""
+        old, _ = self.settled()
+        seen = Sightings()
 
         def sample() -> None:
-            while not ended.wait(SAMPLE_SECONDS):
-                for service in CGROUPS:
-                    for machine in self.holders(service):
-                        seen.setdefault((service, machine), []).append(time.monotonic())
+            for name in CGROUPS:
+                seen.add({(name, each): [time.time()] * 2 for each in self.holders(name)})
 
-        with ThreadPoolExecutor(1) as thread:
-            sampling = thread.submit(sample)
-            try:
-                yield seen
-            finally:
-                ended.set()
-        sampling.result()
+        def has_all(part) -> bool:
+            frames = self._observer.read().items()
+            seen.add({(name, self._by_mac[mac]): times for (name, mac), times in frames})
+            return part(old).keys() == ALL
 
-    def fail_over(self, fault) -> dict[str, float]:
-        """By service, the seconds from its last process on the old leader to the first on the new
-        one. Below zero, it has run on both."""
-        old, _ = self.settled()
-        others = [machine for machine in self.machines if machine is not old]
-        with self.watched() as seen, fault(old):
-            began = time.monotonic()
-            until(lambda: any(("hidden", each) in seen for each in others), "a successor")
-            time.sleep(0.2)
-            seen = {key: list(times) for key, times in list(seen.items())}
-        for name in CGROUPS:
-            self.lasted[name].append(seen.get((name, old), [began])[-1] - began)
-        return {
-            name: min(seen[name, each][0] for each in others if (name, each) in seen)
-            - seen.get((name, old), [0])[-1]
-            for name in CGROUPS
-        }
+        self._observer.read()
+        with repeating(sample, SAMPLE_SECONDS):
+            until(lambda: has_all(seen.on), "all services show on the leader", pause=0.1)
+            with fault(old):
+                began = time.time()
+                until(lambda: has_all(seen.elsewhere), "all show on a successor", pause=0.1)
+                time.sleep(then_wait)
+                has_all(seen.on)
+                last, first = seen.on(old), seen.elsewhere(old)
+        for name in ALL:
+            self.lasted[name].append(max(0.0, last[name] - began))
+        return {name: first[name] - last[name] for name in ALL}
 
     @contextmanager
     def without(self, *patches: Patch) -> Iterator[None]:
@@ -301,18 +343,19 @@ def killed(units: str):
     return fault
 
 
-def report(site: Site, fault, count: int) -> None:
+def report(site: Site, fault, count: int, then_wait: float = 0.2, may_overlap=()) -> None:
     site.lasted.clear()
-    rounds = [site.fail_over(fault) for _ in range(count)]
-    for name in CGROUPS:
+    rounds = [site.fail_over(fault, then_wait) for _ in range(count)]
+    for name in sorted(ALL):
         gaps = [each[name] * 1000 for each in rounds]
         lasted = [seconds * 1000 for seconds in site.lasted[name]]
         print(
-            f"  {name}: gone before its successor {sum(gap > 0 for gap in gaps)} of {count} times, "
-            f"by at least {min(gaps):.0f} ms; gone {statistics.median(lasted):.0f} ms after the "
-            f"fault in the median, {max(lasted):.0f} ms at most"
+            f"  {name}: silent before its successor {sum(gap > 0 for gap in gaps)} of {count} "
+            f"times, with a gap of {min(gaps):.0f} to {max(gaps):.0f} ms; silent "
+            f"{statistics.median(lasted):.0f} ms after the fault in the median, "
+            f"{max(lasted):.0f} ms at most"
         )
-    assert all(gap > 0 for each in rounds for gap in each.values()), rounds
+    assert all(each[name] > 0 for each in rounds for name in ALL - {*may_overlap}), rounds
 
 
 def overlaps(site: Site, fault) -> set[str]:
@@ -328,6 +371,21 @@ def all_stopped(site: Site, count: int) -> None:
     for machine in site.machines:
         journal = machine.run("journalctl", since, f"--unit={STUBBORN}").stdout
         assert "to main process" not in journal, "it was killed by the slow way, systemctl kill"
+
+
+def flushed(site: Site, count: int) -> None:
+    """Without nftables, the virtual IPs answer until they expire. A negative gap is the overlap."""
+
+    @contextmanager
+    def fault(machine: Machine) -> Iterator[None]:
+        with frozen(machine):
+            machine.host.run("nft", "flush", "ruleset")
+            yield
+
+    # wireguard-go dies with the guard. A tunnel in the kernel has only nftables.
+    in_kernel = [TUNNEL] if Path("/sys/module/wireguard").exists() else []
+    report(site, fault, max(1, count // 2), LIFETIME_SECONDS, [V4, V6, *in_kernel])
+    assert max(site.lasted[V4] + site.lasted[V6]) <= LIFETIME_SECONDS
 
 
 def daemon_stopped(site: Site, count: int) -> None:
@@ -393,8 +451,13 @@ def revert(site: Site, _count: int) -> None:
     _, follower = site.settled()
     follower.run("sh", "-c", "systemctl revert nginx && systemctl start nginx")
     at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
-    follower.run("systemctl", "mask", "nginx")
     fitness = lambda: call(follower, "status")["evidence"]["fitness"]  # noqa: E731
+    later = follower.root / "etc/systemd/system/nginx.service.d/zzz.conf"
+    later.write_text("[Service]\nExecCondition=\n")
+    follower.run("systemctl", "daemon-reload")
+    at_leisure(lambda: "resets ExecCondition=" in (fitness()["unfit_because"] or ""), "it says so")
+    later.unlink()
+    follower.run("systemctl", "mask", "nginx")
     at_leisure(lambda: "is masked" in (fitness()["unfit_because"] or ""), "it says so")
     follower.run("systemctl", "unmask", "nginx")
 
@@ -425,6 +488,17 @@ def reload(site: Site, _count: int) -> None:
         assert {fence["state"] for fence in each["detail"]["fencing"]} == {"ok"}, each
 
 
+def broken(site: Site, _count: int) -> None:
+    """The error of a unit that does not start quotes the cause from its journal."""
+    leader, _ = site.settled()
+    mistake = leader.root / "etc/nginx/conf.d/mistake.conf"
+    mistake.write_text("garbage on;\n")
+    leader.run("nefia", "service", "restart", "web")
+    said = lambda: service(leader, "web")["error"] or ""  # noqa: E731
+    at_leisure(lambda: 'unknown directive "garbage"' in said(), "the error names the cause")
+    mistake.unlink()
+
+
 def reconfigure(site: Site, _count: int) -> None:
     """A unit that is no service any more is as before, and nginx as a command says why it fails."""
     site.settled()
@@ -439,6 +513,12 @@ def reconfigure(site: Site, _count: int) -> None:
         if services != NGINX + OTHERS:
             assert not list(machine.root.glob("etc/systemd/system/*.service.d/zz-nefia.conf"))
     site.settled()
+
+
+def without_nftables(site: Site, _count: int) -> None:
+    accept = Patch("nefia/guard/linux/nftables.py", "number(1, _DROP)", "number(1, _ACCEPT)")
+    with site.without(accept):
+        assert overlaps(site, frozen) >= {V4, V6}
 
 
 def without_kill_timer(site: Site, _count: int) -> None:
@@ -475,7 +555,7 @@ def without_guard_unit(site: Site, _count: int) -> None:
 
 
 def without_gate(site: Site, _count: int) -> None:
-    with site.without(Patch("nefia/services/systemd_units.py", "exit 1; }", "exit 0; }")):
+    with site.without(Patch("nefia/services/systemd_units.py", "exit 1; }}", "exit 0; }}")):
         _, follower = site.settled()
         follower.run("systemctl", "start", "nginx")
         assert len(site.holders("nginx")) == 2
@@ -485,9 +565,17 @@ SYSTEMD = "nefia/guard/kinds/systemd.py"
 TRIALS = {
     each.__name__: each
     for each in (
-        *(planned, gate, reload, all_stopped, daemon_stopped, daemon_killed, all_killed),
-        *(revert, reboot, reconfigure, without_kill_timer, without_fence_unit, without_binds_to),
-        *(without_cgroup_kill, without_guard_unit, without_gate),
+        *(planned, gate, reload, all_stopped, flushed, daemon_stopped, daemon_killed, all_killed),
+        *(
+            revert,
+            broken,
+            reboot,
+            reconfigure,
+            without_kill_timer,
+            without_fence_unit,
+            without_binds_to,
+        ),
+        *(without_cgroup_kill, without_guard_unit, without_gate, without_nftables),
     )
 }
 

@@ -187,7 +187,13 @@ class UnitService(ExternalService):
         triggers = await self._guard.units.prepare(self._unit)
         error = await super()._start(replace(start, triggers=triggers))
         # systemctl reports success for a start that a condition has skipped.
-        return error or (await systemd_units.why_ended(self._unit))[0]
+        error = error or (await systemd_units.why_ended(self._unit))[0]
+        # systemctl's own message only points to the journal.
+        if error and (
+            cause := await systemd_units.last_words(self._unit, self.config.start_timeout)
+        ):
+            return f"{self._unit} says: {cause}"
+        return error
 
     async def _monitor(self) -> None:
         self.has_failed(await self._guard.units.end_of(self._unit))
