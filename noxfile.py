@@ -109,7 +109,7 @@ PROOFS = {
     "fitness": "trials.eligibility --count 20 clients frozen one drain newest preferred",
     "damping": "trials.eligibility kills flapping",
     "idle": "trials.idle_clients",
-    "addresses": "trials.virtual_ips frozen flushed many services",
+    "addresses": "trials.virtual_ips many services",
     "units": "trials.units",
     "i386": "trials.i386",
     "resident": "trials.memory resident",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,25 +31,32 @@ def holders(hosts: Mapping[str, Host], address: str) -> tuple[str, ...]:
 
 
 @contextmanager
+def repeating(sample: Callable[[], object], seconds: float) -> Iterator[None]:
+    """Call `sample` in a thread during the block. Its exception is raised at the end."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(seconds):
+            sample()
+
+    with ThreadPoolExecutor(1) as thread:
+        sampling = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+    sampling.result()
+
+
+@contextmanager
 def on_one_host(hosts: Mapping[str, Host], address: str) -> Iterator[dict[tuple[str, ...], float]]:
     """Yields the `holders` so far, with the Unix time at which they were first seen.
 
     Raises AssertionError at the end if several hosts had the address at once, or none ever.
     """
     seen: dict[tuple[str, ...], float] = {}
-    ended = threading.Event()
-
-    def sample() -> None:
-        while not ended.wait(SAMPLE_SECONDS):
-            seen.setdefault(holders(hosts, address), time.time())
-
-    with ThreadPoolExecutor(1) as thread:
-        sampling = thread.submit(sample)
-        try:
-            yield seen
-        finally:
-            ended.set()
-    sampling.result()
+    with repeating(lambda: seen.setdefault(holders(hosts, address), time.time()), SAMPLE_SECONDS):
+        yield seen
     overlaps = {names: at for names, at in seen.items() if len(names) > 1}
     assert not overlaps, f"{address} was on several hosts at once: {overlaps}"
     assert any(seen), f"{address} was never seen"
