@@ -1,4 +1,4 @@
-"""`nefia guard`: read what a guard has to know at its start, and become one."""
+"""`nefia guard`: read the guard's settings from nefia.yaml, and execute the guard."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ from nefia.guard.kinds.factory import to_section
 
 @frozen
 class GuardSettings:
-    """`services` are those whose leftovers it removes before a daemon has named its own."""
+    """The parts of nefia.yaml that the guard needs at its start."""
 
     node_id: str
     state_dir: str
     services: list[Section]
+    """The guard removes the leftovers of these services before a daemon connects."""
 
     @classmethod
     def of(cls, config: Config) -> GuardSettings:
@@ -37,7 +38,7 @@ class GuardSettings:
 
 
 def become_guard(setup: Setup) -> NoReturn:
-    """Raises InvalidConfiguration and Permission."""
+    """Replace this process by the guard. Raises InvalidConfiguration and Permission."""
     runtime = os.environ.get("RUNTIME_DIRECTORY")  # systemd.exec(5)
     if runtime:
         settings = _read_or_recall(setup, Path(runtime, "settings.json"))
@@ -48,15 +49,15 @@ def become_guard(setup: Setup) -> NoReturn:
     os.write(services, msgspec.json.encode(settings.services))
     os.lseek(services, 0, os.SEEK_SET)
     os.environ[NODE_ID] = settings.node_id
-    # A program anew: what it took to read the configuration does not stay in its memory.
+    # # The exec frees the memory that reading the configuration took.
     options = ["--state-dir", settings.state_dir, "--services", str(services)]
     os.execv(sys.executable, [*own_program("nefia.guard"), *options])
 
 
 def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
-    """Those of nefia.yaml, or if that has a mistake, those of the guard before.
+    """Return the settings of nefia.yaml or, if that file has a mistake, those of the last guard.
 
-    Only the next guard removes the addresses of one that was killed, so it has to come up.
+    Only the next guard removes what a killed one has left, so it has to start.
     """
     try:
         settings = GuardSettings.of(setup.load())
@@ -67,6 +68,6 @@ def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
             raise mistake from None
         note(f"The guard starts with its earlier settings. Fix this: {mistake.message}")
     else:
-        with suppress(OSError):  # nor is a full /run a reason to stay down
+        with suppress(OSError):  # # A full /run is no reason to stay down either.
             kept.write_bytes(msgspec.json.encode(settings))
     return settings

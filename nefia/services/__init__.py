@@ -1,8 +1,11 @@
-"""What only the leader runs: tunnels, addresses, commands, hooks and the Reactor (SPEC 9, 10).
+"""The daemon's side of the services that only the leader runs.
 
-`leadership` decides from when and until when, and `supervisor` starts and stops in order; both know
-a service and a guard by `interface` alone. `guard_client` speaks to the guard process, which alone
-starts and ends whatever lives outside this process. `tunnel`, `program` and the Reactor are what
-else there is of services, and `wiring` makes them all for a node. `flows` has `conntrackd` bring
-a gateway's connections to the next leader.
+* `tenure` decides when the leader may run services, and `supervisor` starts and stops them in
+  order. Both know services and the guard only through `interface`.
+* `factory` creates the services of a node, and the tasks around them.
+* `guard_client` talks to the guard process, which alone starts and stops everything outside the
+  daemon. `fencing_status` reports what fences each service.
+* `checks` has the health checks, and decides if this node is eligible to lead.
+* `virtual_ip`, `tunnel`, `conntrack` and `systemd_units` are the daemon's parts of those features.
+* `reactor` and `embedded` are services that run inside the daemon.
 """

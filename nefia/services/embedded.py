@@ -1,9 +1,9 @@
 """The service of a program that embeds a node: one async function, run only by the leader.
 
-No guard stands behind it, since it has no process of its own. Cancelling it is all that can be done
-in good manners. If it has not ended when it has to be gone, the process ends: a program that is
-dead runs no service, and its successor can rely on that (docs/embedding.md). Whoever blocks the
-event loop holds up even that, so a timer of the kernel's stands behind it.
+It has no process of its own, so the guard cannot fence it, and the only graceful stop is
+cancellation. If it still runs at its deadline, the whole process is killed: a dead program runs no
+service, and the successor can rely on that (docs/embedding.md). A blocked event loop could not do
+even that, so a kernel timer enforces the deadline.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from nefia.guard.linux.syscalls import KillTimer
 from nefia.services.interface import Tenure
 
 PROGRAM_STOP_SECONDS = 10.0
-"""How long a planned stop may take."""
+"""The time limit for a planned stop."""
 
 _log = structlog.get_logger("nefia.services")
 
@@ -34,7 +34,7 @@ Serve = Callable[[Tenure], Awaitable[None]]
 
 @frozen
 class EmbeddedConfig:
-    """What the supervisor asks of every service; it is ready as soon as it has begun."""
+    """The settings that the supervisor needs. The service is ready as soon as it has started."""
 
     name: str
     kind: str = "program"
@@ -56,7 +56,7 @@ def end_process() -> None:
 
 
 class EmbeddedService:
-    """A `Service`. `serve` runs in `nursery`; `end` is what is done if it does not end."""
+    """A `Service` that runs `serve` in `nursery`. `end` is called if it does not stop in time."""
 
     def __init__(
         self,
@@ -73,14 +73,14 @@ class EmbeddedService:
         self._gone_by = math.inf
 
     def must_be_gone_by(self, when: float) -> None:
-        """The process ends then if it still runs, unless the time is moved before."""
+        """Set the time at which the process is killed if the service still runs."""
         self._gone_by = when
         if self._running is not None and not self._running.ended.is_set():
             self._running.timer.set(when)
 
     async def start(self, tenure: Tenure) -> None:
         assert self._running is None or self._running.ended.is_set()
-        await trio.lowlevel.checkpoint()  # a lease that is over already begins nothing
+        await trio.lowlevel.checkpoint()  # # Start nothing if the lease has already ended.
         try:
             timer = KillTimer()
         except OSError as error:
@@ -90,7 +90,7 @@ class EmbeddedService:
         self._nursery.start_soon(self._run, self._running, tenure)
 
     async def _run(self, running: _Running, tenure: Tenure) -> None:
-        """Whatever the program's own function raises ends the service, and nothing else."""
+        """Run the program's function. An exception from it fails the service, not the node."""
         name = self.config.name
         try:
             with running.scope:

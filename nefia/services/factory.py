@@ -1,4 +1,4 @@
-"""A node with the services of its configuration: which object runs which kind."""
+"""Creates a node's services from its configuration, with the tasks that watch over them."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _log = structlog.get_logger("nefia.services")
 
 
 class ServiceFactory:
-    """The services of `node`, and what makes them. Their tasks are in `nursery`.
+    """Creates the services of `node`, and starts their tasks in `nursery`.
 
-    `guard` is there if the daemon has one. `network` is one that adds no TLS of its own. `own` are
-    those of a program that embeds the node, behind those of the configuration.
+    `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
+    services of a program that embeds the node; they follow the configured ones.
     """
 
     def __init__(
@@ -89,7 +89,8 @@ class ServiceFactory:
             each.must_be_gone_by(gone_by)
 
     async def reload(self, services: Sequence[ServiceConfig]) -> None:
-        """For daemons, which have nothing of their own. External ones only if there is a guard."""
+        """Apply a new list of services. External kinds need a guard, and embedding programs cannot
+        reload."""
         assert not self._own
         self.addresses.configure(services)
         if not self._node.may_lead:
@@ -104,7 +105,7 @@ class ServiceFactory:
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):
-            from nefia.services.reactor.service import Reactor  # it takes a while, and memory
+            from nefia.services.reactor.service import Reactor  # # The import is slow and large.
 
             return Reactor(
                 config,
@@ -121,7 +122,7 @@ class ServiceFactory:
         return service
 
     async def _watch_for_strays(self) -> None:
-        """Say once what is up on a standby that only a leader may have."""
+        """Log once each tunnel that is up although this node is a standby."""
         logged: set[str] = set()
         while True:
             await sleep(self._clock, STRAYS_SECONDS)
@@ -138,14 +139,14 @@ class ServiceFactory:
 
 
 def strays(services: Iterable[ServiceConfig]) -> list[str]:
-    """One sentence for each tunnel that is up here. Raises OSError.
+    """Return a message for each tunnel whose interface exists here. Raises OSError.
 
-    To be asked only where this node's own services have ended. A few system calls.
+    Call it only when this node's own services have ended. It takes a few system calls.
     """
     tunnels = [each for each in services if isinstance(each, WireguardConfig)]
     if not tunnels:
         return []
-    from nefia.guard.kinds.factory import removal_of  # there already, with the guard's client
+    from nefia.guard.kinds.factory import removal_of  # # The guard's client has imported it by now.
 
     return [
         f"{each.interface} is up on this node, which does not lead; find out who brings it "

@@ -1,4 +1,4 @@
-"""What ends each service when the lease ends, for status: the `fencing` in a service's detail."""
+"""Reports which mechanisms fence each service, as `detail.fencing` in the status."""
 
 from __future__ import annotations
 
@@ -14,17 +14,20 @@ from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
 EXPIRY_SECONDS = 1.0
-"""The kernel removes an address up to so long after its lifetime."""
+"""The kernel removes an address up to this long after its lifetime has run out."""
 OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
 
 
 @frozen
 class Mechanism:
+    """One way in which a service is ended after the lease."""
+
     by: str
+    """Its name in the status."""
     seconds: float
-    """It has acted at most so long after the lease's end."""
+    """The longest time from the lease's end until it has acted."""
     missing: str = ""
-    """Why this node lacks it; empty if it has it."""
+    """The reason why this node lacks it; empty if the node has it."""
     needs_guard: bool = False
     """It does nothing while the guard is frozen or dead."""
 
@@ -32,7 +35,7 @@ class Mechanism:
 def describe(
     kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
 ) -> dict[str, Any]:
-    """The keys to add to the `detail` of a service. `budget` is the stop budget, in seconds."""
+    """Return the keys to add to a service's `detail`. `budget` is the stop budget, in seconds."""
     mechanisms = list(_mechanisms(kind, detail, means, budget))
     shown: dict[str, Any] = {"fencing": [_shown(each, budget) for each in mechanisms]}
     unaided = [_shown(each, budget) for each in mechanisms if not each.needs_guard]

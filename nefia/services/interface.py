@@ -1,8 +1,8 @@
-"""What the supervisor asks of a service, and of the guard.
+"""The protocols between the supervisor, the services and the guard.
 
-Two things end a service: a planned stop, for which there is `stop_timeout`, and the end of the
-lease, after which it must be gone within the stop budget (`heartbeat_timeout - leader_lease`),
-half of it for its own manners, the rest for force.
+A service ends in one of two ways. A planned stop has `stop_timeout`. After a lost lease, the
+service must be gone within the stop budget (`heartbeat_timeout - leader_lease`): the first half is
+for a graceful stop, and the second for fencing.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 
 
 class ServiceState(Enum):
-    """Of one service on this node, as `nefia service list` shows it."""
+    """The state of a service on this node, as `nefia service list` shows it."""
 
     STOPPED = "stopped"
     WAITING = "waiting"
-    """For the tenure to begin, or for its next attempt."""
+    """It waits for the tenure to begin, or for its next attempt."""
     STARTING = "starting"
     RUNNING = "running"
     STOPPING = "stopping"
@@ -32,20 +32,19 @@ class ServiceState(Enum):
 
 @frozen
 class Tenure:
-    """The right to run services, from `acquired(term)` to the end of the lease.
-
-    `term` is the fencing token. `reason` says in a clause why this node leads. `memory` is what
-    the service that is started has learned in earlier tenures.
-    """
+    """One period in which this node may run the services. It ends with the lease at the latest."""
 
     node_id: str
     cluster_id: str
     term: int
+    """The fencing token, which is larger for every new leader."""
     reason: str
+    """The reason why this node leads."""
     memory: Mapping[str, str] = field(factory=dict)
+    """The values that this service stored in earlier tenures."""
 
     def environment(self, role: str) -> dict[str, str]:
-        """What every command gets besides the guard's own environment (SPEC 9)."""
+        """Return the variables that every command of a service gets."""
         return {
             NODE_ID: self.node_id,
             CLUSTER_ID: self.cluster_id,
@@ -56,7 +55,7 @@ class Tenure:
 
 
 class Supervisable(Protocol):
-    """What the supervisor has to know of a service: those of nefia.yaml are `ServiceConfig`s."""
+    """The settings that the supervisor needs. Every `ServiceConfig` has them."""
 
     @property
     def name(self) -> str: ...
@@ -71,34 +70,40 @@ class Supervisable(Protocol):
 
 
 class Service(Protocol):
-    """One service of this node. The supervisor calls one method at a time, but for `fence`."""
+    """One service of this node. The supervisor calls one method at a time, except for `fence`."""
 
     @property
     def config(self) -> Supervisable: ...
 
     async def start(self, tenure: Tenure) -> None:
-        """Return once it is ready. Raises ServiceFailed; cancelled at `start_timeout`."""
+        """Start the service, and return once it is ready.
+
+        Raises ServiceFailed. The call is cancelled at `start_timeout`.
+        """
 
     async def failed(self) -> ServiceFailed:
-        """Return when it has ended by itself after `start`; for ever, if it cannot."""
+        """Wait until the started service ends by itself, which may be never."""
 
     async def stop(self, reason: str) -> None:
-        """Stop in good order, and return when it is gone. Cancelled when its time is over."""
+        """Stop gracefully, and return when the service is gone. The call is cancelled on a
+        timeout.
+        """
 
     def fence(self) -> None:
-        """End it at once and by force, without waiting. Idempotent; also right if not started."""
+        """End the service by force, without waiting. It is safe to call at any time, and
+        repeatedly."""
 
     def set_config(self, config: ServiceConfig) -> None:
-        """Another configuration of the same name and kind: for its next `reload` or `start`."""
+        """Set a configuration of the same name and kind, for the next `reload` or `start`."""
 
     async def reload(self) -> str | None:
-        """Take up changed files without an interruption. Raises ServiceFailed.
+        """Apply changed files without an interruption. Raises ServiceFailed.
 
         Returns None, or the reason why it has done nothing.
         """
 
     def status(self) -> dict[str, Any]:
-        """What its kind has to show besides its state, for status and `service list`."""
+        """Return the details of its kind, for the status and `nefia service list`."""
 
 
 class GuardedService(Service, Protocol):
@@ -109,79 +114,82 @@ class GuardedService(Service, Protocol):
 
 
 class HealthSource:
-    """How services are, seen from outside of them. Here, nothing is ever wrong."""
+    """Judges the health of services from outside. This base class finds all of them healthy."""
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
-        """Why it does not work, by its own check; "" if it does, or has none."""
+        """Run the service's check. Return its error, or "" if it passes or there is none."""
         return ""
 
     async def failure(self, config: Supervisable, tenure: Tenure) -> str:
-        """Return when it works no longer, with the reason."""
+        """Wait until the service stops working, and return the reason."""
         await trio.sleep_forever()
         raise AssertionError
 
     def obstacle(self, config: Supervisable) -> str:
-        """What keeps it from being started here now; "" if nothing does."""
+        """Return the reason why the service cannot start here now, or ""."""
         return ""
 
 
 class TenureTask(Protocol):
-    """A task of each tenure, and cancelled with it. No service starts before it has started."""
+    """A task that runs during each tenure. No service starts before it has called `started`."""
 
     async def __call__(self, task_status: trio.TaskStatus[None]) -> None: ...
 
 
 SetDeadline: TypeAlias = Callable[[float], None]
-"""Told by when the services of this process have to be gone, whenever that moves: on
-CLOCK_BOOTTIME, and infinity where nobody can succeed this node."""
+"""Receives the time by which the services inside this process must be gone, whenever that changes.
+
+The time is on CLOCK_BOOTTIME. It is infinity if no other node can become leader.
+"""
 
 
 class Guard(Protocol):
-    """The guard process, as its daemon sees it. All times on CLOCK_BOOTTIME, in seconds.
+    """The guard process, as its daemon sees it. All times are seconds on CLOCK_BOOTTIME.
 
-    A lease end is acted on only once the guard has acknowledged it (`lease_end`).
+    The daemon relies on an end of the lease only once the guard has acknowledged it (`lease_end`).
     """
 
     @property
     def lease_end(self) -> float:
-        """The newest that the guard has acknowledged; -infinity if none is."""
+        """The latest end of the lease that the guard has acknowledged, or -infinity."""
 
     on_lease: Callable[[float], None]
     """Called with each newly acknowledged lease end."""
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
-        """A tenure begins; returns the guard's pledge for it (`nefia.base.commitment`).
+        """Begin a tenure, and return the guard's pledge for it (`nefia.base.commitment`).
 
-        Raises GuardLost if it is not there, still cleans up, or has ended that term already.
+        Raises GuardLost if the guard is missing, is still cleaning up, or has already ended that
+        term.
         """
 
     def renew(self, lease_end: float) -> None:
-        """Tell it a later lease end; it answers through `on_lease`. Never waits."""
+        """Extend the lease without waiting. The guard acknowledges it through `on_lease`."""
 
     def end(self, reason: str) -> None:
-        """The tenure is over now: all external services have the short budget. Never waits."""
+        """End the tenure without waiting. All external services have only the stop budget."""
 
     async def over(self) -> None:
-        """Return once there is a guard and nothing external runs any more: a tenure may begin."""
+        """Wait until there is a guard that runs nothing, so that a tenure may begin."""
 
     async def available(self) -> None:
-        """Return once there is a guard that has a tenure, or could begin one."""
+        """Wait until there is a guard that has a tenure, or could begin one."""
 
     async def unavailable(self) -> None:
-        """Return when there is none, or it cleans up."""
+        """Wait until the guard is missing or is cleaning up."""
 
     @property
     def why_unavailable(self) -> str:
         """The reason why `available` would wait, with a hint if there is one."""
 
     async def lost(self) -> GuardLost:
-        """Return when the guard has gone."""
+        """Wait until the guard has gone, and return the reason."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
-        """Other services than before."""
+        """Set the configured services, whose leftovers the guard removes."""
 
     def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
-        """Whom it has to show the secret of a tenure that is over: IP addresses and ports."""
+        """Set the IP addresses and ports to which the guard proves that a tenure is over."""
 
     def service(self, config: ServiceConfig) -> GuardedService:
-        """The service of an external kind that this guard runs."""
+        """Return the service object for an external kind, which this guard runs."""

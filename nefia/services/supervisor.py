@@ -1,6 +1,6 @@
-"""Starting services in order, keeping them running, stopping them in reverse (SPEC 9).
+"""Starts services in order, keeps them running, and stops them in reverse order.
 
-A service that is not ready holds up those behind it in the list, since they may need it.
+A service that is not ready holds up the later ones, since they may need it.
 """
 
 from __future__ import annotations
@@ -20,37 +20,40 @@ from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
 GUARD_SECONDS = 0.5
-"""More than the guard takes, which goes by the same times and can say more of what went wrong."""
+"""The guard enforces the same `start_timeout` and gives a better error, so it gets this much
+longer."""
 CHECK_AGAIN_SECONDS = 0.1
-"""From one check to the next while a service starts."""
+"""The pause between health checks while a service starts."""
 OBSTACLE_SECONDS = 0.2
-"""From one look to the next at what keeps a service from being started."""
+"""The pause between checks of an obstacle that keeps a service from starting."""
 STABLE_SECONDS = 30.0
-"""A service that ran for so long begins its back-off anew."""
+"""After running for this long, a service's back-off is reset."""
 
 _log = structlog.get_logger("nefia.services")
 
 
 @define(eq=False)
 class Supervised:
-    """One service on this node. `since`: of its state, on the node's clock. `error`: the last.
-
-    `check_error` is why its check failed last while it started.
-    """
+    """A service with its state on this node."""
 
     service: Service
     state: ServiceState = ServiceState.STOPPED
     since: float = 0.0
+    """The time of the last change of state, on the node's clock."""
     term: int = 0
+    """The term in which it was last started or scheduled."""
     error: str = ""
+    """The last error, which stays when the service runs again."""
     failures: int = 0
+    """The failures that count towards the back-off."""
     check_error: str = ""
+    """The last error of its check during the current start."""
     is_wanted: bool = True
-    """Whether no operator has stopped it (`state.cluster.placement`)."""
+    """False if an operator has stopped it (`state.cluster.placement`)."""
     restart: trio.Event = field(factory=trio.Event)
-    """Set by an operator who wants it restarted, stopped, or started without further waiting."""
+    """Set when an operator restarts, stops or starts it. It also ends a back-off."""
     unblocks_next: trio.Event = field(factory=trio.Event)
-    """Set once those behind it need not wait for it any more in this tenure."""
+    """Set once the later services need not wait for it any more in this tenure."""
 
     @property
     def name(self) -> str:
@@ -66,11 +69,10 @@ class Supervised:
 
 
 class Supervisor:
-    """The services of this node, in order.
+    """Runs the services of this node, in order.
 
-    `memories(name)`: what a service has learned in earlier tenures. `on_state_change` is called
-    with each
-    change of a state, `on_failure` with each failure, before the state changes for it.
+    `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
+    is called at each change of state, and `on_failure` at each failure, before the state changes.
     """
 
     def __init__(
@@ -107,7 +109,7 @@ class Supervisor:
         ]
 
     def find(self, name: str) -> Supervised:
-        """Raises NotFound."""
+        """Return the service with that name. Raises NotFound."""
         for each in self.all:
             if each.name == name:
                 return each
@@ -115,14 +117,14 @@ class Supervisor:
         raise NotFound(f"no service is named {name}; there are: {known}")
 
     def want(self, stopped: Container[str]) -> None:
-        """Operators have stopped these, and no others."""
+        """Keep exactly the services in `stopped` stopped, as operators have asked."""
         for each in self.all:
             if each.is_wanted == (each.name in stopped):
                 each.is_wanted = not each.is_wanted
                 each.restart.set()
 
     def restart(self, name: str) -> None:
-        """Have a service stopped and started, at once if it waits for its next attempt.
+        """Restart a service. If it waits for its next attempt, start it at once.
 
         Raises NotFound and ServiceFailed.
         """
@@ -145,9 +147,9 @@ class Supervisor:
     # Running.
 
     async def run(self, tenure: Tenure) -> None:
-        """Start them in order and keep them running, until cancelled.
+        """Start the services in order and keep them running, until cancelled.
 
-        One that is stopped, or cannot be started here, holds up nobody.
+        A service that an operator has stopped, or that has an obstacle here, holds up no other.
         """
         for each in self.all:
             each.failures, each.error = 0, ""
@@ -160,7 +162,7 @@ class Supervisor:
                 await each.unblocks_next.wait()
 
     async def _start(self, each: Supervised, tenure: Tenure) -> None:
-        """Until it runs, if it is to."""
+        """Try to start the service until it runs."""
         while True:
             await self._await_startable(each, tenure)
             self._enter(each, ServiceState.STARTING, tenure.term)
@@ -172,7 +174,7 @@ class Supervisor:
                 await self._back_off(each, tenure)
 
     async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
-        """Until it is to run, and nothing is in the way."""
+        """Wait until the service is wanted and has no obstacle."""
         while True:
             each.restart = trio.Event()
             obstacle = self._health.obstacle(each.service.config)
@@ -186,14 +188,14 @@ class Supervisor:
                 await each.restart.wait()
 
     async def _back_off(self, each: Supervised, tenure: Tenure) -> None:
-        """Until the next attempt is due, or an operator wants it."""
+        """Wait until the next attempt is due, or an operator intervenes."""
         self._enter(each, ServiceState.WAITING, tenure.term)
         seconds = min(FIRST_RETRY_SECONDS * 2.0 ** min(each.failures - 1, 16), MAX_RETRY_SECONDS)
         with self._clock.deadline_scope(self._clock.now() + seconds):
             await each.restart.wait()
 
     async def _attempt(self, each: Supervised, tenure: Tenure) -> str | None:
-        """Why it did not start, None if it did."""
+        """Try once to start the service. Return the error, or None on success."""
         seconds = each.service.config.start_timeout
         error, each.check_error = f"not ready within its start_timeout of {seconds:g} s", ""
         if each.is_external:
@@ -212,7 +214,8 @@ class Supervisor:
         return error
 
     async def _await_check(self, each: Supervised, tenure: Tenure) -> None:
-        """Until it says that the service works. Raises ServiceFailed if that ends before."""
+        """Repeat the check until it passes. Raises ServiceFailed if the service ends or is stopped
+        first."""
         failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
 
@@ -259,7 +262,7 @@ class Supervisor:
             async def await_check_failure() -> None:
                 reason = await self._health.failure(each.service.config, tenure)
                 failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
-                each.service.fence()  # who does not work has no manners to wait for
+                each.service.fence()  # # A broken service gets no graceful stop.
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(await_failure)
@@ -277,7 +280,7 @@ class Supervisor:
     # Stopping.
 
     async def stop(self, reason: str) -> None:
-        """A planned stop: one after the other, in reverse order."""
+        """Stop the services gracefully, one by one in reverse order."""
         for each in reversed(self.all):
             if each.state is not ServiceState.STOPPED:
                 await self._stop(each, reason)
@@ -293,9 +296,9 @@ class Supervisor:
         self._enter(each, ServiceState.STOPPED, each.term)
 
     async def stop_at_once(self, reason: str) -> None:
-        """The lease is over: those of this process stop together. `fence` has to follow.
+        """Stop the services inside this process together, after a lost lease. `fence` must follow.
 
-        External ones are the guard's, which goes by the same times.
+        The guard stops the external services, by the same deadlines.
         """
         async with trio.open_nursery() as nursery:
             for each in self.all:
@@ -303,7 +306,7 @@ class Supervisor:
                     nursery.start_soon(each.service.stop, reason)
 
     def fence(self) -> None:
-        """Whatever state they are in, those of this process are over when this returns."""
+        """Fence the services inside this process, whatever their state, and mark all as stopped."""
         for each in self.all:
             if not each.is_external:
                 each.service.fence()

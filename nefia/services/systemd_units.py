@@ -1,7 +1,7 @@
-"""The daemon's part of `kind: systemd`: the drop-in that gates a unit, and questions to systemd.
+"""The daemon's part of `kind: systemd`: the drop-in that gates a unit, and queries to systemd.
 
-The drop-in is in /etc, because a package usually enables its unit: at a boot, systemd would start
-it before nefia runs. It is removed when the unit is no longer a service. `guard.systemd` has the
+The drop-in is in /etc, because a package usually enables its unit: at boot, systemd would start it
+before nefia runs. It is removed when the unit is no longer a service. `guard.kinds.systemd` has the
 other side of the gate.
 """
 
@@ -27,10 +27,11 @@ DROP_INS = Path("/etc/systemd/system")
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
 POLL_SECONDS = 1.0
-"""From one check of the drop-ins, and of the units that run, to the next."""
+"""The pause between checks of the drop-ins and of the running units."""
 
 _OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
 _USABILITY = ("Id", "LoadState", "Type", "RemainAfterExit", "DropInPaths", "ExecCondition")
+"""The properties that `_why_unusable` reads."""
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
 _SCRIPT = (
@@ -43,7 +44,9 @@ _log = structlog.get_logger("nefia.services")
 
 
 def drop_in(state_dir: Path, unit: str) -> str:
-    """ExecCondition= runs before every start. Restart= can bypass the Condition...= settings."""
+    """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=
+    settings.
+    """
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
     return f"""{_heading(state_dir)}
 # This unit starts only while nefia holds the lease for it.
@@ -62,7 +65,7 @@ def _path_of(unit: str) -> Path:
 
 
 def gated_units(state_dir: Path) -> dict[str, str]:
-    """The drop-ins that the daemon of this state directory has written, by unit."""
+    """Return the drop-ins that the daemon of this state directory has written, by unit."""
     found = {}
     for path in DROP_INS.glob(f"*.service.d/{DROP_IN_NAME}"):
         with suppress(OSError, ValueError):
@@ -72,7 +75,7 @@ def gated_units(state_dir: Path) -> dict[str, str]:
 
 
 def other_owner(state_dir: Path, unit: str) -> Path | None:
-    """The state directory of another daemon that gates this unit, unless that directory is gone."""
+    """Return the state directory of another daemon that gates this unit, if it still exists."""
     with suppress(OSError, ValueError, TypeError):
         heading = _path_of(unit).read_text().partition("\n")[0]
         owner = Path(json.loads(heading.removeprefix(_OWNER)))
@@ -107,10 +110,10 @@ def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
 
 
 class Units:
-    """The units of one daemon.
+    """Maintains the drop-ins of one daemon's units, and notices when a running unit ends.
 
-    `configured` gives those of nefia.yaml, and `started` those that the guard may be running. One
-    that still runs keeps its gate, even if a reload has taken it out of the file.
+    `configured` returns the units of nefia.yaml, and `started` those that the guard may be running.
+    A unit that still runs keeps its gate, even if a reload has taken it out of the file.
     """
 
     def __init__(
@@ -146,7 +149,7 @@ class Units:
                 if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
-            # That systemd does not answer, as during its upgrade, says nothing about the units.
+            # # If systemd does not answer, as during its upgrade, the units may still be fine.
             with suppress(ServiceFailed):
                 await self._poll()
             with clock.deadline_scope(
@@ -155,7 +158,7 @@ class Units:
                 await self._reconfigured.wait()
 
     async def end_of(self, unit: str) -> str:
-        """Return when the unit has ended, with `why_ended`."""
+        """Wait until the unit has ended, and return the reason."""
         send, receive = trio.open_memory_channel[str](1)
         self._watched[send] = unit
         try:
@@ -171,7 +174,7 @@ class Units:
                     channel.send_nowait(reason)
 
     async def update(self) -> None:
-        """Raises ServiceFailed."""
+        """Write and remove drop-ins, and have systemd read them. Raises ServiceFailed."""
         async with self._lock:
             try:
                 self._changed |= await trio.to_thread.run_sync(
@@ -221,7 +224,7 @@ class Units:
 
 
 async def remove_gates(state_dir: Path) -> None:
-    """For a daemon that starts without a guard, and so without units."""
+    """Remove this daemon's drop-ins. A daemon without a guard has no units, and calls this."""
     if gated_units(state_dir):
         try:
             await Units(state_dir, set, set).update()
@@ -230,7 +233,7 @@ async def remove_gates(state_dir: Path) -> None:
 
 
 def _words(value: str) -> list[str]:
-    """systemctl quotes a name that has a backslash."""
+    """Split a list of units. systemctl quotes a name that has a backslash."""
     return [word.strip('"').replace("\\\\", "\\") for word in value.split()]
 
 
@@ -256,7 +259,7 @@ def _no_gate(unit: str) -> str:
 
 
 async def why_cannot_run(units: Sequence[str]) -> str:
-    """Why this node could not start one of the units; empty if it could start all."""
+    """Return the reason why this node could not run one of the units, or ""."""
     try:
         reasons = map(_why_unusable, units, await show(units, *_USABILITY))
     except ServiceFailed as error:
@@ -265,7 +268,8 @@ async def why_cannot_run(units: Sequence[str]) -> str:
 
 
 async def why_ended(*units: str) -> list[str]:
-    """For each unit; empty while it is active or being restarted. Raises ServiceFailed."""
+    """Return for each unit why it has ended; "" while it is active or restarting. Raises
+    ServiceFailed."""
     return [
         f"{each['Id']} is {each['ActiveState']} ({each['Result']}); see journalctl -u {each['Id']}"
         if each["ActiveState"] in ("inactive", "failed") and not each["Job"]
@@ -285,7 +289,7 @@ async def last_words(unit: str, seconds: float) -> str:
 
 
 async def reload(unit: str) -> str | None:
-    """As `Service.reload`."""
+    """Reload a unit, as `Service.reload` describes."""
     [shown] = await show([unit], "CanReload")
     if shown["CanReload"] != "yes":
         return f"{unit} has no ExecReload="
@@ -294,7 +298,9 @@ async def reload(unit: str) -> str | None:
 
 
 async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
-    """Properties of each unit; a property with several lines is joined. Raises ServiceFailed."""
+    """Return properties of each unit. The lines of one property are joined. Raises
+    ServiceFailed.
+    """
     if not units:
         return []
     output = await systemctl("show", f"--property={','.join(names)}", *units)
@@ -311,7 +317,7 @@ async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
 
 
 async def systemctl(*arguments: str) -> str:
-    """Its output. Raises ServiceFailed."""
+    """Run systemctl, and return its output. Raises ServiceFailed."""
     return await _run("systemctl", *arguments, "--no-ask-password")
 
 

@@ -1,18 +1,19 @@
-"""From when and until when a leader runs its services: its tenure (SPEC 9).
+"""Decides from when and until when a leader runs its services: its tenure.
 
-A tenure begins when
+A tenure begins after these steps:
 
-1. an entry of the own term is applied, so that what earlier leaders left behind is known,
-2. the tenures of all earlier leaders are over: at once if the last of them has committed
-   `released`, or its guard has proven it (`node.placement.fence_proofs`); else when what the
-   votes said has passed
-   (`raft.timing`),
-3. the guard has agreed to it, if there is anything for the guard to run,
-4. `acquired` of this term is committed, with the guard's pledge.
+1. An entry of the leader's own term is applied, so that it knows what earlier leaders committed.
+2. The tenures of all earlier leaders are over. That is so at once if the last one has committed
+   `released`, or its guard has proven it (`node.placement.fence_proofs`). Otherwise the leader
+   waits for as long as the votes said (`raft.timing`).
+3. The guard, if there is one, has accepted the tenure.
+4. `acquired` for this term is committed, with the guard's pledge.
 
-It ends with a planned stop, which commits `released`, or with the lease: the guard's view of the
-lease counts, since only that is certain to be enforced. A guard has one tenure in a term: whoever
-has lost that while still leading hands over, unless it was lost with the guard.
+A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
+the lease counts, since only that is certain to be enforced. A guard accepts one tenure for each
+term. So a leader that loses its tenure resigns, unless it lost the guard too and gets a new one.
+
+docs/guarantees.md explains why this is safe.
 """
 
 from __future__ import annotations
@@ -48,24 +49,24 @@ from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTe
 from nefia.state.records import Refusal
 
 POLL_SECONDS = 0.02
-"""Between looks at a service that an operator has just started or stopped."""
+"""The pause between checks of a service that an operator has just started or stopped."""
 RETRY_SECONDS = 0.2
-"""Between attempts at what has to succeed before a tenure can begin or end."""
+"""The pause between attempts at a read or a commit that a tenure needs."""
 NO_GUARD = "there is no guard yet, or it still cleans up; the log says more"
 BETTER_LEADER_SECONDS = 1.0
-"""A leader that an abler voter is about to relieve starts nothing for so long."""
+"""A leader that is about to transfer leadership to a better voter starts nothing for this long."""
 DRAINED = "this node is drained: nefia cluster resume ends that"
 GONE_AT = 0.75
-"""Which part of the stop budget services of this process have: they are fenced at half of it, which
-can say why, and what is left is for the kernel to end the process."""
+"""The fraction of the stop budget after which the kernel kills a process whose embedded service
+still runs. The daemon fences at half of the budget, which can log the reason."""
 MAX_PENDING_EVENTS = 64
-"""Of services, that wait to be written into the history; more, and the oldest are left out."""
+"""The most service events that may wait for the history. Beyond that, the oldest are dropped."""
 
 _log = structlog.get_logger("nefia.services")
 
 
 class _End(Enum):
-    """Why a tenure is over."""
+    """The reason why a tenure has ended."""
 
     RELEASED = "services have stopped as planned"
     NO_GUARD = "there is no guard"
@@ -74,7 +75,7 @@ class _End(Enum):
 
 
 class TenureManager(LeaderServices):
-    """The services of a node that has some."""
+    """Runs a node's services while it leads and holds a tenure."""
 
     def __init__(
         self,
@@ -95,34 +96,36 @@ class TenureManager(LeaderServices):
         self._clock = clock
         self.supervisor = self._supervise(services)
         self._make_next: Callable[[], Sequence[Service]] | None = None
-        """Those that begin with the next tenure. Made only then: to the guard's client there is one
-        service of a name, which is the one that runs."""
+        """Creates the services for the next tenure. They are not created earlier, because the
+        guard's client knows only one service of each name."""
         self._adopted = trio.Event()
-        """Set, and replaced, when others have been made."""
+        """Set and replaced when a new list of services has been created."""
         self._set_deadline = set_deadline
         self._lease_end = -math.inf
         self._gone_by = math.inf
-        """When the services of this process have to be gone; see `SetDeadline`."""
+        """The deadline for the services inside this process; see `SetDeadline`."""
         self._scope: trio.CancelScope | None = None
-        """Of the present tenure; its deadline is the end of the lease as the guard knows it."""
+        """The scope of the current tenure. Its deadline is the end of the lease as the guard knows
+        it."""
         self._begun = False
-        """Whether the guard has agreed to the present tenure, so that it has to be told more."""
+        """The guard has accepted the current tenure, and so needs its renewals."""
         self._stop_reason: str | None = None
-        """Why nothing is started any more in this term."""
+        """Set by a planned stop. Nothing is started any more in this term."""
         self._waits_for = ""
-        """What keeps a leader's services from beginning."""
+        """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
         self._yield_wanted = trio.Event()
-        """Set when a service has failed that another node should run."""
+        """Set when a service with `on_failure: yield` has failed."""
         self._stopped = trio.Event()
+        """Set while there is no tenure."""
         self._stopped.set()
         self._pending_events: deque[tuple[str, str]] = deque(maxlen=MAX_PENDING_EVENTS)
-        """Kind and detail."""
+        """The kind and detail of each event for the history."""
         self._has_pending_events = trio.Event()
         if guard is not None:
             guard.on_lease = self._acknowledged
 
-    # What the node calls.
+    # # Calls from the node.
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
@@ -190,9 +193,11 @@ class TenureManager(LeaderServices):
     async def reconfigure(
         self, configs: Sequence[ServiceConfig], make: Callable[[ServiceConfig], Service]
     ) -> None:
-        """Other configurations: heeded now by services that run, the next time by others.
+        """Apply a new configuration: running services reload, and the others use it at their next
+        start.
 
-        Other services than before are taken up when none runs; the first of a leader begin at once.
+        If services were added, removed or reordered, the new list applies once no tenure runs. A
+        leader that had no services starts them at once.
         """
         known = [(each.name, each.service.config.kind) for each in self.supervisor.all]
         if [(config.name, config.kind) for config in configs] != known:
@@ -235,7 +240,7 @@ class TenureManager(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._adopt()
-        self._pending_events.clear()  # it would be written down with this term and the present time
+        self._pending_events.clear()  # # They would be recorded with the wrong term and time.
         self._stop_reason = None
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:
@@ -250,11 +255,11 @@ class TenureManager(LeaderServices):
             nursery.cancel_scope.cancel()
 
     async def _tenures(self, term: int) -> None:
-        """One, but for guards that are lost: each new one gets another."""
+        """Run this term's tenure. If the guard is lost, run another with the next guard."""
         end = _End.NO_GUARD
         while end is _End.NO_GUARD:
             await self._await_guard()
-            while self._is_drained:  # asked last: a guard may take any time to come
+            while self._is_drained:  # # Checked last, since the wait for a guard may be long.
                 await self._await_resume()
                 await self._await_guard()
             if self._stop_reason is not None:
@@ -265,7 +270,7 @@ class TenureManager(LeaderServices):
         if self._stop_reason is None:
             self._replica.resign(end.value)
 
-    # The beginning.
+    # # Before a tenure.
 
     async def _await_previous_tenures(self) -> None:
         raft = self._replica.raft
@@ -290,7 +295,7 @@ class TenureManager(LeaderServices):
         return self._replica.raft.node_id in self._node.member_health.placement.drained
 
     async def _await_resume(self) -> None:
-        """A drained leader starts nothing."""
+        """Wait while this node is drained, since a drained leader starts nothing."""
         self._waits_for = DRAINED
         try:
             while self._is_drained:
@@ -299,7 +304,7 @@ class TenureManager(LeaderServices):
             self._waits_for = ""
 
     async def _await_better_leader(self) -> None:
-        """A leader that an abler voter can relieve starts nothing at once."""
+        """Wait briefly while another voter is a better leader and may be about to take over."""
         try:
             with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
                 while self._node.placement.has_better_leader:
@@ -309,7 +314,7 @@ class TenureManager(LeaderServices):
             self._waits_for = ""
 
     async def _follow_stopped_services(self) -> None:
-        """Which services they have stopped."""
+        """Tell the supervisor which services operators have stopped, until cancelled."""
         member_health = self._node.member_health
         while True:
             changed = member_health.placement_changed
@@ -323,7 +328,8 @@ class TenureManager(LeaderServices):
             await self._node.placement.service_failed()
 
     async def _commit(self, command: Command) -> None:
-        """Have it committed. For ever, if it cannot be: then leadership ends, and this with it."""
+        """Retry until the command is committed. If it never is, the loss of leadership cancels
+        this."""
         while True:
             try:
                 outcome = await self._replica.change(command)
@@ -341,7 +347,7 @@ class TenureManager(LeaderServices):
         reason = raft.campaign_reason or "it was elected"
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
-        self._node.member_health.notify()  # so that it is written down who serves
+        self._node.member_health.notify()  # # The cluster records which node serves.
         end = _End.EXPIRED
         try:
             if not await self._begin(tenure):
@@ -363,7 +369,8 @@ class TenureManager(LeaderServices):
         return end
 
     async def _begin(self, tenure: Tenure) -> bool:
-        """Whether guard and log have it."""
+        """Have the guard accept the tenure, and commit `acquired`. Return False if the guard
+        refuses."""
         acquired: Command = AcquireTenure(tenure.term)
         if self._guard is not None:
             budget = self._replica.raft.options.stop_budget
@@ -373,14 +380,14 @@ class TenureManager(LeaderServices):
                 _log.warning("tenure_refused", term=tenure.term, error=error.message)
                 return False
             self._begun = True
-            self._guard.renew(self._lease_end)  # it may have moved meanwhile
+            self._guard.renew(self._lease_end)  # # The lease may have been extended meanwhile.
             if self._node.replica.feature_level >= PledgeTenure.level:
                 acquired = PledgeTenure(tenure.term, pledge)
         await self._commit(acquired)
         return True
 
     async def _run(self, tenure: Tenure) -> _End:
-        """Until the services have stopped as planned. Raises GuardLost."""
+        """Run the services until a planned stop has finished. Raises GuardLost."""
         lost: list[GuardLost] = []
         async with trio.open_nursery() as nursery:
 
@@ -406,10 +413,10 @@ class TenureManager(LeaderServices):
         return _End.RELEASED
 
     async def _stop_at_once(self, reason: str) -> None:
-        """Within the stop budget. The guard, which goes by the lease's end, may be ahead of it.
+        """Stop all services within the stop budget. The guard may have begun at the lease's end.
 
-        However late this comes, and whatever becomes of the good manners: nothing of this process
-        is left behind them. A loop that has stood still finds all deadlines over at once.
+        The services inside this process are fenced however late this runs, and whatever happens to
+        their graceful stop. After a freeze, the event loop finds all deadlines expired at once.
         """
         budget = self._replica.raft.options.stop_budget
         now = self._clock.now()
@@ -427,7 +434,8 @@ class TenureManager(LeaderServices):
                 await self._guard.over()
 
     async def _await_guard(self) -> None:
-        """Until one has cleaned up. If another node can serve meanwhile, that one will lead."""
+        """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over the
+        leadership."""
         if self._guard is not None:
             self._waits_for = NO_GUARD
             try:
@@ -453,7 +461,7 @@ class TenureManager(LeaderServices):
             self._record(SERVICE, f"{each.name} has stopped")
 
     def _on_failure(self, each: Supervised) -> None:
-        """Further starts that fail are the same failure."""
+        """Record a failure. Further failed starts count as the same failure."""
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
         if each.service.config.on_failure == YIELD:
@@ -464,8 +472,11 @@ class TenureManager(LeaderServices):
         self._has_pending_events.set()
 
     async def _write_history(self) -> None:
-        """In order, but none waits for the commit of another: a failure has to be in the log before
-        the hand-over that it causes."""
+        """Propose the pending events in order, until cancelled.
+
+        No event waits for the commit of another: a failure must be in the log before the switchover
+        that it causes.
+        """
         slots = trio.Semaphore(MAX_PENDING_EVENTS)
 
         async def write(task_status: trio.TaskStatus[None]) -> None:

@@ -1,4 +1,4 @@
-"""The daemon's side of `check_helper`: a command's verdict, whatever becomes of the command."""
+"""Runs check commands through the `helper` process, and gets a result even if a command hangs."""
 
 from __future__ import annotations
 
@@ -16,20 +16,21 @@ from nefia.node.replication.proposals import Promise
 from nefia.services.checks.helper import READY, CheckRequest
 
 GRACE_SECONDS = 1.0
-"""How much later than a check's own time limit the helper may answer."""
+"""The helper may answer this much later than a check's own time limit."""
 START_SECONDS = 10.0
-"""How long a helper may take to start, which is none of a check's time."""
+"""The time limit for the helper's start, which does not count towards a check's timeout."""
 EXIT_SECONDS = 0.5
-"""How long it may take to end the checks that run, and itself."""
+"""The time that the helper gets to kill its checks and exit."""
 ATTEMPTS = 2
-"""A helper that is lost says nothing about a service: the next one is asked."""
+"""A lost helper says nothing about a service, so the check is repeated with the next helper."""
 RETRY_SECONDS = 0.5
 
 _log = structlog.get_logger("nefia.services")
 
 
 class Checks:
-    """`run` it in a nursery; the helper is started when a check is first asked for."""
+    """The client of the helper process. Start `run` in a nursery; the first check starts the
+    helper."""
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
@@ -38,9 +39,9 @@ class Checks:
         self._unsent: list[bytes] = []
         self._wanted = trio.Event()
         self._ready = trio.Event()
-        """Set while a helper takes orders."""
+        """Set while a helper accepts requests."""
         self._helper = trio.CancelScope()
-        """Of the present one."""
+        """Cancelling this abandons the current helper."""
 
     async def ask(
         self,
@@ -52,8 +53,10 @@ class Checks:
         user: str | None = None,
         group: str | None = None,
     ) -> str:
-        """Why the command has failed, "" if it exited with 0. Never much longer than `timeout`,
-        unless a helper has to be started."""
+        """Run a command, and return its error, or "" if it exited with 0.
+
+        This takes little longer than `timeout`, unless a helper has to be started.
+        """
         request: CheckRequest = {
             "seq": next(self._seqs),
             "key": key,
@@ -69,7 +72,7 @@ class Checks:
         return f"{argv[0]} has no verdict: the process that runs checks does not answer"
 
     async def _attempt(self, request: CheckRequest) -> str | None:
-        """None if the helper is lost."""
+        """Ask the current helper. Return None if it is lost."""
         self._wanted.set()
         with self._clock.deadline_scope(self._clock.now() + START_SECONDS) as timeout_scope:
             while not self._ready.is_set():
@@ -95,7 +98,7 @@ class Checks:
             self._waiting.popitem()[1].settle(None)
 
     async def run(self) -> None:
-        """For ever."""
+        """Keep a helper running from the first check on, until cancelled."""
         await self._wanted.wait()
         while True:
             try:
@@ -105,7 +108,7 @@ class Checks:
             await sleep(self._clock, RETRY_SECONDS)
 
     async def _run_one(self) -> None:
-        """One helper, until it has gone. Raises OSError if there can be none."""
+        """Run one helper until it has gone. Raises OSError if it cannot start."""
         argv = own_program("nefia.services.checks.helper")
         helper = await trio.lowlevel.open_process(
             argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
@@ -123,7 +126,7 @@ class Checks:
         _log.warning("check_helper_lost", then="another is started")
 
     async def _await_exit(self, helper: trio.Process) -> None:
-        """Killed at once, it would leave its checks behind."""
+        """Let the helper exit before killing it, or its checks would be left behind."""
         for stream in (helper.stdin, helper.stdout):
             if stream is not None:
                 await stream.aclose()

@@ -1,8 +1,8 @@
-"""Whether this node could run its services now, which it tells all members (SPEC 9,
-`node.placement.member_health`).
+"""Checks if this node is eligible to lead, and reports that to `node.placement.member_health`.
 
-It could if its guard lives, the interfaces that its addresses need are up, the files that they name
-can be read, and each `can_run` succeeds. What else counts is in the replicated state.
+A node is eligible if its guard is available, the interfaces of its virtual IPs are up, the files,
+programs and units of its services are usable, and each `can_run` succeeds. The other conditions,
+such as a drain, are in the replicated state.
 """
 
 from __future__ import annotations
@@ -26,19 +26,20 @@ from nefia.services.interface import Guard
 from nefia.services.systemd_units import why_cannot_run
 
 GUARD_GRACE_SECONDS = 1.0
-"""A guard that has died is followed by the next, and a clean-up is done, within so long, mostly."""
+"""A dead guard is usually replaced, and a clean-up finished, within this time."""
 FIRST_GUARD_SECONDS = 3.0
-"""The first starts beside the daemon, and often all else on the machine. A founder that made way
-for that would no longer be where the operator adds the next node."""
+"""The first guard starts together with the daemon, and often with the whole machine. If a newly
+bootstrapped node gave up leadership for that, it would not be the leader when the operator adds the
+next node there."""
 FILES_SECONDS = 5.0
-"""From one look at the files to the next, and how long one may take."""
+"""The pause between checks of files and units, and the time limit for checking files."""
 MAX_HUNG_THREADS = 2
 NEEDED_TO_START = ("run", "on_promote", "check")
 """The keys of the commands without which a service never becomes ready."""
 
 
 class EligibilityCheck:
-    """`run` it in a nursery. `guard` is there if the services need one."""
+    """Repeats all checks. Start `run` in a nursery. `guard` is None if no service needs one."""
 
     def __init__(
         self,
@@ -54,9 +55,9 @@ class EligibilityCheck:
         self._guard = guard
         self._health = health
         self._reasons: dict[str, str] = {}
-        """Why the services could not run, by what was looked at; "" where nothing is wrong."""
+        """The latest result of each check: the reason why this node is not eligible, or ""."""
         self._pending: set[str] = set()
-        """What has not been looked at yet."""
+        """The checks that have no result yet."""
         self._failures: dict[str, int] = {}
         """For each service whose `can_run` has ever succeeded, its failures in a row since."""
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
@@ -64,17 +65,17 @@ class EligibilityCheck:
         member_health.update(is_examined=not member_health.own.may_lead)
 
     def configure(self, configs: Sequence[ServiceConfig]) -> None:
-        """Others than before."""
+        """Restart the checks for a new configuration."""
         self._configs = configs
         self._reconfigured.set()
 
     async def run(self) -> None:
-        """For ever."""
+        """Run the checks until cancelled."""
         while True:
             self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
                 checks = dict(self._checks())
-                # What was wrong before is so until everything has been looked at once.
+                # # The previous reason stands until every check has a new result.
                 self._reasons = dict.fromkeys(checks, self._member_health.own.reason)
                 self._pending = {*checks}
                 for check in checks.values():
@@ -145,7 +146,7 @@ class EligibilityCheck:
         return error
 
     async def _unreadable(self) -> str:
-        """In a thread, since a disk may hang."""
+        """Check the files in a thread, since a disk may hang."""
         with self._clock.deadline_scope(self._clock.now() + FILES_SECONDS):
             return await trio.to_thread.run_sync(
                 why_unreadable,
@@ -157,19 +158,19 @@ class EligibilityCheck:
 
 
 def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
-    """Those that they name, other than programs."""
+    """Return the files that the services name, other than programs."""
     values = (value for config in configs for _, value in values_of(config))
     return [value for value in values if isinstance(value, Path)]
 
 
 def programs_of(configs: Sequence[ServiceConfig]) -> list[str]:
-    """With which their commands begin: whether what else a line names is needed, nobody knows."""
+    """Return the first word of each needed command. Its other words may or may not be files."""
     lines = (getattr(config, key, ()) for config in configs for key in NEEDED_TO_START)
     return [line[0] for line in lines if line]
 
 
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
-    """A clause about the first file or program that is not to be had; "" if all are."""
+    """Return the problem with the first missing file or program, or ""."""
     found = [f"{path} cannot be read" for path in files_of(configs) if not os.access(path, os.R_OK)]
     found += [f"{name} cannot be run" for name in programs_of(configs) if not shutil.which(name)]
     return next(iter(found), "")

@@ -1,7 +1,7 @@
-"""Whether a service works, seen from outside: by its check and its network interface (SPEC 9).
+"""Judges if a service works, by its health checks and its network interface.
 
-Commands run below a helper process (`check_client`), and the kernel tells of interfaces (`links`),
-so that nothing here can hold up the event loop or the guard.
+Commands run below a helper process (`client`), and the kernel reports changes of interfaces
+(`links`), so nothing here can block the event loop or the guard.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from nefia.services.interface import HealthSource, Supervisable, Tenure
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
 
 NEW_LINK_SECONDS = 1.0
-"""The kernel may tell of a new interface a moment after it has been made."""
+"""The kernel may report a new interface a moment after its creation."""
 
 
 class Health(HealthSource):
-    """Of this node's services. `run` it in a nursery."""
+    """The health of this node's services. Start `run` in a nursery."""
 
     def __init__(self, node_id: str, clock: NodeClock) -> None:
         self.links = Links(clock)
@@ -55,12 +55,16 @@ class Health(HealthSource):
         return await self._ask(config, "check", environment)
 
     async def can_run(self, config: ServiceBase) -> str:
-        """Why the service could not run here, by its own checks; "" if it could."""
+        """Run the service's `can_run` checks. Return the reason why it could not run here, or
+        "".
+        """
         error = await self._ask(config, "can_run", {NODE_ID: self._node_id})
         return f"{config.name} could not run: {error}" if error else ""
 
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
-        """The first failure among the keys `name`, `name_tcp` and `name_http`."""
+        """Run the checks under the keys `name`, `name_tcp` and `name_http`. Return the first
+        error.
+        """
         return (
             await self._run(config, name, config.check_timeout, environment)
             or await self._connect(check_tcp, getattr(config, f"{name}_tcp"), config)
@@ -123,7 +127,7 @@ class Health(HealthSource):
         return failures[0]
 
     async def _check_failure(self, config: ServiceBase, tenure: Tenure) -> str:
-        """So many in a row."""
+        """Wait until the check has failed `check_failures` times in a row, and return the error."""
         failed = 0
         while True:
             await sleep(self._clock, config.check_interval)

@@ -1,12 +1,13 @@
-"""The process below which checks run, each with a time limit (SPEC 9, "Health").
+"""The helper process that runs check commands, each with a time limit.
 
-A check may hang in the kernel for ever, as one that looks at a dead NFS mount does. Below the
-daemon it would keep that from ending, below the guard a tenure, and neither may wait for an exec.
-So this process is small, has threads for each check, and no state: it may be killed at any time.
+A check may hang in the kernel for ever, for example on a dead NFS mount. As a child of the daemon
+it would keep the daemon from exiting, and as a child of the guard it would keep a tenure from
+ending. Neither may block on an exec either. So checks run in threads of this small process, which
+has no state and may be killed at any time.
 
-One JSON object a line: a `CheckRequest` comes in, and `[seq, error]` goes out, "" if the command
-exited with 0; before all, `[READY, ""]`. It ends with its standard input, and the checks with it.
-`check_client` is the daemon's side.
+It reads a `CheckRequest` as JSON from each line of its input, and writes `[seq, error]`, where the
+error is "" if the command exited with 0. Its first line is `[READY, ""]`. When its input closes, it
+kills its checks and exits. `client` is the daemon's side.
 """
 
 from __future__ import annotations
@@ -29,40 +30,41 @@ from nefia.base.linux import pidfd_open
 from nefia.guard.commands import MAX_OUTPUT_BYTES, describe_exit, environment_for, find_account
 
 READY = 0
-"""No order has this `seq`."""
+"""No request has this `seq`."""
 KILL_SECONDS, KILL_AGAIN_SECONDS = 0.5, 0.02
-"""How long the check before may take to end."""
+"""The time that the previous check of a key gets to die, and the pause between kills."""
 PIPE_BYTES = 64 * 1024
 
 
 class CheckRequest(TypedDict):
-    """`key`: of two orders with the same, the second ends the first, and does not run beside it.
-
-    `timeout` in seconds; `user` and `group` are None for this process's own.
-    """
+    """A command to run."""
 
     seq: int
     key: str
+    """A request kills an earlier check with the same key, and does not run beside it."""
     argv: Sequence[str]
     timeout: float
+    """In seconds."""
     environment: Mapping[str, str]
     user: str | None
+    """None means this process's own, as for `group`."""
     group: str | None
 
 
 class _Slot:
-    """The checks of one key, one at a time: those that hang cannot pile up."""
+    """Runs the checks of one key, one at a time, so that hung checks cannot pile up."""
 
     def __init__(self) -> None:
         self._taken = threading.Lock()
         self._pid: int | None = None
-        """Of the check that runs, until just before it is reaped: no other process can have it."""
+        """The PID of the running check. It is cleared before the check is reaped, so it is never
+        another process's."""
 
     def answer(self, request: CheckRequest) -> None:
         _reply(request["seq"], self._result(request))
 
     def kill(self) -> None:
-        """The check that runs, and what it has started in its process group."""
+        """Kill the running check with its process group."""
         if pid := self._pid:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(pid, signal.SIGKILL)
@@ -74,7 +76,7 @@ class _Slot:
                 return "the one before still hangs, and cannot be killed"
             self.kill()
         results = SimpleQueue[str]()
-        # The exec may hang too, and the look-up of a user: who keeps the time does nothing else.
+        # # The exec and the user look-up may hang too, so another thread than this one does them.
         threading.Thread(target=self._perform, args=(request, results), daemon=True).start()
         try:
             return results.get(timeout=request["timeout"])
@@ -111,9 +113,9 @@ class _Slot:
 
 
 def _popen_options(request: CheckRequest) -> dict[str, Any]:
-    """For `Popen`: user, groups and environment as a service's commands have them.
+    """Return the user, groups and environment for `Popen`, as a service's commands have them.
 
-    Raises KeyError for a user or group that is not there.
+    Raises KeyError if the user or group does not exist.
     """
     account = find_account(request["user"], request["group"])
     options: dict[str, Any] = {"env": {**environment_for(account), **request["environment"]}}
@@ -123,7 +125,7 @@ def _popen_options(request: CheckRequest) -> dict[str, Any]:
 
 
 def _read_until_exit(pid: int, output: int) -> bytes:
-    """The end of its output. What it leaves in the background may keep that open for ever."""
+    """Return the end of the output at the exit. Background processes may keep the pipe open."""
     output_tail, exited = b"", pidfd_open(pid)
     awaited = [exited, output]
     try:
@@ -141,12 +143,12 @@ def _read_until_exit(pid: int, output: int) -> bytes:
 
 
 def _reply(seq: int, error: str) -> None:
-    with suppress(BrokenPipeError):  # the daemon has gone
+    with suppress(BrokenPipeError):  # # The daemon has gone.
         os.write(sys.stdout.fileno(), json.dumps([seq, error]).encode() + b"\n")
 
 
 def main() -> None:
-    # A vfork would hold up all threads until the exec is done, which waits for the disk.
+    # # A vfork would block all threads until the exec, which waits for the disk.
     setattr(subprocess, "_USE_VFORK", False)  # noqa: B010
     slots = defaultdict[str, _Slot](_Slot)
     _reply(READY, "")
@@ -158,7 +160,7 @@ def main() -> None:
     finally:
         for slot in slots.values():
             slot.kill()
-    os._exit(0)  # what hangs in the kernel is no reason to stay
+    os._exit(0)  # # Do not wait for threads that hang in the kernel.
 
 
 if __name__ == "__main__":

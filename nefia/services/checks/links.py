@@ -1,4 +1,4 @@
-"""The network interfaces of this machine, as the kernel tells of each change (rtnetlink(7))."""
+"""Follows the state of this machine's network interfaces through rtnetlink(7)."""
 
 from __future__ import annotations
 
@@ -24,21 +24,23 @@ _log = structlog.get_logger("nefia.services")
 
 
 class Links:
-    """`run` it in a nursery. `changed` is set, and replaced, when any of them may have changed."""
+    """The current interfaces. Start `run` in a nursery."""
 
     def __init__(self, clock: NodeClock) -> None:
         self.changed = trio.Event()
+        """Set and replaced whenever an interface may have changed."""
         self.is_known = False
-        """Whether the kernel has told of all that there are."""
+        """The kernel has listed all interfaces at least once."""
         self._clock = clock
         self._by_name: dict[str, Link] = {}
-        """By name and by altname."""
+        """The interfaces by name and by altname."""
         self._names: dict[int, list[str]] = {}
+        """The names of each interface, by index."""
         self._missing_from_dump: set[int] = set()
-        """Of those, by number, the ones that the present dump has not named yet."""
+        """The indexes of known interfaces that the current dump has not listed yet."""
 
     def why_down(self, name: str) -> str:
-        """A clause; empty if the interface is up and has a carrier."""
+        """Return the problem with an interface, or "" if it is up and has a carrier."""
         link = self._by_name.get(name)
         if link is None:
             return f"there is no interface {name}" if self.is_known else ""
@@ -47,20 +49,22 @@ class Links:
         return "" if link.has_carrier else f"the interface {name} has no carrier"
 
     def name_of(self, index: int) -> str:
-        """The interface's main name; "" if there is no such interface."""
+        """Return the interface's main name, or "" if there is no such interface."""
         return self._names.get(index, [""])[0]
 
     def has(self, mac: bytes) -> bool:
-        """Whether an interface of this machine has that hardware address."""
+        """Return True if an interface of this machine has that hardware address."""
         return any(link.mac == mac for link in self._by_name.values())
 
     def notify(self) -> None:
-        """Wake those that wait for `changed`."""
+        """Wake the tasks that wait for `changed`."""
         self.changed.set()
         self.changed = trio.Event()
 
     async def run(self) -> None:
-        """For ever. What the kernel could not tell, since too much happened, is asked anew."""
+        """Follow the kernel's events until cancelled. If some were lost, list the interfaces
+        again.
+        """
         while True:
             with trio.socket.from_stdlib_socket(
                 socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_ROUTE)

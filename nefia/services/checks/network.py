@@ -1,6 +1,6 @@
 """The built-in health checks: a TCP connection, and an HTTP request.
 
-Each returns why it has failed, or "". They wait without a limit, which is for the caller to set.
+Each returns its error, or "" on success. The caller has to set a time limit.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MAX_HEAD_BYTES = 16 * 1024
 HEALTHY = range(200, 400)
 
 _TCP_TIMEOUT_SECONDS = 600.0
-"""As long as the longest `check_timeout`."""
+"""This equals the longest `check_timeout`, so that the caller's limit applies first."""
 _STATUS = re.compile(rb"HTTP/1\.\d (\d{3})[ \r\n]")
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 
@@ -35,7 +35,7 @@ async def check_tcp(address: str) -> str:
 
 
 async def check_http(url: str) -> str:
-    """No proxy is asked and no redirect followed: the check is about this one server."""
+    """Request the URL without a proxy or redirects, since the check is about this one server."""
     try:
         status = await _status_of(url)
     except (OSError, trio.BrokenResourceError) as error:
@@ -46,7 +46,7 @@ async def check_http(url: str) -> str:
 
 
 def shown_url(url: str) -> str:
-    """Without the query, which may hold a token."""
+    """Return the URL without its query, which may hold a token."""
     return url.partition("?")[0]
 
 
@@ -72,7 +72,7 @@ async def _status_of(url: str) -> int | None:
 
 
 def _final_status(answer: bytes) -> int | None:
-    """The first status behind any interim responses (RFC 9110, section 15.2), if it has come."""
+    """Return the first status after any interim responses (RFC 9110, section 15.2), or None."""
     for head in _END_OF_HEAD.split(answer):
         found = _STATUS.match(head + b"\n")
         if found is None:
@@ -84,7 +84,7 @@ def _final_status(answer: bytes) -> int | None:
 
 @cache
 def _context() -> ssl.SSLContext:
-    """Any certificate is accepted: a check usually goes to an address that none names."""
+    """Accept any certificate: a check usually goes to an address that no certificate names."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

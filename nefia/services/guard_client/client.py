@@ -1,8 +1,8 @@
-"""The guard, as its daemon sees it: found or started, told of leases, asked to run services.
+"""The daemon's client of the guard: it finds or starts one, passes on the lease, and watches it.
 
-`open_guard` keeps a guard at hand: one that listens in the state directory, as a unit of systemd's,
-or else one that it starts. A guard that is lost is followed by another as soon as that has made
-sure that nothing is left of what the first one ran.
+`open_guard` connects to a guard that listens in the state directory, as it does under systemd, or
+else starts one. A lost guard is replaced. The new one is available once it has made sure that
+nothing is left of the old one's services.
 """
 
 from __future__ import annotations
@@ -55,23 +55,23 @@ from nefia.services.guard_client.external_service import ExternalService, UnitSe
 from nefia.services.guard_client.fallback_fencing import fence_without_guard
 
 UNIT_ONLY = "NEFIA_GUARD"
-"""Set to `unit` where the guard is a unit of systemd's: the daemon then never starts one itself."""
+"""If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""
 RETRY_SECONDS = 0.5
-"""Between attempts to have a guard."""
+"""The pause between attempts to get a guard."""
 EXIT_SECONDS = 5.0
-"""How long a daemon that ends waits for the guard that it has started."""
+"""How long an exiting daemon waits for a guard that it has started."""
 STATUS_SECONDS = 2.0
 IDLE_TIMEOUT_SECONDS = 3.0
-"""How long a guard without a tenure may take to answer. One that stands still could not begin the
-next, and this node would take itself for one that can serve."""
+"""The time in which a guard without a tenure must answer. If it is frozen it cannot begin one, and
+this node would wrongly count as eligible."""
 RECEIVE_SECONDS = 0.02
-"""What the daemon needs to hear what has been said to it."""
+"""The time that the daemon needs to read messages that have already arrived."""
 
 _log = structlog.get_logger("nefia.guard")
 
 
 class GuardClient:
-    """Implements `nefia.services.interface.Guard`. Made by `open_guard`."""
+    """Implements `nefia.services.interface.Guard`. Use `open_guard` to create one."""
 
     def __init__(
         self,
@@ -91,25 +91,28 @@ class GuardClient:
         self._environment = environment
         self._connection: GuardConnection | None = None
         self._pid: int | None = None
-        """Of the guard that has said hello last, until it is lost."""
+        """The PID of the current guard, from its hello until it is lost."""
         self._loss: GuardLost | None = GuardLost("the guard is starting")
+        """The reason why there is no guard; None while there is one."""
         self._lost = trio.Event()
         self._lost.set()
         self._is_available = False
         self._availability_changed = trio.Event()
         self._over = trio.Event()
-        """Set while there is a guard and nothing external runs."""
+        """Set while there is a guard that runs nothing."""
         self._over_seq = 0
-        """Of the last message that only an `Over` completes; an earlier one is out of date."""
+        """The `seq` that the awaited `Over` carries. An `Over` with an earlier one is out of
+        date.
+        """
         self._services: dict[str, ExternalService] = {}
         self.started: dict[str, ServiceConfig] = {}
-        """By name, what the guard was asked to run since it last said that nothing does."""
+        """The services that the guard was asked to run since its last `Over`, by name."""
         self.undemoted: dict[str, Start] = {}
-        """By name, the hooks that the present guard has started and not stopped."""
+        """The hooks that the current guard has started and not stopped, by name."""
         self._unfinished: tuple[Start, ...] = ()
-        """Those of a guard that has died, until another one has run their `on_demote`."""
+        """The hooks of a dead guard, until another guard has run their `on_demote`."""
         self._is_fenced = True
-        """Not so from the beginning of a tenure until the guard says that it is."""
+        """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
         """A guard of another version is told to end only once, since its unit may run that one."""
         self._stop_budget = 0.0
@@ -117,9 +120,9 @@ class GuardClient:
         self._fence_peers: Sequence[tuple[str, int]] = ()
         self._watchdog: trio.CancelScope | None = None
         self._message_due = math.inf
-        """When the guard must have said its next word, or it stands still itself."""
+        """A guard that has sent no expected message by this time is frozen."""
 
-    # What leadership asks.
+    # # The `Guard` protocol.
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         connection = self._connected()
@@ -182,7 +185,7 @@ class GuardClient:
         return service
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
-        """Other services than before: leftovers of these are removed once nothing runs."""
+        """Set the configured services. The guard removes their leftovers once nothing runs."""
         self._configs = services
         self.units.reconfigured()
         if self._connection is not None:
@@ -192,10 +195,10 @@ class GuardClient:
         self._fence_peers = addresses
         self.send(Recipients(list(addresses)))
 
-    # What its services ask.
+    # # The `GuardLink` protocol.
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
-        """The error in the answer, empty if there is none. Raises GuardLost."""
+        """Send a request, and return the error of its answer, or "". Raises GuardLost."""
         return await self._connected().ask(make)
 
     async def sleep(self, seconds: float) -> None:
@@ -205,10 +208,10 @@ class GuardClient:
         if self._connection is not None:
             self._connection.send(message)
 
-    # One guard after the other.
+    # # Finding, watching and replacing the guard.
 
     async def run(self) -> None:
-        """For ever."""
+        """Keep a guard available until cancelled."""
         while True:
             try:
                 await self._run_one()
@@ -228,14 +231,16 @@ class GuardClient:
                     await sleep(self._clock, RETRY_SECONDS)
 
     async def _fence_in_its_place(self) -> None:
-        """Before there is a next one, whose services look the same."""
+        """Fence before the next guard exists, whose services could be mistaken for the dead
+        one's.
+        """
         ran = list(self.started.values())
         await trio.to_thread.run_sync(
             fence_without_guard, self._state_dir, ran, abandon_on_cancel=True
         )
 
     async def _run_one(self) -> None:
-        """Raises GuardLost, when it is."""
+        """Work with one guard until it is lost, and then raise GuardLost."""
         process = None
         connection = connect_guard(self._state_dir)
         if connection is None:
@@ -265,14 +270,15 @@ class GuardClient:
                 connection.kill_guard(signal.SIGTERM)
             raise
         finally:
-            self.end("the daemon ends")  # else its guard would wait for that, to prove it
+            # # Otherwise the guard would wait to prove the daemon's exit.
+            self.end("the daemon ends")
             self._connection = None
             connection.close("the daemon ends")
             if process is not None:
                 await self._await_exit(process)
 
     async def _await_exit(self, process: trio.Process) -> None:
-        """It ends by itself, once nothing is left of its services."""
+        """Wait for the guard's exit, which comes once nothing is left of its services."""
         with self._clock.deadline_scope(self._clock.now() + EXIT_SECONDS) as scope:
             scope.shield = True
             await process.wait()
@@ -285,21 +291,25 @@ class GuardClient:
                 self._expect_message_by(self._clock.now() + IDLE_TIMEOUT_SECONDS)
 
     async def _kill_if_frozen(self, connection: GuardConnection) -> None:
-        """A guard that is stopped ends nothing. Its death does: its children die with it, and the
-        next guard removes what is left."""
+        """Kill a guard that does not answer in time.
+
+        A frozen guard stops nothing, but a dead one does: its children die with it, and the next
+        guard removes the rest.
+        """
         while True:
             self._watchdog = self._clock.deadline_scope(self._message_due)
             with self._watchdog:
                 await trio.sleep_forever()
-            # It may have spoken while this daemon stood still itself.
+            # # The guard may have sent a message while this daemon was frozen itself.
             await sleep(self._clock, RECEIVE_SECONDS)
             if self._clock.now() >= self._message_due + (1 - FENCE_AT) * self._stop_budget:
-                # That has cost the whole budget. If both stood still, it only begins now.
+                # # The whole budget has passed. If both were frozen, the guard only begins to fence
+                # now.
                 await sleep(self._clock, FENCE_TAKES * self._stop_budget)
             if self._clock.now() >= self._message_due and not connection.has_unread():
                 _log.error("guard_stands_still", pid=connection.pid, then="it is killed")
                 connection.kill_guard()
-                await self._fence_in_its_place()  # one that hangs on a disk dies only afterwards
+                await self._fence_in_its_place()  # # A guard that hangs on a disk dies only later.
                 return
 
     def _expect_message_by(self, when: float) -> None:
@@ -315,7 +325,7 @@ class GuardClient:
             connection.close(f"the services of nefia.yaml are too large: {error.message}")
 
     def _expect_over(self, seq: int) -> int:
-        """From here on only the `Over` that comes of this `seq` says that nothing runs."""
+        """Accept only an `Over` with this `seq` from here on, and return the `seq`."""
         self._over_seq = seq
         if self._over.is_set():
             self._over = trio.Event()
@@ -323,7 +333,7 @@ class GuardClient:
 
     def _connected(self) -> GuardConnection:
         if self._connection is None:
-            loss = self._loss or GuardLost("it is ending")  # during `_await_exit`
+            loss = self._loss or GuardLost("it is ending")  # # during `_await_exit`
             raise GuardLost(f"there is no guard: {loss.message}", hint=loss.hint)
         return self._connection
 
@@ -341,7 +351,7 @@ class GuardClient:
             self._availability_changed.set()
             self._availability_changed = trio.Event()
 
-    # What it says.
+    # # Messages from the guard.
 
     def _handle(self, message: FromGuard) -> None:
         match message:
@@ -374,14 +384,14 @@ class GuardClient:
         now, budget = self._clock.now(), self._stop_budget
         force_at = min(self._message_due, now + FENCE_AT * budget)
         self._expect_message_by(max(now, force_at) + FENCE_TAKES * budget)
-        self.lease_end = -math.inf  # it says so once, and will not answer `end` with it
+        self.lease_end = -math.inf  # # The guard sends `Ending` once, and not again after `end`.
         _log.info("guard_ends_services", reason=reason)
         if leaving:
             self._lose(GuardLost(f"the guard ends: {reason}"))
 
     def _handle_statuses(self, statuses: Statuses) -> None:
         if self._is_fenced:
-            self._expect_message_by(math.inf)  # else the end of the lease says by when
+            self._expect_message_by(math.inf)  # # In a tenure, the lease's end sets the deadline.
         for name, detail in statuses.services.items():
             if service := self._services.get(name):
                 kind = service.config.kind
@@ -409,9 +419,9 @@ async def open_guard(
     clock: NodeClock,
     environment: Mapping[str, str] | None = None,
 ) -> AsyncIterator[GuardClient]:
-    """A guard for as long as the block runs; whatever it runs is ended behind it.
+    """Keep a guard available during the block. Its services are ended afterwards.
 
-    `environment`: of a guard that it starts, besides this process's own.
+    `environment` is added to this process's own for a guard that the daemon starts.
     """
     client = GuardClient(services, state_dir, clock, environment or {})
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""One connection to a guard: how it comes to be, and what passes through it."""
+"""The daemon's end of one connection to a guard."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ from nefia.guard.ipc import (
 )
 
 HELLO_SECONDS = PATIENCE_SECONDS + 10.0
-"""A guard says hello once the one before it has ended."""
+"""A guard says hello only after its predecessor has ended."""
 MAX_WAITING = 512
-"""Messages that the guard has not taken yet. It takes them at once, unless it is stopped."""
+"""The most messages that may be queued. A guard reads them at once, unless it is frozen."""
 
 
 class OtherVersion(GuardLost):
@@ -42,30 +42,29 @@ class OtherVersion(GuardLost):
 
 
 class GuardConnection:
-    """Made by `connect_guard` or `start_guard`; `hello` is heard first, then it is `run`.
-
-    `lost_because`: why it has ended, empty if it has not.
-    `pid`: the guard's in this PID namespace, which need not be its own; 0 if it has none here.
-    """
+    """A connection from `connect_guard` or `start_guard`. Call `hello` first, and then `run`."""
 
     def __init__(self, connection: socket.socket, pid: int) -> None:
         connection.setblocking(False)
         self.pid = pid
+        """The guard's PID in this PID namespace, which need not be the guard's; 0 if it has none
+        here."""
         self._socket = connection
         self._waiting: deque[bytes] = deque()
         self._lease: Renew | None = None
-        """The newest that could not be sent yet; older ones are worth nothing then."""
+        """The newest renewal that has not been sent yet. It replaces older ones."""
         self._can_send = trio.Event()
         self._answers: dict[int, _Answer] = {}
         self._seq = 0
         self.lost_because = ""
+        """The reason why the connection has ended; empty while it is open."""
 
     def next_seq(self) -> int:
         self._seq += 1
         return self._seq
 
     async def hello(self, clock: NodeClock) -> GuardHello:
-        """Raises GuardLost."""
+        """Wait for the guard's first message. Raises GuardLost."""
         with clock.deadline_scope(clock.now() + HELLO_SECONDS):
             message = await self._receive()
             if not isinstance(message, GuardHello):
@@ -79,7 +78,7 @@ class GuardConnection:
                 )
             return message
         if not self.has_unread():
-            self.kill_guard()  # it stands still, maybe with the lock that the next one needs
+            self.kill_guard()  # # It is frozen, and may hold the lock that the next guard needs.
         raise GuardLost(
             f"the guard has not become ready within {HELLO_SECONDS:g} s",
             hint="its log says what it waits for",
@@ -93,7 +92,9 @@ class GuardConnection:
     # Sending.
 
     def send(self, message: ToGuard) -> None:
-        """Never waits. A guard that takes nothing is as good as lost."""
+        """Send or queue a message without waiting. If the queue is full, the guard counts as
+        lost.
+        """
         if len(self._waiting) >= MAX_WAITING:
             self.close("it does not read")
         elif not self.lost_because:
@@ -105,7 +106,7 @@ class GuardConnection:
         self._flush()
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
-        """The error in the answer to a request; empty if there is none. Raises GuardLost."""
+        """Send a request, and return the error of its answer, or "". Raises GuardLost."""
         seq = self.next_seq()
         answer = self._answers[seq] = _Answer()
         try:
@@ -121,7 +122,7 @@ class GuardConnection:
     def _flush(self) -> None:
         try:
             while self._waiting or self._lease:
-                # A lease after all else that waits: it can wait, the order of the rest counts.
+                # # A renewal goes last: it can wait, whereas the order of the others matters.
                 if self._waiting:
                     self._socket.send(self._waiting[0])
                     self._waiting.popleft()
@@ -136,7 +137,7 @@ class GuardConnection:
     # Running.
 
     async def run(self, handle: Callable[[FromGuard], None]) -> None:
-        """Until the connection ends; `handle` gets what is not an answer."""
+        """Receive until the connection ends. `handle` gets every message that is not an answer."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_later)
@@ -153,7 +154,7 @@ class GuardConnection:
             self.close("it is not needed any more")
 
     def has_unread(self) -> bool:
-        """Whether the guard has said something, or ended, and that has not been read yet."""
+        """Return True if a message, or the end of the connection, waits to be read."""
         try:
             self._socket.recv(1, socket.MSG_PEEK)
         except OSError as error:
@@ -168,7 +169,7 @@ class GuardConnection:
             self._flush()
 
     async def _receive(self) -> FromGuard:
-        """Raises GuardLost."""
+        """Return the next message. Raises GuardLost."""
         while True:
             try:
                 data = self._socket.recv(MAX_MESSAGE_BYTES)
@@ -184,13 +185,15 @@ class GuardConnection:
                 raise GuardLost(f"the connection to the guard has failed: {error}") from error
 
     def _answered(self, message: Answered) -> None:
-        # Who asked may have gone meanwhile.
+        # # The caller may have been cancelled meanwhile.
         if answer := self._answers.get(message.seq):
             answer.error = message.error
             answer.arrived.set()
 
     def close(self, reason: str) -> None:
-        """The guard then ends whatever runs. Idempotent; the first reason counts."""
+        """Close the connection, upon which the guard ends all services. The first reason is
+        kept.
+        """
         if self.lost_because:
             return
         self.lost_because = reason
@@ -207,7 +210,7 @@ class _Answer:
 
 
 def connect_guard(state_dir: Path) -> GuardConnection | None:
-    """To one that listens; None if none does. Raises GuardLost if it cannot take us now."""
+    """Connect to a listening guard; None if there is none. Raises GuardLost on other errors."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     connection.setblocking(False)
     try:
@@ -224,7 +227,7 @@ def connect_guard(state_dir: Path) -> GuardConnection | None:
 async def start_guard(
     state_dir: Path, environment: Mapping[str, str]
 ) -> tuple[GuardConnection, trio.Process]:
-    """One of this daemon's own, in a session of its own: it outlives the daemon, to clean up.
+    """Start a guard in a new session, so that it outlives the daemon and can clean up.
 
     Raises GuardLost.
     """

@@ -1,4 +1,4 @@
-"""External."""
+"""The daemon's objects for the services that the guard runs."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ from nefia.services.tunnel.hook_script import build_hook_script
 T = TypeVar("T")
 
 POLL_SECONDS = 3.0
-"""How often it is looked whether what a service has brought up is still there."""
+"""The pause between checks that a tunnel's interface or a virtual IP is still there."""
 MAX_READS = 2
-"""Threads that may wait for a tunnel's file on a hung disk, each left by an attempt to start."""
+"""The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
 
 
 class GuardLink(Protocol):
@@ -58,8 +58,10 @@ class ExternalService:
     def __init__(self, config: ServiceConfig, guard: GuardLink) -> None:
         self.config = config
         self.detail: dict[str, Any] = {}
+        """The details from the guard's last `Statuses`."""
         self._guard = guard
         self.started_with = config
+        """The configuration of the current run. A reload may have changed `config` since."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
@@ -79,7 +81,7 @@ class ExternalService:
         self._guard.send(Ask(self.config.name))
 
     async def _start(self, start: Start) -> str:
-        """Why it did not start; empty if it did."""
+        """Have the guard start the service. Return the error, or ""."""
 
         def numbered(seq: int) -> Start:
             if isinstance(self.started_with, HookConfig):
@@ -98,7 +100,7 @@ class ExternalService:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
 
     async def _hub_facts(self) -> HubFacts | None:
-        """Of a tunnel. Raises InvalidConfiguration; may take as long as the disk hangs."""
+        """Read a tunnel's file, which blocks while its disk hangs. Raises InvalidConfiguration."""
         if not isinstance(self.config, WireguardConfig):
             return None
         path = self.config.config
@@ -108,7 +110,7 @@ class ExternalService:
             raise InvalidConfiguration(f"{path}: {error}") from None
 
     async def _account(self) -> Account | None:
-        """Of a program of the operator's. Raises InvalidConfiguration."""
+        """Look up the account of a `command` or `hook`. Raises InvalidConfiguration."""
         if not isinstance(self.config, ProgramBase):
             return None
         try:
@@ -117,7 +119,7 @@ class ExternalService:
             raise InvalidConfiguration(f"there is no such account: {error}") from None
 
     async def _read(self, read: Callable[..., T], *arguments: object) -> T:
-        """In a thread, since disks and directories of users may hang."""
+        """Call `read` in a thread, since disks and user directories may hang."""
         return await trio.to_thread.run_sync(
             read, *arguments, abandon_on_cancel=True, limiter=self._reads
         )
@@ -130,9 +132,10 @@ class ExternalService:
         return ServiceFailed(f"{self.config.name} has ended by itself: {self._failure}")
 
     async def _monitor(self) -> None:
-        """The guard hears of processes that end, but not of a link that is removed.
+        """Poll for failures that the guard does not announce, such as a deleted interface.
 
-        It puts addresses and routes back itself, and reports a `failure` if it cannot.
+        The guard puts addresses and routes back itself, and shows a `failure` in its status if it
+        cannot.
         """
         while True:
             await self._guard.sleep(POLL_SECONDS)
@@ -147,7 +150,7 @@ class ExternalService:
             await self._guard.ask(lambda seq: Stop(seq, self.config.name, reason))
             self._guard.undemoted.pop(self.config.name, None)
         except GuardLost:
-            await self._guard.over()  # which it does without being asked, or the next one does
+            await self._guard.over()  # # The lost guard stops it unasked, or the next guard does.
 
     def fence(self) -> None:
         self._guard.send(Fence(self.config.name))
@@ -176,7 +179,7 @@ class ExternalService:
 
 
 class UnitService(ExternalService):
-    """A unit of systemd. The guard starts and ends it; the daemon asks systemd how it is."""
+    """A systemd unit. The guard starts and stops it, and the daemon asks systemd for its state."""
 
     @property
     def _unit(self) -> str:
@@ -203,5 +206,5 @@ class UnitService(ExternalService):
 
 
 def is_gone(service: ServiceConfig) -> bool:
-    """Whether the link of a tunnel that runs here is not there. Raises OSError."""
+    """Return True for a tunnel whose interface does not exist. Raises OSError."""
     return isinstance(service, WireguardConfig) and not removal_of(service).is_present()

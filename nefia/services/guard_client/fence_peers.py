@@ -1,6 +1,7 @@
-"""Whom the guard tells that a tenure is over: the other members, by UDP at their Raft addresses.
+"""Tells the guard the addresses to which it sends its proof: the other members' Raft ports.
 
-The guard itself resolves no names, and may be alone when it matters; so it is told early.
+The guard resolves no names, and the daemon is dead when the proof is sent, so this happens in
+advance.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ _log = structlog.get_logger("nefia.services")
 
 
 async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None:
-    """For ever. While this node leads, they are greeted too, so that they know of a closed port."""
+    """Keep the guard's addresses up to date, until cancelled.
+
+    A leader also sends a greeting there, so that a member can notice a closed UDP port.
+    """
     raft, pause = node.replica.raft, trio.CancelScope()
 
     def on_notice(notice: Notice) -> None:
@@ -44,13 +48,15 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
 
 
 async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
-    """All IP addresses of each, as a member may listen at only one; none of an unknown name."""
+    """Resolve to all IP addresses, as a member may listen at only one. Unknown names are
+    skipped.
+    """
     found: list[tuple[str, int]] = []
     for address in addresses:
         try:
             host, port = parse_address(address)
             known = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-        except (OSError, ValueError) as error:  # a leader that lies can write any address
+        except (OSError, ValueError) as error:  # # A faulty leader can commit any address.
             _log.info("recipient_not_found", address=address, reason=str(error))
         else:
             found += [(str(at[0]), port) for *_, at in known]

@@ -1,1 +1,5 @@
-"""Detects a second owner of a virtual IP."""
+"""The daemon's part of `kind: address`: it detects a second owner of a virtual IP.
+
+`conflict_monitor` removes copies and answers other machines, whose frames `claims` receives. The
+guard adds and removes the addresses, in `guard.kinds.virtual_ip`.
+"""

@@ -22,7 +22,7 @@ from nefia.guard.kinds.virtual_ip.announcements import (
 
 MAX_FRAMES_AT_ONCE = 256
 PAUSE_SECONDS = 0.02
-"""After each batch of frames, so that a broadcast storm cannot take the daemon's time."""
+"""The pause after each batch of frames, so that a broadcast storm cannot starve the daemon."""
 BUFFER_BYTES = 2 * 1024 * 1024
 """Room for the answers to a thousand probes, if `net.core.rmem_max` allows it."""
 
@@ -53,7 +53,9 @@ class Claim(NamedTuple):
 
 
 def claimed_in(protocol: int, packet: bytes) -> bytes:
-    """The address that the sender of an ARP or neighbour discovery packet uses as its own."""
+    """Return the address that the sender of an ARP or neighbour discovery packet uses as its
+    own.
+    """
     if protocol == ETH_ARP:
         return packet[14:18] if packet.startswith(_ARP_OVER_ETHERNET) else b""
     if len(packet) < _HEAD_BYTES:

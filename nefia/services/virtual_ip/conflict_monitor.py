@@ -34,7 +34,8 @@ RETRY_SECONDS = 60.0
 SETTLE_SECONDS = 0.25
 """After a start, the previous leader's last announcement may still be on its way."""
 DEFEND_SECONDS = 10.0
-"""An address is defended at most so often, lest two owners flood the network (RFC 5227, 2.4)."""
+"""An address is defended at most once in this time, so two owners cannot flood the network (RFC
+5227, 2.4)."""
 WARNING_SECONDS = 300.0
 PROBES_AT_ONCE = 50
 MAX_CLAIMS_WAITING = 1000
@@ -70,7 +71,7 @@ class _Findings:
 
 
 class AddressMonitor:
-    """`run` it in a nursery, and `defend` each address service while it runs."""
+    """Watches the virtual IPs. Start `run` in a nursery, and call `defend` while a service runs."""
 
     def __init__(self, clock: NodeClock, links: Links) -> None:
         self._clock = clock
@@ -83,7 +84,9 @@ class AddressMonitor:
         """For each service that runs here, when each of its addresses was created."""
         self._wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
         self._suspects: set[tuple[bytes, int]] = set()
-        """Copies with a short lifetime at the last look. The guard may have been removing them."""
+        """The copies with a short lifetime in the last scan. The guard may have been removing
+        them.
+        """
         self._chosen: dict[str, list[int] | str] = {}
         """For each service without an `interface`: the indexes of its interfaces, or why none."""
 
@@ -93,11 +96,11 @@ class AddressMonitor:
 
     @property
     def warning(self) -> str:
-        """For the status; empty if nothing has been found lately."""
+        """The recent findings, for the status; empty if there are none."""
         return "; ".join(self._findings.sentences())
 
     def why_no_link(self, config: AddressConfig) -> str:
-        """Why a service without an `interface` has none that works; "" if it has."""
+        """Return the reason why a service without `interface` has no working one, or ""."""
         chosen = self._chosen.get(config.name, [])
         if isinstance(chosen, str):
             return chosen
@@ -109,7 +112,7 @@ class AddressMonitor:
     # On every node.
 
     async def run(self, is_serving: Callable[[], bool]) -> None:
-        """Look at this node's addresses until cancelled. `is_serving`: it has a tenure."""
+        """Scan this node's addresses until cancelled. `is_serving` returns True during a tenure."""
         async with trio.open_nursery() as nursery:
             for protocol in self._wanted:
                 nursery.start_soon(self._listen, protocol)
@@ -283,7 +286,7 @@ class AddressMonitor:
 
 
 def _was_recreated(address: Address, created: dict[bytes, int]) -> bool:
-    """Whether the address was recreated since the last look, which `created` then remembers."""
+    """Return True if the address was recreated since the last scan, and update `created`."""
     before, created[address.ip] = created.get(address.ip), address.created
     return before not in (None, address.created)
 
@@ -294,7 +297,7 @@ def _copies(netlink: Netlink, table: AddressTable, config: AddressConfig) -> lis
 
 
 def _locate(config: AddressConfig) -> tuple[list[Address], list[Address]]:
-    """The service's addresses as they are on this node, and the node's own. Raises OSError."""
+    """Return the service's addresses on this node, and the node's own. Raises OSError."""
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         table = AddressTable(netlink.dump_addresses())
         return [*filter(is_leased, _copies(netlink, table, config))], table.own
