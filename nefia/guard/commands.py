@@ -11,25 +11,16 @@ from __future__ import annotations
 import grp
 import os
 import pwd
-import re
 
+from nefia.base.program_output import cause_of_failure
 from nefia.base.system import signal_name
 from nefia.guard import NODE_ID
 from nefia.guard.ipc import Account
 
 MAX_OUTPUT_BYTES = 4096
 """How much of the end of a command's output is kept."""
-MAX_LINE_CHARACTERS = 300
-"""An error quotes at most this much of a line of output."""
-MAX_EARLIER_LINES = 2
-"""An error quotes at most this many error messages from before the last line of output."""
 
 _INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID, "HOME", "USER", "LOGNAME")
-_ERROR_MESSAGE = re.compile(
-    r"error|fail|fatal|emerg|panic|cannot|can't|could not|unable|invalid|denied|refused|no such"
-    r"|not (found|permitted|supported)|read-only|in use",
-    re.IGNORECASE,
-)
 
 
 def find_account(user: str | None, group: str | None) -> Account:
@@ -64,17 +55,5 @@ def environment_for(account: Account | None) -> dict[str, str]:
 def describe_exit(code: int, output: bytes | bytearray) -> str:
     """Say how a command ended, and why. `code` is negative for a signal, as in `subprocess`."""
     how = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
-    cause = cause_in(output.decode(errors="replace"))
+    cause = cause_of_failure(output)
     return f"{how}: {cause}" if cause else how
-
-
-def cause_in(output: str) -> str:
-    """Return the lines of a program's output that most likely say why it has failed.
-
-    The cause is usually in the last line, but many programs follow it with a summary or with their
-    clean-up. Indented lines are the frames of a traceback.
-    """
-    *others, last = output.strip().splitlines() or [""]
-    errors = [line for line in others if line[:1].strip() and _ERROR_MESSAGE.search(line)]
-    earlier = [line for line in dict.fromkeys(errors) if line != last][-MAX_EARLIER_LINES:]
-    return "; ".join(line.strip()[:MAX_LINE_CHARACTERS] for line in (*earlier, last))

@@ -197,7 +197,7 @@ class Lifecycles:
         if service is None:
             self._out.answer(seq)
         elif len(service.stop_seqs) >= MAX_STOPS_WAITING:
-            self._out.answer(seq, f"the end of {name} is awaited too often")
+            self._out.answer(seq, f"too many requests wait for {name} to stop")
         else:
             service.stop_seqs.append(seq)
             self._stop(service, self._out.now + service.spec.stop_timeout, reason)
@@ -302,7 +302,7 @@ class Lifecycles:
             case Phase.STARTING:
                 self._ready(service)
             case Phase.RUNNING:
-                raise AssertionError("one that runs has no steps")
+                raise AssertionError("a running service has no steps")
             case Phase.STOPPING:
                 service.is_terminated = True
                 self._out.add(Terminate(service.run))
@@ -368,7 +368,7 @@ class Lifecycles:
         """Stop gracefully until `deadline`. An aborted start skips the plan's `stop` steps."""
         match service.phase:
             case Phase.STARTING:
-                self._out.answer(service.start_seq, f"its start was broken off: {reason}")
+                self._out.answer(service.start_seq, f"its start was aborted: {reason}")
                 service.start_seq = None
                 service.steps.clear()
             case Phase.RUNNING:

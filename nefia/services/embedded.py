@@ -84,7 +84,9 @@ class EmbeddedService:
         try:
             timer = KillTimer()
         except OSError as error:
-            raise ServiceFailed(f"the kernel gives no timer to end it by: {error}") from None
+            raise ServiceFailed(
+                f"cannot create the timer that enforces the lease: {error}"
+            ) from None
         timer.set(self._gone_by)
         self._running = _Running(timer)
         self._nursery.start_soon(self._run, self._running, tenure)
@@ -123,7 +125,7 @@ class EmbeddedService:
             self._end()
 
     def set_config(self, config: ServiceConfig) -> None:
-        raise AssertionError("nefia.yaml says nothing about it")
+        raise AssertionError("an embedded service is not in nefia.yaml")
 
     async def reload(self) -> str | None:
         return "a program's own service has nothing to reload"

@@ -61,7 +61,7 @@ def _mechanisms(
         yield Mechanism("cgroup", force, means.no_cgroup, needs_guard=True)
     if kind in ("command", "hook"):
         yield Mechanism("kill_timer", killed)
-        no_unit = "the guard is no unit of systemd, so detached processes would outlive it"
+        no_unit = "the guard does not run as a systemd unit, so detached processes would outlive it"
         yield Mechanism("guard_unit", killed + SYSTEMD_SECONDS, "" if means.unit else no_unit)
     if kind == "systemd":
         yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)

@@ -20,7 +20,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
-from nefia.guard.commands import cause_in
+from nefia.base.program_output import cause_of_failure
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 
 DROP_INS = Path("/etc/systemd/system")
@@ -278,14 +278,14 @@ async def why_ended(*units: str) -> list[str]:
     ]
 
 
-async def last_words(unit: str, seconds: float) -> str:
+async def logged_cause(unit: str, seconds: float) -> str:
     """Return the cause of a failure from what the unit has printed within the last `seconds`."""
     match = (f"_SYSTEMD_UNIT={unit}", f"--since=-{math.ceil(seconds)}s")
     try:
         output = await _run("journalctl", "--quiet", "--output=cat", "--lines=20", *match)
     except ServiceFailed:
         return ""
-    return cause_in(output.rpartition(_SKIPPED)[2])
+    return cause_of_failure(output.rpartition(_SKIPPED)[2])
 
 
 async def reload(unit: str) -> str | None:

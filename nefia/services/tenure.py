@@ -52,10 +52,10 @@ POLL_SECONDS = 0.02
 """The pause between checks of a service that an operator has just started or stopped."""
 RETRY_SECONDS = 0.2
 """The pause between attempts at a read or a commit that a tenure needs."""
-NO_GUARD = "there is no guard yet, or it still cleans up; the log says more"
+NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
 BETTER_LEADER_SECONDS = 1.0
 """A leader that is about to transfer leadership to a better voter starts nothing for this long."""
-DRAINED = "this node is drained: nefia cluster resume ends that"
+DRAINED = "this node is drained; run nefia cluster resume to use it again"
 GONE_AT = 0.75
 """The fraction of the stop budget after which the kernel kills a process whose embedded service
 still runs. The daemon fences at half of the budget, which can log the reason."""
@@ -70,8 +70,8 @@ class _End(Enum):
 
     RELEASED = "services have stopped as planned"
     NO_GUARD = "there is no guard"
-    REFUSED = "the guard does not agree to it"
-    EXPIRED = "the lease is over, as far as the guard knows"
+    REFUSED = "the guard refused the tenure"
+    EXPIRED = "the guard's lease has expired"
 
 
 class TenureManager(LeaderServices):
@@ -205,7 +205,7 @@ class TenureManager(LeaderServices):
             if self._stopped.is_set():
                 self._adopt()
             elif self._replica.raft.leader is not None:
-                hint = "they begin with the next tenure: run nefia cluster transfer-leader"
+                hint = "the new list applies from the next switchover: run nefia cluster transfer-leader"
                 _log.warning("services_changed", hint=hint)
             return
         self._make_next = None
@@ -308,7 +308,7 @@ class TenureManager(LeaderServices):
         try:
             with self._clock.deadline_scope(self._clock.now() + BETTER_LEADER_SECONDS):
                 while self._node.placement.has_better_leader:
-                    self._waits_for = "a node that can serve is about to lead"
+                    self._waits_for = "leadership is about to move to an eligible node"
                     await self._node.member_health.changed.wait()
         finally:
             self._waits_for = ""

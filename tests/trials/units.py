@@ -142,7 +142,7 @@ class Site(Opened):
             first.run("nefia", "cluster", "add-peer", "--forward", *peer)
 
     def _add_client(self, client: Host, switch: Switch) -> None:
-        """The tunnel uses each machine's own address, so the lease of a virtual IP cannot hide it."""
+        """The tunnel uses the machines' own addresses, so no virtual IP's lease silences it."""
         switch.plug_in(client, "10.99.0.100/24")
         client.run("ip", "address", "add", "2001:db8::1100/64", "dev", "eth0", "nodad")
         hub, remote = new_pair(), new_pair()

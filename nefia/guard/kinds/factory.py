@@ -70,7 +70,7 @@ def plan_of(
         case SystemdConfig():
             return systemd.plan_of(config, {**(environment or {}), **dict(config.env)}, triggers)
         case ReactorConfig():
-            raise AssertionError("the daemon's own kind never comes here")
+            raise AssertionError("the Reactor runs in the daemon, not in the guard")
 
 
 def removal_of(config: ServiceConfig) -> Plan:
@@ -96,7 +96,7 @@ def demotion_of(start: Start) -> tuple[str, Plan]:
     """
     config = from_section(start.service)
     if not isinstance(config, HookConfig):
-        raise GuardMessageMalformed(f"{config.name} is no hook")
+        raise GuardMessageMalformed(f"{config.name} is not a hook")
     environment = {**start.environment, REASON: "its guard has died", **dict(config.env)}
     plan = Plan(leftovers=_runs(config.on_demote), account=start.account, environment=environment)
     return config.name, plan

@@ -69,7 +69,7 @@ class Checks:
         for _ in range(ATTEMPTS):
             if (result := await self._attempt(request)) is not None:
                 return result
-        return f"{argv[0]} has no verdict: the process that runs checks does not answer"
+        return f"{argv[0]} has no result: the process that runs checks does not answer"
 
     async def _attempt(self, request: CheckRequest) -> str | None:
         """Ask the current helper. Return None if it is lost."""

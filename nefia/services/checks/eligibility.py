@@ -114,7 +114,7 @@ class EligibilityCheck:
             with self._clock.deadline_scope(self._clock.now() + seconds) as grace:
                 await guard.available()
             while grace.cancelled_caught:  # The reason may change while the guard is away.
-                self._report("guard", f"its guard is missing or busy: {guard.why_unavailable}")
+                self._report("guard", f"its guard is not available: {guard.why_unavailable}")
                 with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as grace:
                     await guard.available()
             self._report("guard", "")

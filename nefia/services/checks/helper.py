@@ -73,7 +73,7 @@ class _Slot:
         deadline = time.monotonic() + KILL_SECONDS
         while not self._taken.acquire(timeout=KILL_AGAIN_SECONDS):
             if time.monotonic() >= deadline:
-                return "the one before still hangs, and cannot be killed"
+                return "the previous check still hangs, and cannot be killed"
             self.kill()
         results = SimpleQueue[str]()
         # # The exec and the user look-up may hang too, so another thread than this one does them.

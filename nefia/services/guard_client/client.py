@@ -134,7 +134,7 @@ class GuardClient:
                 lambda seq: Begin(self._expect_over(seq), term, lease_end, stop_budget)
             )
         except trio.Cancelled:
-            self.end("its beginning was broken off")
+            self.end("the start of the tenure was cancelled")
             raise
         if not error and self._is_fenced:
             error = "its lease has ended meanwhile"
@@ -247,7 +247,7 @@ class GuardClient:
             if os.environ.get(UNIT_ONLY) == "unit":
                 raise GuardLost(
                     f"no guard listens in {self._state_dir}",
-                    hint="systemctl status nefia-guard says more",
+                    hint="see systemctl status nefia-guard",
                 )
             connection, process = await start_guard(self._state_dir, self._environment)
         try:
@@ -378,7 +378,7 @@ class GuardClient:
             case Statuses():
                 self._handle_statuses(message)
             case _:
-                raise AssertionError(f"answers are not for here: {message}")
+                raise AssertionError(f"unexpected message from the guard: {message}")
 
     def _handle_ending(self, reason: str, leaving: bool) -> None:
         now, budget = self._clock.now(), self._stop_budget

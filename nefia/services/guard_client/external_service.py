@@ -141,7 +141,7 @@ class ExternalService:
             await self._guard.sleep(POLL_SECONDS)
             with suppress(OSError):
                 if is_gone(self.started_with):
-                    self.has_failed("somebody else has removed its link")
+                    self.has_failed("something else has deleted its interface")
             if failure := self.detail.get("failure"):
                 self.has_failed(failure)
 
@@ -161,8 +161,8 @@ class ExternalService:
     async def reload(self) -> str | None:
         if self.config != self.started_with:
             raise ServiceFailed(
-                f"{self.config.name} runs with the settings that it was started with; those in "
-                "nefia.yaml are others",
+                f"{self.config.name} still runs with its old settings, since a reload cannot "
+                "apply the changes in nefia.yaml",
                 hint=f"run `nefia service restart {self.config.name}`",
             )
         return await self._reload()
@@ -193,7 +193,7 @@ class UnitService(ExternalService):
         error = error or (await systemd_units.why_ended(self._unit))[0]
         # systemctl's own message only points to the journal.
         if error and (
-            cause := await systemd_units.last_words(self._unit, self.config.start_timeout)
+            cause := await systemd_units.logged_cause(self._unit, self.config.start_timeout)
         ):
             return f"{self._unit} says: {cause}"
         return error

@@ -160,9 +160,8 @@ class AddressMonitor:
         Returns them, the addresses that the guard has had to put back, and the new `_chosen`.
         """
         if not is_serving and DIRECTORY.exists():
-            from nefia.guard.kinds.virtual_ip.service import (
-                remove_abandoned,  # It slows a start down.
-            )
+            # Imported late, since it would slow the daemon's start down.
+            from nefia.guard.kinds.virtual_ip.service import remove_abandoned
 
             remove_abandoned()
         if not configs:
