@@ -205,7 +205,7 @@ class TenureManager(LeaderServices):
             if self._stopped.is_set():
                 self._adopt()
             elif self._replica.raft.leader is not None:
-                hint = "the new list applies from the next switchover: run nefia cluster transfer-leader"
+                hint = "the new list needs a switchover: run nefia cluster transfer-leader"
                 _log.warning("services_changed", hint=hint)
             return
         self._make_next = None

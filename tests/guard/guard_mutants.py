@@ -51,13 +51,13 @@ MUTANTS = (
         "if False:",
     ),
     Mutant(
-        "the time for manners counts from the lease's end, not from when it is noticed",
+        "the time for a graceful stop counts from the lease's end, not from when it is noticed",
         "state_machine",
         "ended_at = min(self._out.now, tenure.lease_end)",
         "ended_at = self._out.now + 0.1",
     ),
     Mutant(
-        "at the end by force, strangers die too",
+        "at the end by force, unattributed processes die too",
         "state_machine",
         "self._out.add(KillAll())",
         "pass",

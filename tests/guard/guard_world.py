@@ -1,4 +1,4 @@
-"""A simulated machine around the guard's: processes, links, a daemon, and time; and what must hold.
+"""A simulated machine around the guard (processes, links, a daemon, time), and the invariants.
 
 The checks go by what the world sees, not by what the guard's machine believes.
 """

@@ -1,4 +1,4 @@
-"""Performs one plan on a host of a test, step by step as it is told: a guard without judgement.
+"""Performs one plan on a test host, step by step as it is told, without a state machine.
 
 python -m tests.guard.plan_runner '{"kind": "address", ...}' reads words from its input
 and writes one JSON value for each. The kinds' own values stand where the network of a test is.

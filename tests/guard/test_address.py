@@ -1,4 +1,4 @@
-"""A floating address: the frames that announce it, and a neighbour that follows it."""
+"""A virtual IP: the frames that announce it, and a neighbour that follows it."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from tests.guard.plan_runner import Runner
 from tests.hosts import Host, Switch, needs_hosts
 
 MAC = bytes.fromhex("02aabbccddee")
-FLOATING = "10.231.8.10/24"
-FLOATING_6 = "2001:db8:8::10/64"
+VIRTUAL_IP = "10.231.8.10/24"
+VIRTUAL_IP_6 = "2001:db8:8::10/64"
 
 
 def hexadecimal(*parts: str) -> str:
@@ -177,21 +177,21 @@ def pings(host: Host, ip: str) -> bool:
 
 
 @needs_hosts
-@pytest.mark.parametrize("floating", [FLOATING, FLOATING_6])
-def test_it_comes_and_goes(floating: str) -> None:
+@pytest.mark.parametrize("virtual_ip", [VIRTUAL_IP, VIRTUAL_IP_6])
+def test_it_comes_and_goes(virtual_ip: str) -> None:
     with Switch() as switch, Host() as host:
         switch.plug_in(host, "10.231.8.1/24")
-        with Runner(host, kind="address", address=floating, interface="eth0") as run:
+        with Runner(host, kind="address", address=virtual_ip, interface="eth0") as run:
             run("leftovers")
             assert run("present") is False
             for end in ("stop", "fence"):
                 run("start")
                 assert run("present") is True
-                assert f"{floating} " in host.run("ip", "address")
+                assert f"{virtual_ip} " in host.run("ip", "address")
                 run("start")  # also where it is there
                 run(end)
                 assert run("present") is False
-                assert floating not in host.run("ip", "address")
+                assert virtual_ip not in host.run("ip", "address")
                 run(end)
             assert "10.231.8.1/24" in host.run("ip", "address")
 
@@ -200,17 +200,17 @@ def test_it_comes_and_goes(floating: str) -> None:
 def test_what_an_earlier_guard_left_is_removed() -> None:
     with Switch() as switch, Host() as host:
         switch.plug_in(host, "10.231.8.1/24")
-        host.run("ip", "address", "add", FLOATING, "dev", "eth0")
-        with Runner(host, kind="address", address=FLOATING, interface="eth0") as run:
+        host.run("ip", "address", "add", VIRTUAL_IP, "dev", "eth0")
+        with Runner(host, kind="address", address=VIRTUAL_IP, interface="eth0") as run:
             run("leftovers")
-            assert FLOATING not in host.run("ip", "address")
+            assert VIRTUAL_IP not in host.run("ip", "address")
 
 
 @needs_hosts
 def test_without_its_interface_it_does_not_start() -> None:
     with (
         Host() as host,
-        Runner(host, kind="address", address=FLOATING, interface="eth7") as run,
+        Runner(host, kind="address", address=VIRTUAL_IP, interface="eth7") as run,
     ):
         run("leftovers")
         with pytest.raises(AssertionError, match="there is no interface eth7"):
@@ -220,24 +220,24 @@ def test_without_its_interface_it_does_not_start() -> None:
 
 
 @needs_hosts
-@pytest.mark.parametrize("floating", [FLOATING, FLOATING_6])
+@pytest.mark.parametrize("virtual_ip", [VIRTUAL_IP, VIRTUAL_IP_6])
 @pytest.mark.parametrize("is_announced", [True, False])
-def test_a_neighbour_follows(floating: str, is_announced: bool) -> None:
+def test_a_neighbour_follows(virtual_ip: str, is_announced: bool) -> None:
     """Without the announcement it goes on sending to where the address was."""
-    ip = floating.partition("/")[0]
+    ip = virtual_ip.partition("/")[0]
     with three_hosts() as (first, second, neighbour):
-        with Runner(first, kind="address", address=floating, interface="eth0") as run:
+        with Runner(first, kind="address", address=virtual_ip, interface="eth0") as run:
             run("renew", "30")
             run("start")
             assert pings(neighbour, ip)
             run("fence")
         assert known_mac(neighbour, ip) == mac_of(first)
         if is_announced:
-            with Runner(second, kind="address", address=floating, interface="eth0") as run:
+            with Runner(second, kind="address", address=virtual_ip, interface="eth0") as run:
                 run("renew", "30")
                 run("start")
         else:
-            second.run("ip", "address", "add", floating, "dev", "eth0", "nodad")
+            second.run("ip", "address", "add", virtual_ip, "dev", "eth0", "nodad")
         time.sleep(0.05)
         assert known_mac(neighbour, ip) == mac_of(second if is_announced else first)
         assert pings(neighbour, ip) == is_announced

@@ -223,8 +223,8 @@ def test_addresses_and_routes_come_back(lan) -> None:
     run = lan.start(
         addresses=["198.51.100.2/29"], routes=[{"to": "default", "via": "198.51.100.1"}]
     )
-    for damage in ("route delete default", "address delete 198.51.100.2/29 dev eth0"):
-        lan.ip(damage)
+    for removal in ("route delete default", "address delete 198.51.100.2/29 dev eth0"):
+        lan.ip(removal)
         until(lambda: lan.has("198.51.100.2"), "the address is back")
         until(lambda: "via 198.51.100.1" in lan.ip("route show default"), "the route is back")
     assert "failure" not in run("status")

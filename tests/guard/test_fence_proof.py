@@ -1,4 +1,4 @@
-"""A real guard gives away a tenure's secret when its daemon's process has ended, not before."""
+"""A real guard reveals a tenure's secret when its daemon's process has ended, not before."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_the_end_of_one_daemon_is_not_taken_for_that_of_the_next(
     state = Path(f"/proc/{running.process.pid}/status")
     with daemon_of(running):
         running.process.send_signal(signal.SIGSTOP)
-        until(lambda: "(stopped)" in state.read_text(), "the guard stands still")
+        until(lambda: "(stopped)" in state.read_text(), "the guard is frozen")
         running.connection.close()
         running.connect()
     running.process.send_signal(signal.SIGCONT)

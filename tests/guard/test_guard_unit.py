@@ -1,4 +1,4 @@
-"""The guard as a unit of systemd's: `nefia guard`, and the two unit files."""
+"""The guard as a systemd unit: `nefia guard`, and the two unit files."""
 
 from __future__ import annotations
 

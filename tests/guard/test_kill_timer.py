@@ -1,4 +1,4 @@
-"""The kernel's own end of a process (SPEC 9)."""
+"""The timer by which the kernel kills a process."""
 
 from __future__ import annotations
 

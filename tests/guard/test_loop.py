@@ -1,4 +1,4 @@
-"""A real guard with real processes: whatever they do, they end when they have to (SPEC 9)."""
+"""A real guard with real processes: whatever they do, they end when they have to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Between the fork of a command and its program."""
+"""A command's process between its fork and its exec."""
 
 from __future__ import annotations
 

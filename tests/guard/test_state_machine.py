@@ -1,4 +1,4 @@
-"""The guard's decisions, in a simulated world, and without each of its rules (SPEC 9)."""
+"""The guard's decisions, in a simulated world, and without each of its rules."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_the_end_of_the_lease_is_an_order_at_once_and_force_at_half_of_the_budge
     assert any(isinstance(effect, KillAll) for effect in machine.take())
 
 
-def test_who_wakes_up_late_has_no_time_for_manners(machine: TenureMachine) -> None:
+def test_a_guard_that_wakes_late_skips_the_graceful_stop(machine: TenureMachine) -> None:
     started(machine)
     machine.tick(3.0)
     assert any(isinstance(effect, KillAll) for effect in machine.take())

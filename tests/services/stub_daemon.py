@@ -1,4 +1,4 @@
-"""A daemon in small: it has a guard, begins a tenure, starts a service and renews the lease.
+"""A minimal daemon: it has a guard, begins a tenure, starts a service and renews the lease.
 
 python -m tests.services.stub_daemon STATE_DIR LEASE_SECONDS SCRIPT
 """

@@ -1,4 +1,4 @@
-"""What is found on a node that does not lead."""
+"""Tunnels that are up on a standby are reported."""
 
 from __future__ import annotations
 

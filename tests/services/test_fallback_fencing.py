@@ -1,4 +1,4 @@
-"""What a daemon ends by itself when its guard has died."""
+"""The fencing that a daemon does itself when its guard has died."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def test_without_a_netlink_socket_all_else_is_still_tried(
     monkeypatch.setattr(address, "Netlink", no_socket)
     monkeypatch.setattr(fallback_fencing, "kill_leftovers", lambda mark, group: killed.append(mark))
     (tmp_path / LOCK_NAME).touch()
-    floating = [
+    virtual_ip = [
         AddressConfig(name=f"ip{host}", address=f"192.0.2.{host}/32", interface="lo")
         for host in (1, 2)
     ]
     with capture_logs() as logged:
-        fallback_fencing.fence_without_guard(tmp_path, floating)
+        fallback_fencing.fence_without_guard(tmp_path, virtual_ip)
     assert [each["event"] for each in logged] == ["fence_failed", "fence_failed"]
     assert killed == [guard_mark(tmp_path)]

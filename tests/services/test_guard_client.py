@@ -209,7 +209,7 @@ async def test_what_somebody_else_removes_has_failed(
             raise AssertionError(await app.failed())
         gone.append("app")
         with trio.fail_after(LIMIT_SECONDS):
-            assert "somebody else has removed" in (await app.failed()).message
+            assert "something else has deleted" in (await app.failed()).message
 
 
 async def test_other_settings_wait_for_a_restart(tmp_path: Path) -> None:
@@ -219,7 +219,7 @@ async def test_other_settings_wait_for_a_restart(tmp_path: Path) -> None:
         app = guard.service(config)
         await app.start(TENURE)
         app.set_config(evolve(config, stop_timeout=7.0))
-        with pytest.raises(ServiceFailed, match="settings that it was started with") as caught:
+        with pytest.raises(ServiceFailed, match="still runs with its old settings") as caught:
             await app.reload()
         assert caught.value.hint == "run `nefia service restart app`"
         await app.stop("planned")

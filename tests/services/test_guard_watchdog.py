@@ -1,4 +1,4 @@
-"""A daemon kills a guard that stands still: no healthy one after its own pause, and nobody else."""
+"""A daemon kills a frozen guard, but no healthy one after its own pause, and no other process."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Three Debian machines become a hub, are hurt, and are upgraded one by one: `nox -s machines`.
+"""Three Debian machines form a hub, go through faults and a rolling upgrade: `nox -s machines`.
 
     python -m tests.trials.machines [--from COMMIT] [--release NAME] [--packages EARLIER LATER]
 
 As root. Each machine has a systemd of its own (`nspawn`). The hub is made of the package of an
 earlier commit, as README.md says, and upgraded to this one by the playbook of docs/upgrading.md.
 A remote host pings it through its tunnel all the while, and changes go on, of which no acknowledged
-one may be lost. No two machines may have the floating address at once. What is typed on the
+one may be lost. No two machines may have the virtual IP at once. What is typed on the
 machines is printed with the time since they had booted.
 """
 
@@ -39,7 +39,7 @@ from tests.opened import Opened
 from tests.waiting import until
 from tools.debian_package import ROOT, build
 
-FLOATING = "10.99.0.10"
+VIRTUAL_IP = "10.99.0.10"
 QUEUE = "machines"
 LATE_SECONDS = 3.0
 """After its systemd has started nefia, a machine gets its address."""
@@ -51,7 +51,7 @@ CONFIG = _CLUSTER + _SERVICES.replace("192.0.2.10", "10.99.0.10")
 
 
 class Hub(Opened):
-    """Three machines, and a remote host that knows the floating address and the hub's key."""
+    """Three machines, and a remote host that knows the virtual IP and the hub's key."""
 
     def __init__(self, directory: Path, release: str) -> None:
         self._directory, self._release = directory, release
@@ -67,7 +67,7 @@ class Hub(Opened):
         switch.plug_in(self.remote, "10.99.0.100/24")
         self._began = time.monotonic()
         stack.enter_context(self._journals_on_failure())
-        stack.enter_context(on_one_host({m.name: m.host for m in self.machines}, FLOATING))
+        stack.enter_context(on_one_host({m.name: m.host for m in self.machines}, VIRTUAL_IP))
 
     @contextmanager
     def _journals_on_failure(self) -> Iterator[None]:
@@ -154,7 +154,7 @@ def write_keys(hub: Hub, directory: Path) -> None:
         {
             "PublicKey": ours.public,
             "AllowedIPs": "10.77.0.0/24",
-            "Endpoint": f"{FLOATING}:{PORT}",
+            "Endpoint": f"{VIRTUAL_IP}:{PORT}",
             "PersistentKeepalive": "25",
         },
     )
@@ -215,7 +215,7 @@ def cut_power(hub: Hub, leader: Machine) -> None:
     leader.connect()
 
 
-WOUNDS: dict[str, Callable[[Hub, Machine], None]] = {
+FAULTS: dict[str, Callable[[Hub, Machine], None]] = {
     "transfer-leader": transfer,
     "kill -9 of the daemon": kill,
     "kill -9 of the guard": kill_guard,
@@ -370,9 +370,9 @@ def main() -> int:
         with Hub(directory, options.release) as hub:
             form(hub, earlier, directory / "remote")
             with changes_go_on(hub):
-                for what, wound in WOUNDS.items():
+                for what, fault in FAULTS.items():
                     with listening(hub, what, found):
-                        wound(hub, hub.settled())
+                        fault(hub, hub.settled())
                 with listening(hub, "upgrade of all three", found):
                     upgrade(hub, later, directory)
             hub.type(hub.settled(), "nefia drill --yes")

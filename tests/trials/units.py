@@ -463,7 +463,7 @@ def revert(site: Site, _count: int) -> None:
 
 
 def reboot(site: Site, _count: int) -> None:
-    """The leader hands over at its shutdown, and comes back without its enabled nginx."""
+    """The leader switches over at shutdown, and comes back without its enabled nginx."""
     leader, _ = site.settled()
     began = time.monotonic()
     leader.run("systemctl", "reboot", check=False)
