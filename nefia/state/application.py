@@ -25,7 +25,7 @@ from nefia.state.records import (
     Outcome,
     Refusal,
 )
-from nefia.state.tables import DIGEST_BYTES, canonical, sum_of
+from nefia.state.tables import DIGEST_BYTES, canonical, hash_sum
 
 PART_BYTES = 128 * 1024
 """A longer snapshot chunk is split into parts of this size, so that no record is large."""
@@ -102,7 +102,7 @@ class Application:
 
     def digest(self) -> int:
         """Return this part of the digest, which is 0 until the first command is applied."""
-        return sum_of([self.state]) if self.state.applied else 0
+        return hash_sum([self.state]) if self.state.applied else 0
 
     def records(self) -> Iterator[tuple[str, ApplicationState | ApplicationPart]]:
         """Return the records of the current state. The machine's chunks are read lazily.
@@ -153,15 +153,15 @@ def hosted(
 
 def other_machine(wanted: str, found: str, where: str = "this node") -> OtherMachine:
     return OtherMachine(
-        f"the changes are for a program's state machine, {wanted}; {where} runs {found or 'none'}",
-        hint=f"run the program that brings {wanted} there; a plain nefia daemon cannot take part",
+        f"the cluster uses the embedded state machine {wanted}; {where} runs {found or 'none'}",
+        hint=f"Run the program that embeds {wanted} there. A plain nefia daemon cannot take part.",
     )
 
 
 def _failed(machine: StateMachine, what: str, error: Exception) -> MachineFailed:
     return MachineFailed(
         f"the state machine {machine.name} has failed at {what}: {type(error).__name__}: {error}",
-        hint="correct the program and start it again: nothing is lost, and what failed comes again",
+        hint="Fix the program and restart it. Nothing is lost, and the failed step is retried.",
         machine=machine.name,
     )
 
@@ -170,7 +170,7 @@ def _checked(result: bytes) -> bytes:
     if type(result) is not bytes:
         raise TypeError(f"apply must return bytes, not {type(result).__name__}")
     if len(result) > MAX_RESULT_BYTES:
-        raise ValueError(f"apply returned {len(result)} bytes; at most {MAX_RESULT_BYTES} may be")
+        raise ValueError(f"apply returned {len(result)} bytes; the limit is {MAX_RESULT_BYTES}")
     return result
 
 

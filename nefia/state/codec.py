@@ -72,8 +72,8 @@ def require_known(level: int, known: int) -> None:
     if level > known:
         raise NewerFormat(
             f"this cluster has the feature level {level} and this version of nefia knows {known}, "
-            "so it may meet what it cannot read",
-            hint="run the version of nefia here that the other nodes run",
+            "so the log may contain commands that it cannot read",
+            hint="Install the version of nefia that the other nodes run.",
         )
 
 
@@ -253,7 +253,7 @@ def _structure_entry(value: Any, _: object = None) -> Entry:
     if type(payload) is list:
         payload = _structure_configuration(payload)
         if not payload.voters:
-            raise ValueError("nobody votes in this configuration")
+            raise ValueError("the configuration has no voters")
     elif type(payload) is not bytes and payload is not None:
         raise TypeError(f"no payload is a {type(payload).__name__}")
     return Entry(index, term, payload)
@@ -294,7 +294,7 @@ _structure_members = _converter.get_structure_hook(Configuration)
 
 def _structure_configuration(value: Any, _: object = None) -> Configuration:
     if max([len(part) for part in value if type(part) is list], default=0) > MAX_REVOCATIONS:
-        raise ValueError(f"more than {MAX_REVOCATIONS} members or locks")
+        raise ValueError(f"more than {MAX_REVOCATIONS} members or revocations")
     configuration: Configuration = _structure_members(value, Configuration)
     return configuration
 

@@ -41,7 +41,7 @@ class Consistency:
         self._keys: set[tuple[str, str]] = set()
         """The queue and key of each unfinished task that has a key."""
 
-    def heed(self, sessions: Iterable[Session], tasks: Iterable[Task]) -> None:
+    def check(self, sessions: Iterable[Session], tasks: Iterable[Task]) -> None:
         """Check the next records; tasks come in order. Raises InvalidArgument, which is final."""
         for session in sessions:
             if session.id in self._sessions:
@@ -50,9 +50,9 @@ class Consistency:
                 raise InvalidArgument(f"Session {session.id} was used after the snapshot.")
             self._sessions.add(session.id)
         for task in tasks:
-            self._heed_task(task)
+            self._check_task(task)
 
-    def _heed_task(self, task: Task) -> None:
+    def _check_task(self, task: Task) -> None:
         number = task.number
         if not self._newest_task < number <= self._last_task:
             raise InvalidArgument(f"Task {number} comes twice, too late, or from the future.")
@@ -83,7 +83,7 @@ def checked(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[str, Record
         yield kind, counters
         yield from _checked(source, counters)
     except (InvalidArgument, TooLarge) as error:
-        raise DataDamaged(f"the snapshot holds what no state does: {error.message}") from error
+        raise DataDamaged(f"the snapshot contains an invalid record: {error.message}") from error
 
 
 def _checked(
@@ -97,10 +97,10 @@ def _checked(
         match record:
             case Task():
                 record.check()
-                consistency.heed((), (record,))
+                consistency.check((), (record,))
             case Session():
                 record.check()
-                consistency.heed((record,), ())
+                consistency.check((record,), ())
             case Request():
                 record.check()
                 if record.id in names or record.expires_ms < last_expiry_ms:
@@ -113,16 +113,16 @@ def _checked(
                     raise InvalidArgument(f"Event {record.number} follows event {newest_event}.")
                 newest_event = record.number
             case Memory() | PeerSighting() | DisabledKey():
-                _heed_keyed(record, names)
+                _check_keyed(record, names)
             case TunnelPeer():
-                heed_peer(record, peers)
+                check_new_peer(record, peers)
             case Counters() | StateLimit():
-                _heed_single(kind, record, names)
+                _check_single(kind, record, names)
         yield kind, record
-    _require_together(peers.values(), counters.time_ms)
+    _check_peer_conflicts(peers.values(), counters.time_ms)
 
 
-def _heed_single(kind: str, record: Counters | StateLimit, seen: set[object]) -> None:
+def _check_single(kind: str, record: Counters | StateLimit, seen: set[object]) -> None:
     """A state has at most one record of this class."""
     record.check()
     if type(record) in seen:
@@ -130,7 +130,7 @@ def _heed_single(kind: str, record: Counters | StateLimit, seen: set[object]) ->
     seen.add(type(record))
 
 
-def _heed_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) -> None:
+def _check_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) -> None:
     """A state has at most one record of this class for a service and a key."""
     record.check()
     key = record.key if isinstance(record, Memory) else record.public_key
@@ -140,7 +140,9 @@ def _heed_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) 
     seen.add(place)
 
 
-def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level: int = 3) -> None:
+def check_new_peer(
+    peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level: int = 3
+) -> None:
     """Check `peer` and add it to `before`. Raises InvalidArgument and TooLarge."""
     peer.check(level)
     if (peer.service, peer.public_key) in before:
@@ -148,6 +150,6 @@ def heed_peer(peer: TunnelPeer, before: dict[tuple[str, str], TunnelPeer], level
     before[peer.service, peer.public_key] = peer
 
 
-def _require_together(peers: Iterable[TunnelPeer], time_ms: int) -> None:
+def _check_peer_conflicts(peers: Iterable[TunnelPeer], time_ms: int) -> None:
     if clash := find_conflict(peers, time_ms):
         raise InvalidArgument(clash)

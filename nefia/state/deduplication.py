@@ -28,9 +28,9 @@ from nefia.state.limits import (
     REQUEST_MEMORY_MS,
     effort,
 )
-from nefia.state.queue.tasks import shared
+from nefia.state.queue.tasks import interned
 from nefia.state.records import Outcome, Refusal, Request, Task, TasksOutcome, TaskState
-from nefia.state.tables import Numbered, canonical_plain
+from nefia.state.tables import NumberedTable, canonical_plain
 
 FINGERPRINT_BYTES = 16
 AS_PUSHED = b"="
@@ -54,7 +54,7 @@ class RequestCache:
     def __init__(
         self, requests: Iterable[Request], task_of: Callable[[int], Task | None] = lambda _: None
     ) -> None:
-        self.table: Numbered[Request] = Numbered(enumerate(requests))
+        self.table: NumberedTable[Request] = NumberedTable(enumerate(requests))
         self._numbers = {request.id: n for n, request in enumerate(self.table.snapshot())}
         """The number in `table` of each request id."""
         self._first, self._next = 0, len(self.table)
@@ -251,7 +251,7 @@ def with_texts(request: Request, tasks: Mapping[int, Task], orphans: dict[int, b
     """
 
     def restore(task: Task) -> Task:
-        task = shared(task)
+        task = interned(task)
         if task.payload == AS_PUSHED:
             return task
         if (current := tasks.get(task.number)) is None:

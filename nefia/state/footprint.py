@@ -29,7 +29,7 @@ UNFINISHED_BYTES = 2048
 the claim and the ack, so a full queue can be drained even if every request has an id."""
 INDEXED_BYTES = 768
 """The index entries for a key, or for a priority other than 0. It is part of a task's content."""
-SHELF_BYTES = 6 * 1024
+BUCKET_BYTES = 6 * 1024
 """The index of one queue, one host, or one pair of both (`queue.index.Bucket`)."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
@@ -73,8 +73,8 @@ def _of_options(task: Task | NewTask) -> int:
     return INDEXED_BYTES * (bool(task.key) + bool(task.priority))
 
 
-def of_tasks(count: int, unfinished: int, content_bytes: int, shelves: int) -> int:
-    fixed_bytes = count * TASK_BYTES + unfinished * UNFINISHED_BYTES + shelves * SHELF_BYTES
+def of_tasks(count: int, unfinished: int, content_bytes: int, buckets: int) -> int:
+    fixed_bytes = count * TASK_BYTES + unfinished * UNFINISHED_BYTES + buckets * BUCKET_BYTES
     return fixed_bytes + weighted(content_bytes)
 
 

@@ -2,7 +2,7 @@
 
 Clients have acted on the answers to those entries, and a node with a snapshot of that release has
 to hold the same state as a node that replays them. So the migration gives them a type byte of their
-own (`wire.FORMAT3_BATCH_BYTE`), and while `Machine` applies one, the attribute `format3` of the
+own (`codec.FORMAT3_BATCH_BYTE`), and while `Machine` applies one, the attribute `format3` of the
 queue, the sessions and the requests is true. It selects these rules:
 
 * A claim takes the oldest task of the highest priority, in whichever queue, and its answer is

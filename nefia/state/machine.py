@@ -29,17 +29,15 @@ from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.format3 import Format3Change
-from nefia.state.limits import task_number
 from nefia.state.memory_limit import Budget
-from nefia.state.queue.index import turn_ms
-from nefia.state.queue.tasks import Queue, shared
+from nefia.state.queue.index import timer_ms
+from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
     ApplicationPart,
     ApplicationState,
     Counters,
     DisabledKey,
     Event,
-    Happening,
     Memory,
     Outcome,
     PeerSighting,
@@ -55,19 +53,19 @@ from nefia.state.records import (
     TimeOutcome,
     TunnelPeer,
     TunnelRecord,
-    session_happening,
-    task_happening,
 )
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
-from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, sum_of
+from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.peers import Tunnels, find_conflict
+from nefia.state.validation import task_number
+from nefia.state.watch_events import Happening, session_event, task_event
 
 T = TypeVar("T")
 
-BEFORE_THE_FIRST_ENTRY = Counters(0, 0, 0, 0, 0, 0)
+INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 
-WANT = (MemoryError, RecursionError, OSError, OtherMachine)
+ENVIRONMENT_ERRORS = (MemoryError, RecursionError, OSError, OtherMachine)
 """Errors that are specific to this node. Another node may apply the same command successfully."""
 
 
@@ -77,10 +75,10 @@ class CommandFailed(Exception):
     The change may be half applied, so the state must be discarded (see `Machine.apply`).
     """
 
-    def __init__(self, index: int, place: int, action: str) -> None:
-        super().__init__(f"change {place} of entry {index}, {action}, cannot be applied")
+    def __init__(self, index: int, position: int, action: str) -> None:
+        super().__init__(f"change {position} of entry {index}, {action}, cannot be applied")
         self.index = index
-        self.place = place
+        self.position = position
 
 
 class Machine:
@@ -88,7 +86,7 @@ class Machine:
 
     def __init__(
         self,
-        counters: Counters = BEFORE_THE_FIRST_ENTRY,
+        counters: Counters = INITIAL_COUNTERS,
         sessions: Iterable[Session] = (),
         tasks: Sequence[Task] = (),
         requests: Iterable[Request] = (),
@@ -110,7 +108,7 @@ class Machine:
         self._history = History(events)
         self.succession = ServiceLease(counters, memories)
         self.tunnels = Tunnels(peers)
-        self._replacement: PendingRestore | None = None
+        self._pending_restore: PendingRestore | None = None
         self.replaced = 0
         """Counts completed restores. Watchers get no events for the records that a restore
         replaces."""
@@ -130,8 +128,8 @@ class Machine:
 
         A machine is part of reference cycles, and the daemon's collector ignores old objects.
         """
-        self._sessions, self._queue = Sessions(()), Queue((), BEFORE_THE_FIRST_ENTRY)
-        self._requests, self._replacement = RequestCache(()), None
+        self._sessions, self._queue = Sessions(()), Queue((), INITIAL_COUNTERS)
+        self._requests, self._pending_restore = RequestCache(()), None
         self._connect(self.budget.limit)
 
     def _bound_handlers(self) -> dict[type[Command], Callable[..., Outcome]]:
@@ -197,18 +195,20 @@ class Machine:
             # `extend` keeps the outcomes before an exception, so their count locates the failed
             # change.
             outcomes.extend(map(perform, changes if failing is None else changes[:failing]))
-            self._queue.settle()
+            self._queue.flush()
             self.budget.end_entry()
         except Exception as error:
-            if isinstance(error, WANT) or isinstance(error.__cause__, WANT):
+            if isinstance(error, ENVIRONMENT_ERRORS) or isinstance(
+                error.__cause__, ENVIRONMENT_ERRORS
+            ):
                 raise
-            place = min(len(outcomes), len(changes) - 1)
-            raise CommandFailed(index, place, changes[place].command.action) from error
+            position = min(len(outcomes), len(changes) - 1)
+            raise CommandFailed(index, position, changes[position].command.action) from error
         if failing is not None:
-            outcomes += self._leave_out(changes[failing:])
+            outcomes += self._refuse_from_failure(changes[failing:])
         return outcomes
 
-    def _leave_out(self, changes: Sequence[Change]) -> list[Outcome]:
+    def _refuse_from_failure(self, changes: Sequence[Change]) -> list[Outcome]:
         """Answer a failed change and the changes after it. A retry of the later ones is
         executed.
         """
@@ -232,12 +232,12 @@ class Machine:
             self.time_ms = now = change.time_ms
             self._nothing_overdue = False
         if not self._nothing_overdue:
-            self._queue.settle()
+            self._queue.flush()
             self._nothing_overdue = self._expire(now)
             self.budget.spare_bytes = 0
         command, request_id = change.command, change.request_id
         if type(command) is not PushTasks:
-            self._queue.settle()
+            self._queue.flush()
             self._nothing_overdue = self._nothing_overdue and command.ends_later
         if not request_id:
             refusal = self.budget.refusal(command, False, now)
@@ -289,8 +289,8 @@ class Machine:
         return self._queue.release(self._requests.withdraw(command.claim), now)
 
     def _advance_time(self, _: commands.AdvanceTime, now: int) -> Outcome:
-        if self._replacement is not None and self._replacement.end_ms <= now:
-            self._replacement = None
+        if self._pending_restore is not None and self._pending_restore.end_ms <= now:
+            self._pending_restore = None
         return TimeOutcome()
 
     # Restoring a saved snapshot (see `state.restore`).
@@ -299,7 +299,7 @@ class Machine:
     def restoring(self) -> bool:
         """True while a restore is incomplete. Only the log has its parts, so it must not be
         compacted."""
-        return self._replacement is not None
+        return self._pending_restore is not None
 
     @property
     def last_token(self) -> int:
@@ -310,39 +310,39 @@ class Machine:
             command.check()
         except InvalidArgument as error:
             return Refusal(error.code, error.message)
-        self._replacement = PendingRestore(command, now)
+        self._pending_restore = PendingRestore(command, now)
         return TimeOutcome()
 
     def _restore_part(self, command: Part, now: int) -> Outcome:
-        replacement = self._replacement
-        if replacement is None or not replacement.is_next(command):
+        pending = self._pending_restore
+        if pending is None or not pending.is_next(command):
             return Refusal(
                 "conflict", f"This is not the next part of restore {command.restore_id}."
             )
         try:
-            replacement.add(command, now)
+            pending.add(command, now)
         except InvalidArgument as error:
-            self._replacement = None
+            self._pending_restore = None
             return Refusal(error.code, f"{error.message} The restore has ended.")
         return TimeOutcome()
 
     def _end_restore(self, command: commands.EndRestore, _: int) -> Outcome:
         """Install the restored state. Request ids are dropped, since it lacks their effects."""
-        new = self._replacement
+        new = self._pending_restore
         if new is None or (new.begin.restore_id, new.parts) != (command.restore_id, command.parts):
             return Refusal("conflict", f"Restore {command.restore_id} is not complete.")
         ahead = epoch_of(max(command.first, new.begin.last_token)) - epoch_of(self.last_token)
         if ahead > MAX_EPOCHS_AHEAD:
-            self._replacement = None
+            self._pending_restore = None
             return Refusal(
                 "conflict",
                 f"The snapshot is {ahead} epochs ahead, and members believe {MAX_EPOCHS_AHEAD}.",
             )
-        old, self._replacement = self._queue, None
-        if clash := find_conflict(new.peers.values(), new.begin.time_ms):
-            return Refusal("invalid_argument", f"{clash} The restore has ended.")
+        old, self._pending_restore = self._queue, None
+        if conflict := find_conflict(new.peers.values(), new.begin.time_ms):
+            return Refusal("invalid_argument", f"{conflict} The restore has ended.")
         self.tunnels = self.tunnels.replaced_by([*new.peers.values(), *new.disabled], new.level)
-        new.queue.index.inserted()
+        new.queue.index.finish_insert()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
         new.queue.retention_ms = old.retention_ms
@@ -350,7 +350,7 @@ class Machine:
         new.sessions.table.observe = self._sessions.table.observe
         self._sessions, self._queue, self._requests = new.sessions, new.queue, RequestCache(())
         self._connect(self.budget.limit)
-        self.budget.excuse_excess()
+        self.budget.rebase_reserves()
         self.replaced += 1
         self.time_ms = max(self.time_ms, new.begin.time_ms)
         return TimeOutcome()
@@ -384,8 +384,8 @@ class Machine:
         """Return the digest as 64 hex digits. It hashes only the records changed since the last
         call."""
         total = (
-            sum_of([self._counters()])
-            + sum_of([self.budget.limit])
+            hash_sum([self._counters()])
+            + hash_sum([self.budget.limit])
             + self._sessions.table.digest()
             + self._queue.table.digest()
             + self._requests.table.digest()
@@ -409,7 +409,7 @@ class Machine:
             self._queue.next_expiry_ms,
             self._requests.next_expiry_ms,
             self.tunnels.next_expiry_ms(self.time_ms),
-            self._replacement.end_ms if self._replacement else None,
+            self._pending_restore.end_ms if self._pending_restore else None,
         )
         return min((time for time in times if time is not None), default=None)
 
@@ -464,7 +464,7 @@ class Machine:
 
     def queue_rates(self, queue: str) -> QueueRates:
         """Return the recent throughput of a queue."""
-        return self._queue.index.shelf(queue, "").flow.rates(self.time_ms)
+        return self._queue.index.bucket(queue, "").counter.rates(self.time_ms)
 
     def next_ready_ms(self, queue: str = "", host: str = "") -> int | None:
         """Return the earliest known time at which a claim with these filters ("": any) finds a
@@ -474,10 +474,10 @@ class Machine:
         becomes ready with the first change at or after that time. None means that no task is
         pending: leased tasks are expected to complete.
         """
-        shelf = self._queue.index.shelf(queue, host)
-        if shelf.ready:
+        bucket = self._queue.index.bucket(queue, host)
+        if bucket.ready:
             return self.time_ms
-        return turn_ms(shelf.delayed[0]) if shelf.delayed else None
+        return timer_ms(bucket.delayed[0]) if bucket.delayed else None
 
     def take_offers(self) -> Collection[tuple[str, str]]:
         """Return the queue and host of the tasks that became ready or delayed since the last
@@ -498,7 +498,7 @@ class Machine:
 
     def ready(self, queue: str, host: str) -> int:
         """Return how many tasks a claim with these filters ("": any) could take."""
-        return len(self._queue.index.shelf(queue, host).ready)
+        return len(self._queue.index.bucket(queue, host).ready)
 
     @property
     def is_of_one_member(self) -> bool:
@@ -513,14 +513,14 @@ class Machine:
         """Return the retained events after event `number`, oldest first."""
         return self._history.after(number)
 
-    def watch(self, tell: Callable[[Happening], object] | None) -> None:
+    def watch(self, notify: Callable[[Happening], object] | None) -> None:
         """Call `notify` for each later change of a session or task. None stops the calls."""
-        if tell is None:
+        if notify is None:
             self._queue.table.observe = self._sessions.table.observe = None
         else:
-            self._queue.table.observe = lambda old, new: tell(task_happening(old, new))
-            self._sessions.table.observe = lambda old, new: tell(
-                session_happening(old, new, self.time_ms)
+            self._queue.table.observe = lambda old, new: notify(task_event(old, new))
+            self._sessions.table.observe = lambda old, new: notify(
+                session_event(old, new, self.time_ms)
             )
 
     # Snapshots.
@@ -581,7 +581,7 @@ class Machine:
         for _, record in checked(records):
             match record:
                 case Task():
-                    tasks[record.number] = shared(record)
+                    tasks[record.number] = interned(record)
                 case Request():
                     requests.append(with_texts(record, tasks, orphans))
                 case Counters():

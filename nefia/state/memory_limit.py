@@ -41,7 +41,7 @@ larger.
 _FREE_RESULT_BYTES = (footprint.UNFINISHED_BYTES - _ANSWER_BYTES) // 3
 """An ack with a result up to this size frees more than it adds, even with a request id."""
 
-_BEGUN_WORK = frozenset(
+_ONGOING_WORK = frozenset(
     {
         commands.ClaimTasks,
         commands.ClaimOldestTasks,
@@ -117,7 +117,7 @@ class Budget:
 
     @property
     def used_bytes(self) -> int:
-        self._queue.settle()
+        self._queue.flush()
         return (
             self._queue.footprint_bytes
             + self._sessions.footprint_bytes
@@ -149,21 +149,21 @@ class Budget:
 
     def set_limit(self, command: commands.SetStateLimit, _: int) -> Outcome:
         self.limit = StateLimit(command.limit_bytes)
-        self.excuse_excess()
+        self.rebase_reserves()
         return TimeOutcome()
 
-    def excuse_excess(self) -> None:
+    def rebase_reserves(self) -> None:
         """Let the reserves start above the current size of the state."""
         if self.limit is not None:
-            self.limit = StateLimit(self.limit.limit_bytes, self._beyond_bytes(self.limit))
+            self.limit = StateLimit(self.limit.limit_bytes, self._excess_bytes(self.limit))
 
     def end_entry(self) -> None:
         """Lower the reserves as an oversized state shrinks towards its limit."""
         limit = self.limit
-        if limit and limit.excess_bytes and self._beyond_bytes(limit) < limit.excess_bytes:
-            self.excuse_excess()
+        if limit and limit.excess_bytes and self._excess_bytes(limit) < limit.excess_bytes:
+            self.rebase_reserves()
 
-    def _beyond_bytes(self, limit: StateLimit) -> int:
+    def _excess_bytes(self, limit: StateLimit) -> int:
         return max(0, self.used_bytes - limit.limit_bytes)
 
     # Admission.
@@ -183,7 +183,7 @@ class Budget:
                 most_bytes += MAX_NEW_TASK_BYTES + 2 * len(new.payload)
         elif type(command) is commands.AckTask and len(command.result) <= _FREE_RESULT_BYTES:
             most_bytes = 0
-        elif type(command) in _BEGUN_WORK:
+        elif type(command) in _ONGOING_WORK:
             most_bytes = max(0, self._growth_bytes(command, has_id, now))
         else:
             self.spare_bytes = 0
@@ -209,7 +209,7 @@ class Budget:
         elif type(command) is PushTasks:
             requests.remember(request_id, command, without_payloads(outcome), now)
         elif _must_be_remembered(command, outcome) or (
-            self.used_bytes < _last_ceiling(limit) and requests.refusal() is None
+            self.used_bytes < _essential_ceiling(limit) and requests.refusal() is None
         ):
             requests.remember(request_id, command, outcome, now)
         if requests.footprint_bytes > before_bytes:
@@ -220,16 +220,16 @@ class Budget:
     ) -> Refusal | None:
         used_bytes = self.used_bytes
         growth_bytes = max(0, self._growth_bytes(command, has_id, now))
-        is_begun = type(command) in _BEGUN_WORK
-        ceiling_bytes = _work_ceiling(limit) if is_begun else limit.limit_bytes
+        is_ongoing = type(command) in _ONGOING_WORK
+        ceiling_bytes = _work_ceiling(limit) if is_ongoing else limit.limit_bytes
         fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
         if type(command) is PushTasks:
             self.was_full = not fits
-        if is_begun or type(command) is PushTasks:  # Other commands may add more than estimated.
+        if is_ongoing or type(command) is PushTasks:  # Other commands may add more than estimated.
             self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
         if fits:
             return None
-        more = ", and the reserve for claims, results and errors is used up" if is_begun else ""
+        more = ", and the reserve for claims, results and errors is used up" if is_ongoing else ""
         usage = self.usage()
         return Refusal(
             "overloaded",
@@ -264,7 +264,7 @@ class Budget:
 def _is_essential(command: Command) -> bool:
     if type(command) is commands.SweepTasks:
         return command.dry_run or command.state in (TaskState.PENDING, TaskState.LEASED)
-    return type(command) not in _BEGUN_WORK and type(command) not in _NEW_WORK
+    return type(command) not in _ONGOING_WORK and type(command) not in _NEW_WORK
 
 
 def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
@@ -277,5 +277,5 @@ def _work_ceiling(limit: StateLimit) -> int:
     return base_bytes + base_bytes // WORK_RESERVE_DIVISOR
 
 
-def _last_ceiling(limit: StateLimit) -> int:
+def _essential_ceiling(limit: StateLimit) -> int:
     return _work_ceiling(limit) + limit.limit_bytes // ESSENTIAL_RESERVE_DIVISOR

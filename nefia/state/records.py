@@ -17,12 +17,13 @@ from typing import TypeAlias
 
 from attrs import frozen
 from msgspec import Struct
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import force_setattr
 
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
-from nefia.state import limits
-from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS, between, in_order
-from nefia.state.tunnels import validation as tunnel_terms
+from nefia.state import limits, validation
+from nefia.state.limits import DEFAULT_RETENTION_MS, DEFAULT_SESSION_GC_MS
+from nefia.state.tunnels import validation as tunnel_validation
+from nefia.state.validation import between, sorted_labels
 
 RECORD_OVERHEAD_BYTES = 2048
 """A record's size for the fixed bounds, without its free text: names, ids and index entries."""
@@ -69,15 +70,15 @@ class Session(_Value, frozen=True):
     """The session also expires this long after `last_used_ms`."""
 
     def __post_init__(self) -> None:
-        force_setattr(self, "labels", in_order(self.labels))
+        force_setattr(self, "labels", sorted_labels(self.labels))
 
     def check(self) -> None:
-        limits.session_id(self.id)
-        limits.not_empty("host", self.host, limits.MAX_HOST_BYTES)
-        limits.printable("user", self.user)
+        validation.session_id(self.id)
+        validation.not_empty("host", self.host, limits.MAX_HOST_BYTES)
+        validation.printable("user", self.user)
         for text in (self.root, self.cwd, self.shell):
-            limits.free_text("a path", text)
-        limits.labels(self.labels)
+            validation.free_text("a path", text)
+        validation.labels(self.labels)
         between("idle_timeout_ms", self.idle_timeout_ms, 0, limits.MAX_LIFETIME_MS)
         if not 0 <= self.created_ms <= self.last_used_ms <= limits.MAX_TIME_MS:
             raise InvalidArgument(f"Session {self.id} was used before it was opened.")
@@ -110,6 +111,8 @@ class TaskState(StrEnum):
     CANCELLED = "cancelled"
 
 
+PENDING, LEASED, DONE, DEAD, CANCELLED = TaskState
+"""These names are faster to look up than the members of the enumeration."""
 _FINISHED = frozenset({TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED})
 
 
@@ -147,18 +150,18 @@ class Task(_Value, frozen=True):
     """The time at which the task became done, dead or cancelled."""
 
     def check(self) -> None:
-        limits.task_terms(self.queue, self.host, self.priority, 0, self.max_attempts)
-        limits.json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
-        limits.shallow("payload", self.payload)
+        validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
+        validation.json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
+        validation.json_depth("payload", self.payload)
         if self.result:
-            limits.json_text("result", self.result, limits.MAX_RESULT_BYTES)
-            limits.shallow("result", self.result)
+            validation.json_text("result", self.result, limits.MAX_RESULT_BYTES)
+            validation.json_depth("result", self.result)
         if self.key:
-            limits.printable("key", self.key, limits.MAX_KEY_BYTES)
+            validation.printable("key", self.key, limits.MAX_KEY_BYTES)
         if self.error:
-            limits.text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
+            validation.text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
         if self.worker:
-            limits.printable("worker", self.worker)
+            validation.printable("worker", self.worker)
         self.check_times()
         if not self._is_possible:
             raise InvalidArgument(f"No task can be as task {self.number} is: {self.state.value}.")
@@ -266,8 +269,8 @@ class TunnelPeer(_Value, frozen=True):
     addresses from being assigned again."""
 
     def check(self, level: int = 3) -> None:
-        tunnel_terms.check_peer(self, level)
-        tunnel_terms.check_link(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
+        tunnel_validation.check_peer(self, level)
+        tunnel_validation.check_link(self.sealed_key, self.endpoint, self.keepalive_seconds, level)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
 
     def state(self, now: int) -> PeerState:
@@ -286,7 +289,7 @@ class DisabledKey(_Value, frozen=True):
     public_key: str
 
     def check(self) -> None:
-        tunnel_terms.check_public_key(self.public_key)
+        tunnel_validation.check_public_key(self.public_key)
 
 
 class PeerSighting(_Value, frozen=True):
@@ -299,9 +302,9 @@ class PeerSighting(_Value, frozen=True):
     """Seconds of wall-clock time since 1970, as wg shows it."""
 
     def check(self) -> None:
-        limits.not_empty("service", self.service)
-        tunnel_terms.check_public_key(self.public_key)
-        tunnel_terms.check_link(b"", self.endpoint, 0, level=3)
+        validation.not_empty("service", self.service)
+        tunnel_validation.check_public_key(self.public_key)
+        tunnel_validation.check_link(b"", self.endpoint, 0, level=3)
         between("handshake", self.handshake, 0, limits.MAX_UTC_MS // 1000)
 
 
@@ -337,10 +340,10 @@ class SweepOutcome(_Value, frozen=True, tag=10):
 
 
 HINTS = {
-    "not_found": "List what there is; what is finished or has expired is removed after a while.",
+    "not_found": "Check the id. Finished tasks and expired sessions are removed after a while.",
     "lease_lost": "Claim again; another worker may have the task by now.",
-    "overloaded": "Try again later, under the same request id.",
-    "internal": "Nothing was changed and the cluster goes on. Please report it, with the log.",
+    "overloaded": "Retry later with the same request id.",
+    "internal": "Nothing was changed, and the cluster still works. Report this with the log.",
 }
 """The hint for each refusal code."""
 
@@ -393,7 +396,7 @@ class Request(_Value, frozen=True):
     """True if a claim was retried, so that a client may have received its answer."""
 
     def check(self) -> None:
-        limits.not_empty("request_id", self.id, limits.MAX_REQUEST_ID_BYTES)
+        validation.not_empty("request_id", self.id, limits.MAX_REQUEST_ID_BYTES)
         between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
         match self.outcome:
             case Refusal(code) if code not in BY_CODE:
@@ -452,7 +455,9 @@ class Counters:
         for label in ("applied_index", "last_task", "last_token", "tenure_term"):
             between(label, getattr(self, label), 0, limits.MAX_COUNTED)
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
-        limits.turns_had(self.time_ms, self.last_task, self.ready_before_ms, self.ready_before_task)
+        validation.ready_before_pair(
+            self.time_ms, self.last_task, self.ready_before_ms, self.ready_before_task
+        )
         between("task_retention_ms", self.task_retention_ms, 1, limits.MAX_RETENTION_MS)
         between("session_gc_ms", self.session_gc_ms, 1, limits.MAX_LIFETIME_MS)
 
@@ -467,7 +472,7 @@ class StateLimit:
     and still is. The reserves start above it (see `memory_limit`)."""
 
     def check(self) -> None:
-        limits.state_limit(self.limit_bytes)
+        validation.state_limit(self.limit_bytes)
         between("excess_bytes", self.excess_bytes, 0, limits.MAX_COUNTED)
 
 
@@ -481,7 +486,7 @@ class Memory:
     time_ms: int
 
     def check(self) -> None:
-        limits.memory_terms(self.service, self.key, self.value)
+        validation.remembered_value(self.service, self.key, self.value)
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
 
 
@@ -509,7 +514,7 @@ class Event:
     """The user who asked for it, and on which member; empty for nefia's own actions."""
 
     def check(self) -> None:
-        limits.event_terms(self)
+        validation.event_fields(self)
         between("number", self.number, 1, limits.MAX_COUNTED)
         between("index", self.index, 1, limits.MAX_COUNTED)
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
@@ -569,65 +574,3 @@ KINDS: dict[str, type[Record]] = {
     "state_limit": StateLimit,
 }
 """The name of each kind of record in a snapshot."""
-
-
-
-MAX_ERROR_CHARACTERS = 200
-"""The length to which a task's error is cut in a watch event."""
-
-PENDING, LEASED, DONE, DEAD, CANCELLED = TaskState
-"""These names are faster to look up than the members of the enumeration."""
-
-_TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
-    (PENDING, LEASED): "claimed",
-    (LEASED, LEASED): "extended",
-    (LEASED, DONE): "done",
-    (LEASED, PENDING): "failed",
-    (LEASED, DEAD): "dead",
-    (PENDING, CANCELLED): "cancelled",
-    (LEASED, CANCELLED): "cancelled",
-    (DEAD, PENDING): "retried",
-    (CANCELLED, PENDING): "retried",
-}
-
-
-@frozen
-class Happening:
-    """A change of a session or task, as watchers see it."""
-
-    change: str
-    """The name of the change, such as "claimed"."""
-    record: Session | Task
-    """The record after the change, or its last value if it was removed. A task has no payload or
-    result here, and only the start of its error."""
-
-
-def task_happening(old: Task | None, new: Task | None) -> Happening:
-    task = new or old
-    assert task is not None
-    if old is None:
-        change = "pushed"
-    elif new is None:
-        change = "removed"
-    elif new.state in (PENDING, DEAD) and old.state is LEASED and new.lease_expires_ms:
-        change = "lease_lost"  # `lease_expires_ms` stays set only if the lease ran out.
-    elif new.state is PENDING and old.state is LEASED and new.attempt < old.attempt:
-        change = "released"
-    else:
-        change = _TASK_CHANGES[old.state, new.state]
-    error = task.error[:MAX_ERROR_CHARACTERS]
-    return Happening(change, replace(task, payload=b"", result=b"", error=error))
-
-
-def session_happening(old: Session | None, new: Session | None, now: int) -> Happening:
-    session = new or old
-    assert session is not None
-    if old is None:
-        change = "opened"
-    elif new is None:
-        change = "expired" if old.expires_ms <= now else "closed"
-    elif (old.cwd, old.labels) == (new.cwd, new.labels):
-        change = "used"
-    else:
-        change = "updated"
-    return Happening(change, session)

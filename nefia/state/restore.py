@@ -23,7 +23,7 @@ from nefia.state.commands import (
     RestoreTunnelPeers,
     RestoreTunnelPeersV3,
 )
-from nefia.state.consistency import Consistency, checked, heed_peer
+from nefia.state.consistency import Consistency, check_new_peer, checked
 from nefia.state.limits import MAX_GROWN_TASKS_BYTES, MAX_SESSIONS_BYTES
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import Counters, DisabledKey, Record, Session, Task, TunnelPeer
@@ -50,7 +50,7 @@ MAX_RESTORED_BYTES = MAX_GROWN_TASKS_BYTES + MAX_SESSIONS_BYTES
 _pack = msgspec.msgpack.Encoder().encode
 _unpack_step = msgspec.msgpack.Decoder(Step).decode
 
-PATIENCE_MS = 10 * 60_000
+IDLE_TIMEOUT_MS = 10 * 60_000
 """An incomplete restore is dropped after this long without a step."""
 
 
@@ -63,7 +63,7 @@ def decode_step(text: str) -> Step:
     try:
         step: Step = _unpack_step(b64decode(text, validate=True))
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidArgument(f'"step" is no step of a restore: {error}') from error
+        raise InvalidArgument(f'"step" is not a valid restore step: {error}') from error
     return step
 
 
@@ -93,7 +93,7 @@ def steps(
     for sessions, tasks in _parts(source, peers, disabled):
         yield RestorePart(restore_id, number, _pack(sessions), _pack(tasks))
         number += 1
-    needs_level_3 = level >= 3 or bool(disabled) or not _fit_level_2(peers)
+    needs_level_3 = level >= 3 or bool(disabled) or not _valid_at_level_2(peers)
     for first in range(0, max(len(peers), len(disabled), needs_level_3), MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
         if needs_level_3:
@@ -106,7 +106,7 @@ def steps(
     yield EndRestore(restore_id, number, max(term, counters.last_token))
 
 
-def _fit_level_2(peers: list[TunnelPeer]) -> bool:
+def _valid_at_level_2(peers: list[TunnelPeer]) -> bool:
     try:
         for peer in peers:
             peer.check(level=2)
@@ -182,7 +182,7 @@ class PendingRestore:
 
     def _add_peers(self, part: RestoreTunnelPeers) -> None:
         for peer in part.peers:
-            heed_peer(peer, self.peers, part.level)
+            check_new_peer(peer, self.peers, part.level)
             self._peers_networks += len(peer.allowed_ips)
         most = MAX_NETWORKS_TO_REMOVE
         if isinstance(part, RestoreTunnelPeersV3):
@@ -198,7 +198,7 @@ class PendingRestore:
         if self._size_bytes > MAX_RESTORED_BYTES:
             raise InvalidArgument(f"No state has more than {MAX_RESTORED_BYTES} bytes.")
         self._size_bytes += sum([each.size_bytes for some in (sessions, tasks) for each in some])
-        self._consistency.heed(sessions, tasks)
+        self._consistency.check(sessions, tasks)
         for session in sessions:
             self.sessions.insert(session)
         self.queue.insert(tasks)
@@ -206,4 +206,4 @@ class PendingRestore:
     @property
     def end_ms(self) -> int:
         """The time at which the restore is abandoned."""
-        return self.touched_ms + PATIENCE_MS
+        return self.touched_ms + IDLE_TIMEOUT_MS

@@ -13,11 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from operator import attrgetter
-from typing import Generic, Protocol, TypeVar
+from itertools import chain
+from typing import Generic, Protocol, TypeVar, cast
 
 import attrs
-import msgpack
 import msgspec
 from immutables import Map
 from msgspec import Struct
@@ -31,7 +30,7 @@ R = TypeVar("R", bound=attrs.AttrsInstance | Struct)
 DIGEST_BYTES = 32
 DIGEST_MODULUS = 1 << (8 * DIGEST_BYTES)
 
-MAX_UNCOUNTED_RECORDS = 256
+MAX_UNHASHED_RECORDS = 256
 """The most changed records that wait to be hashed. Hashing them takes a third of a millisecond.
 
 A larger number would save work when the same records change repeatedly, but would delay more
@@ -39,60 +38,55 @@ changes each time.
 """
 
 
-_fields: dict[type, Callable[[object], object]] = {}
-
-
-def _fields_of(record: attrs.AttrsInstance) -> object:
-    """The values of the fields of an attrs record, in order; of a single field its value."""
-    kind = type(record)
-    fields = _fields.get(kind)
-    if fields is None:
-        names = _names_of(kind)
-        fields = _fields[kind] = attrgetter(*names) if names else lambda _: None
-    return fields(record)
-
-
-def _names_of(kind: type[attrs.AttrsInstance | Struct]) -> Sequence[str]:
-    if issubclass(kind, Struct):  # a part of a command, in a fingerprint
-        return kind.__struct_fields__
-    return [field.name for field in attrs.fields(kind)]
-
-
-def _plain(value: attrs.AttrsInstance | int) -> object:
-    """What msgpack has no form for: records, and integers beyond 64 bits.
-
-    No valid command makes such an integer, but a digest that raises would stop the node.
-    """
-    if isinstance(value, int):
-        return str(value)
-    return type(value).__name__, _fields_of(value)
-
-
-_pack: Callable[[object], bytes] = msgpack.Packer(
-    default=_plain, unicode_errors="surrogatepass"
-).pack
-"""One packer for all, since making one takes longer than most of what it does."""
-
-_pack_quickly = msgspec.msgpack.Encoder().encode
+_pack = msgspec.msgpack.Encoder().encode
 
 
 def canonical(value: object) -> bytes:
-    """The one encoding of a value made of records, tuples, dicts in order and scalars.
-
-    Of one thread at a time: that of the event loop.
-    """
-    return _pack(value)
+    """Return the encoding that is hashed for a value made of records, tuples, dicts and scalars."""
+    return _pack(_plain(value))
 
 
 def canonical_plain(value: object) -> bytes:
-    """As `canonical`, in half the time, for a value without records."""
+    """Return `canonical(value)` quickly, for a value without records."""
     try:
-        return _pack_quickly(value)
+        return _pack(value)
     except (OverflowError, UnicodeEncodeError):
         return canonical(value)
 
 
-def sum_of(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
+def _plain(value: object) -> object:
+    """Replace records by their name and fields, and values that msgspec refuses by substitutes.
+
+    No valid command has an integer beyond 64 bits or a lone surrogate, but a digest that raises an
+    exception would stop the node.
+    """
+    match value:
+        case int() if not -(2**63) <= value < 2**64:
+            return str(value)
+        case str() if not value.isascii():
+            data = value.encode(errors="surrogatepass")
+            return msgspec.Raw(_pack(" " * len(data))[: -len(data)] + data)
+        case tuple() | list():
+            return [_plain(item) for item in value]
+        case dict():
+            return _raw_map(value)
+        case Struct():
+            fields = msgspec.structs.astuple(value)
+        case _ if attrs.has(type(value)):
+            fields = attrs.astuple(cast(attrs.AttrsInstance, value), recurse=False)
+        case _:
+            return value
+    return type(value).__name__, _plain(fields[0] if len(fields) == 1 else fields or None)
+
+
+def _raw_map(value: dict[object, object]) -> msgspec.Raw:
+    """Encode a map by hand, because the substitutes are not hashable and so cannot be keys."""
+    count = len(value)
+    header = bytes([0x80 + count]) if count < 16 else b"\xde" + count.to_bytes(2)
+    return msgspec.Raw(header + b"".join(map(canonical, chain.from_iterable(value.items()))))
+
+
+def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     """Return the sum of the hashes of records of one class. None stands for no record.
 
     Each hash covers the class's name and the record, so renaming a record class changes the digest.
@@ -105,7 +99,7 @@ def sum_of(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     total = 0
     for record in present:
         try:
-            encoded = _pack_quickly(record)
+            encoded = _pack(record)
         except (OverflowError, UnicodeEncodeError):
             encoded = canonical(record)
         hasher = begun.copy()
@@ -114,7 +108,7 @@ def sum_of(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     return total
 
 
-class Counted(Generic[K, R]):
+class DigestedTable(Generic[K, R]):
     """The base of both tables: it maintains the sum of the records' hashes."""
 
     def __init__(self) -> None:
@@ -123,22 +117,22 @@ class Counted(Generic[K, R]):
         record.
         """
         self._sum = 0
-        self._uncounted: dict[K, R | None] = {}
+        self._unhashed: dict[K, R | None] = {}
         """For each changed key, the record that `_sum` still includes; None if the key is new."""
 
-    def all_of(self, keys: Iterable[K]) -> Iterable[R | None]:
+    def get_many(self, keys: Iterable[K]) -> Iterable[R | None]:
         """Return the records of these keys, with None for each missing one."""
         raise NotImplementedError
 
     def digest(self) -> int:
-        if changed := self._uncounted:
-            self._sum += sum_of(self.all_of(changed)) - sum_of(changed.values())
+        if changed := self._unhashed:
+            self._sum += hash_sum(self.get_many(changed)) - hash_sum(changed.values())
             changed.clear()
         self._sum %= DIGEST_MODULUS
         return self._sum
 
 
-class Table(Counted[K, R]):
+class Table(DigestedTable[K, R]):
     """A table in a persistent map, so a reference to `records` is a snapshot.
 
     Its iteration order differs between processes.
@@ -147,29 +141,29 @@ class Table(Counted[K, R]):
     def __init__(self, records: Iterable[tuple[K, R]] = ()) -> None:
         super().__init__()
         self.records: Map[K, R] = Map(records)
-        self._sum = sum_of(self.records.values())
+        self._sum = hash_sum(self.records.values())
 
-    def all_of(self, keys: Iterable[K]) -> Iterable[R | None]:
+    def get_many(self, keys: Iterable[K]) -> Iterable[R | None]:
         return map(self.records.get, keys)
 
     def put(self, key: K, record: R) -> None:
         before = self.records.get(key)
-        self._uncounted.setdefault(key, before)
+        self._unhashed.setdefault(key, before)
         self.records = self.records.set(key, record)
         if self.observe is not None:
             self.observe(before, record)
-        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
 
     def remove(self, key: K) -> R:
         """Remove and return the record of `key`, which must exist."""
         record = self.records[key]
-        if self._uncounted.setdefault(key, record) is None:
-            del self._uncounted[key]
+        if self._unhashed.setdefault(key, record) is None:
+            del self._unhashed[key]
         self.records = self.records.delete(key)
         if self.observe is not None:
             self.observe(record, None)
-        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
         return record
 
@@ -197,7 +191,7 @@ class Snapshot(Generic[R]):
         return None if block is None else block[number & BLOCK_MASK]
 
 
-class Numbered(Counted[int, R]):
+class NumberedTable(DigestedTable[int, R]):
     """A table of records by a non-negative number, stored in blocks.
 
     A snapshot marks all blocks as shared, and a shared block is copied before its first change. A
@@ -213,7 +207,7 @@ class Numbered(Counted[int, R]):
         for number, record in records:
             self._own_block(number)[number & BLOCK_MASK] = record
             self._count += 1
-        self._sum = sum([sum_of(block) for block in self._blocks.values()])
+        self._sum = sum([hash_sum(block) for block in self._blocks.values()])
 
     def __len__(self) -> int:
         return self._count
@@ -222,7 +216,7 @@ class Numbered(Counted[int, R]):
         block = self._blocks.get(key >> BLOCK_SHIFT)
         return None if block is None else block[key & BLOCK_MASK]
 
-    def all_of(self, keys: Iterable[int]) -> Iterable[R | None]:
+    def get_many(self, keys: Iterable[int]) -> Iterable[R | None]:
         blocks = self._blocks
         return [blocks.get(key >> BLOCK_SHIFT, _NOTHING)[key & BLOCK_MASK] for key in keys]
 
@@ -234,37 +228,37 @@ class Numbered(Counted[int, R]):
 
     def put(self, number: int, record: R, before: R | None) -> None:
         """Store `record`. `before` is the record that it replaces, or None."""
-        uncounted = self._uncounted
-        uncounted.setdefault(number, before)
+        unhashed = self._unhashed
+        unhashed.setdefault(number, before)
         self._own_block(number)[number & BLOCK_MASK] = record
         if before is None:
             self._count += 1
         if self.observe is not None:
             self.observe(before, record)
-        if len(uncounted) > MAX_UNCOUNTED_RECORDS:
+        if len(unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
 
     def extend(self, first: int, records: Sequence[R]) -> None:
         """Add new records with consecutive numbers, starting at `first`."""
-        uncounted, block = self._uncounted, self._own_block(first)
+        unhashed, block = self._unhashed, self._own_block(first)
         for number, record in enumerate(records, first):
             position = number & BLOCK_MASK
             if not position:
                 block = self._own_block(number)
             block[position] = record
-            uncounted[number] = None
+            unhashed[number] = None
         self._count += len(records)
         if self.observe is not None:
             for record in records:
                 self.observe(None, record)
-        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
 
     def remove(self, number: int) -> R:
         """Remove and return the record of `number`, which must exist."""
         record = self[number]
-        if self._uncounted.setdefault(number, record) is None:
-            del self._uncounted[number]
+        if self._unhashed.setdefault(number, record) is None:
+            del self._unhashed[number]
         block = self._own_block(number)
         block[number & BLOCK_MASK] = None
         if block[-1] is None and not any(block):  # A block's last record usually goes last.
@@ -272,7 +266,7 @@ class Numbered(Counted[int, R]):
         self._count -= 1
         if self.observe is not None:
             self.observe(record, None)
-        if len(self._uncounted) > MAX_UNCOUNTED_RECORDS:
+        if len(self._unhashed) > MAX_UNHASHED_RECORDS:
             self.digest()
         return record
 

@@ -14,7 +14,8 @@ from nefia.state.commands import (
     TouchSession,
     UpdateSession,
 )
-from nefia.state.records import MAX_ERROR_CHARACTERS, Happening, Session, Task
+from nefia.state.records import Session, Task
+from nefia.state.watch_events import MAX_ERROR_CHARACTERS, Happening
 from tests.state.state_driver import Driver
 
 LEASE_MS = 1_000

@@ -153,8 +153,8 @@ def test_a_snapshot_without_counters_is_damaged() -> None:
 def test_the_digest_depends_on_the_state_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """Not on when it was asked for, nor on what came and went between."""
     digests = set()
-    for max_uncounted_records, asked_often in ((1000, False), (1000, True), (0, False)):
-        monkeypatch.setattr(tables, "MAX_UNCOUNTED_RECORDS", max_uncounted_records)
+    for max_unhashed_records, asked_often in ((1000, False), (1000, True), (0, False)):
+        monkeypatch.setattr(tables, "MAX_UNHASHED_RECORDS", max_unhashed_records)
         driver = Driver()
         for number in range(30):
             driver.push(b"%d" % number, max_attempts=1)
@@ -191,7 +191,7 @@ def test_a_table_forgets_what_came_and_went_unseen() -> None:
     table: tables.Table[int, Counters] = tables.Table()
     empty = table.digest()
     record = Counters(1, 2, 3, 4, 5, 6)
-    for key in range(3 * tables.MAX_UNCOUNTED_RECORDS):
+    for key in range(3 * tables.MAX_UNHASHED_RECORDS):
         table.put(key, record)
         table.remove(key)
     assert table.digest() == empty
@@ -338,7 +338,7 @@ def test_a_change_that_fails_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     passing = Change(driver.now_ms, "", AdvanceTime())
     with pytest.raises(CommandFailed) as caught:
         driver.machine.apply(2, [passing, passing, claim, passing])
-    assert (caught.value.index, caught.value.place) == (2, 2)
+    assert (caught.value.index, caught.value.position) == (2, 2)
 
 
 def test_what_failed_changes_nothing_and_what_followed_is_to_be_repeated() -> None:

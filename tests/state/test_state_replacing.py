@@ -31,7 +31,7 @@ from nefia.state.commands import (
 from nefia.state.limits import MAX_RESTORED
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Refusal, TasksOutcome, TimeOutcome
-from nefia.state.restore import PATIENCE_MS, decode_step, encode_step, steps
+from nefia.state.restore import IDLE_TIMEOUT_MS, decode_step, encode_step, steps
 from tests.state.crafted import BEGIN, CRAFTED, SOUND
 
 LATER_MS = 60_000
@@ -255,7 +255,7 @@ def test_what_is_not_gone_on_with_is_given_up() -> None:
     assert isinstance(begin, BeginRestore)
     log.do(begin)
     log.do(part, 2_000)
-    assert log.machine.next_expiry_ms() == 2_000 + PATIENCE_MS
-    log.do(AdvanceTime(), 2_000 + PATIENCE_MS)
+    assert log.machine.next_expiry_ms() == 2_000 + IDLE_TIMEOUT_MS
+    log.do(AdvanceTime(), 2_000 + IDLE_TIMEOUT_MS)
     assert not log.machine.restoring
-    assert isinstance(log.do(end, 2_000 + PATIENCE_MS), Refusal)
+    assert isinstance(log.do(end, 2_000 + IDLE_TIMEOUT_MS), Refusal)

@@ -20,7 +20,8 @@ from nefia.state.commands import (
     TouchSession,
     UpdateSession,
 )
-from nefia.state.records import Happening, Outcome, TasksOutcome, TaskState
+from nefia.state.records import Outcome, TasksOutcome, TaskState
+from nefia.state.watch_events import Happening
 from tests.state.state_driver import HOUR_MS, NEW_SESSION, Driver
 
 PUSH = PushTasks((NewTask(b"1"),))

@@ -18,7 +18,8 @@ from nefia.state.codec import RECORDS
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
 from nefia.state.queue import tasks as queue
-from nefia.state.records import Counters, Happening, Outcome, Record, TaskState
+from nefia.state.records import Counters, Outcome, Record, TaskState
+from nefia.state.watch_events import Happening
 from tests import ROOT
 from tests.state.story import QUEUES, told
 
@@ -78,7 +79,7 @@ def test_entries_may_be_cut_anywhere(expiries: int, monkeypatch: pytest.MonkeyPa
     for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", expiries)
     for seed in SEEDS:
-        monkeypatch.setattr(tables, "MAX_UNCOUNTED_RECORDS", 10**seed)
+        monkeypatch.setattr(tables, "MAX_UNHASHED_RECORDS", 10**seed)
         changes, outcomes, _ = told(seed, CHANGES // 2)
         alone = Seen.of(changes, 1)
         assert alone.outcomes == outcomes

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.state.queue.index import BITS, BLOCK_MASK, BLOCK_SHIFT, NumberSet
-from nefia.state.tables import BLOCK_SIZE, Numbered
+from nefia.state.tables import BLOCK_SIZE, NumberedTable
 
 NUMBERS = st.one_of(st.integers(0, 3 * BLOCK_MASK), st.integers(0, 2**64))
 
@@ -60,7 +60,7 @@ def test_many_numbers_of_a_block_come_and_go_at_once(first: set[int], second: se
 
 @given(st.lists(st.tuples(st.integers(0, 3 * BLOCK_SIZE), st.integers(0, 5), st.booleans())))
 def test_a_snapshot_stays_as_it_was(changes: list[tuple[int, int, bool]]) -> None:
-    table: Numbered[Record] = Numbered()
+    table: NumberedTable[Record] = NumberedTable()
     model: dict[int, Record] = {}
     taken = []
     for number, text, remove in changes:
@@ -77,7 +77,7 @@ def test_a_snapshot_stays_as_it_was(changes: list[tuple[int, int, bool]]) -> Non
         assert {number: snapshot.get(number) for number in expected} == expected
         assert snapshot.get(5 * BLOCK_SIZE) is None
     assert len(table) == len(model)
-    assert table.digest() == Numbered(model.items()).digest()
+    assert table.digest() == NumberedTable(model.items()).digest()
     for number in model:
         table.remove(number)
     assert list(table.snapshot()) == []
@@ -87,7 +87,7 @@ def test_a_snapshot_stays_as_it_was(changes: list[tuple[int, int, bool]]) -> Non
 @given(st.integers(0, 3 * BLOCK_SIZE), st.lists(st.integers(0, 2 * BLOCK_SIZE), max_size=4))
 def test_many_records_come_at_once(first: int, counts: list[int]) -> None:
     """As if one by one, and into no snapshot that was taken before."""
-    many, one_by_one = Numbered[Record](), Numbered[Record]()
+    many, one_by_one = NumberedTable[Record](), NumberedTable[Record]()
     seen: list[tuple[Record | None, Record | None]] = []
     many.observe = lambda old, new: seen.append((old, new))
     number = first
@@ -106,7 +106,7 @@ def test_many_records_come_at_once(first: int, counts: list[int]) -> None:
 
 
 def test_who_observes_is_told_of_each_change() -> None:
-    table: Numbered[Record] = Numbered()
+    table: NumberedTable[Record] = NumberedTable()
     seen: list[tuple[Record | None, Record | None]] = []
     table.observe = lambda old, new: seen.append((old, new))
     first, second = Record("1"), Record("2")
@@ -117,7 +117,7 @@ def test_who_observes_is_told_of_each_change() -> None:
 
 
 def test_what_is_not_there() -> None:
-    table: Numbered[Record] = Numbered([(3, Record("3"))])
+    table: NumberedTable[Record] = NumberedTable([(3, Record("3"))])
     assert table.get(4) is None
     assert table.get(10**9) is None
     with pytest.raises(AssertionError):

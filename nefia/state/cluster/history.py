@@ -60,7 +60,7 @@ class History:
                 term=term,
                 kind=note.kind,
                 node_id=note.node_id,
-                detail=_described(configuration)[:MAX_DETAIL_CHARACTERS],
+                detail=_detail(configuration)[:MAX_DETAIL_CHARACTERS],
                 reason=note.reason,
                 time_ms=made_ms,
                 utc_ms=note.utc_ms or made_ms + self._utc_offset_ms,
@@ -116,7 +116,7 @@ class History:
             self.table.remove(event.number - MAX_EVENTS)
 
 
-def _described(configuration: Configuration) -> str:
+def _detail(configuration: Configuration) -> str:
     """Return the event's detail: a moved member's address, or else the voters and learners.
 
     The text is replicated, so rewording it would make the digests of mixed versions differ.

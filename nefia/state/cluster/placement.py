@@ -35,10 +35,10 @@ YES = "yes"
 FIRST_SUSPICION_MS = 15 * SECOND_MS
 """How long other nodes are preferred after a node's first fault. It doubles with each fault."""
 MAX_SUSPICION_MS = 600 * SECOND_MS
-FIRST_PATIENCE_MS, SECOND_PATIENCE_MS = 15 * SECOND_MS, 60 * SECOND_MS
+FIRST_FAILBACK_MS, SECOND_FAILBACK_MS = 15 * SECOND_MS, 60 * SECOND_MS
 """The failback delay after at most one recent fault, and after two. It then doubles."""
 MAX_COUNTED = 16
-FORGOTTEN_MS = HOUR_MS
+FAULT_EXPIRY_MS = HOUR_MS
 """A node's faults stop counting after this long without another."""
 
 _Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
@@ -57,7 +57,7 @@ class Faults:
     def __attrs_post_init__(self) -> None:
         are_times = all(0 <= ms < 2**63 for ms in (self.at_ms, self.suspect_until_ms))
         if not (are_times and 0 <= self.count <= MAX_COUNTED):
-            raise ValueError("no leader has counted these")
+            raise ValueError("the fault count or its times are out of range")
 
     def with_another(self, now_ms: int, *, is_suspect: bool) -> Faults:
         """Add a fault. `is_suspect` means that it may recur at once, unlike a process crash."""
@@ -68,12 +68,12 @@ class Faults:
         return Faults(count, now_ms, until_ms)
 
     def counted(self, now_ms: int) -> int:
-        return self.count if now_ms < self.at_ms + FORGOTTEN_MS else 0
+        return self.count if now_ms < self.at_ms + FAULT_EXPIRY_MS else 0
 
     def patience_ms(self, now_ms: int) -> int:
         """Return how long the node must be eligible and caught up before its priority counts."""
         again = self.counted(now_ms) - 1
-        return SECOND_PATIENCE_MS << (again - 1) if again > 0 else FIRST_PATIENCE_MS
+        return SECOND_FAILBACK_MS << (again - 1) if again > 0 else FIRST_FAILBACK_MS
 
 
 @frozen

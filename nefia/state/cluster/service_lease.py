@@ -12,7 +12,7 @@ from nefia.state.tables import Table
 
 OWN_PREFIX = "/"
 """Marks the names under which nefia stores its own values. No service name starts with it."""
-_PLEDGE = (f"{OWN_PREFIX}pledge", "acquired")
+_COMMITMENT = (f"{OWN_PREFIX}pledge", "acquired")
 """The key of the guard's commitment. Older versions could not read a new kind of record for it."""
 
 
@@ -35,13 +35,13 @@ class ServiceLease:
     @property
     def pledge(self) -> str:
         """The guard's commitment for the newest tenure; empty if it gave none."""
-        memory = self.table.records.get(_PLEDGE)
+        memory = self.table.records.get(_COMMITMENT)
         return memory.value if memory else ""
 
     @property
     def acquired_ms(self) -> int:
         """The cluster time of that commitment; 0 if there is none."""
-        memory = self.table.records.get(_PLEDGE)
+        memory = self.table.records.get(_COMMITMENT)
         return memory.time_ms if memory else 0
 
     def is_released_for(self, term: int) -> bool:
@@ -61,7 +61,7 @@ class ServiceLease:
         """Record a new tenure. Like the terms in the log, `term` never decreases."""
         self.term, self.held = max(self.term, command.term), True
         pledge = command.pledge if isinstance(command, PledgeTenure) else ""
-        self._note(_PLEDGE, pledge, now)
+        self._store(_COMMITMENT, pledge, now)
         return TimeOutcome()
 
     def release(self, command: ReleaseTenure, _: int) -> Outcome:
@@ -71,22 +71,22 @@ class ServiceLease:
         return TimeOutcome()
 
     def remember(self, command: Remember, now: int) -> Outcome:
-        place = command.service, command.key
+        key = command.service, command.key
         is_own = command.service.startswith(OWN_PREFIX)
         self.own_changes += is_own
         most = MAX_MEMORIES + (RESERVED_MEMORIES if is_own else 0)
-        is_new = command.value and place not in self.table.records
+        is_new = command.value and key not in self.table.records
         if is_new and len(self.table.records) >= most:
-            return Refusal("overloaded", f"{most} things are remembered already.")
-        self._note(place, command.value, now)
+            return Refusal("overloaded", f"Services have stored {most} values, which is the limit.")
+        self._store(key, command.value, now)
         return TimeOutcome()
 
-    def _note(self, place: tuple[str, str], value: str, now: int) -> None:
+    def _store(self, key: tuple[str, str], value: str, now: int) -> None:
         """Store `value`, or delete the key if `value` is empty."""
         if value:
-            self.table.put(place, Memory(*place, value, now))
-        elif place in self.table.records:
-            self.table.remove(place)
+            self.table.put(key, Memory(*key, value, now))
+        elif key in self.table.records:
+            self.table.remove(key)
 
     def remembered(self, service: str) -> dict[str, str]:
         """Return the values that `service` has stored, ordered by key."""

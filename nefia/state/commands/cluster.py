@@ -6,18 +6,18 @@ import msgspec
 
 from nefia.base.commitment import PLEDGE_CHARACTERS
 from nefia.base.errors import InvalidArgument
-from nefia.state import limits
+from nefia.state import limits, validation
 from nefia.state.commands.command import Command
-from nefia.state.limits import (
+from nefia.state.records import Session, Task
+from nefia.state.validation import (
     at_most,
     between,
-    event_terms,
+    event_fields,
     lasts,
-    memory_terms,
     not_empty,
+    remembered_value,
     text_bytes,
 )
-from nefia.state.records import Session, Task
 
 
 class AdvanceTime(Command, frozen=True, tag=12):
@@ -58,7 +58,7 @@ class SetStateLimit(Command, frozen=True, tag=41):
     limit_bytes: int
 
     def check(self) -> None:
-        limits.state_limit(self.limit_bytes)
+        validation.state_limit(self.limit_bytes)
 
 
 class RecordEvent(Command, frozen=True, tag=13):
@@ -76,7 +76,7 @@ class RecordEvent(Command, frozen=True, tag=13):
     asked_by: str = ""
 
     def check(self) -> None:
-        event_terms(self)
+        event_fields(self)
 
 
 class BeginRestore(Command, frozen=True, tag=15):
@@ -102,7 +102,9 @@ class BeginRestore(Command, frozen=True, tag=15):
         between("time_ms", self.time_ms, 0, limits.MAX_RESTORED_MS)
         for label in ("last_task", "last_token"):
             between(label, getattr(self, label), 0, limits.MAX_RESTORED)
-        limits.turns_had(self.time_ms, self.last_task, self.ready_before_ms, self.ready_before_task)
+        validation.ready_before_pair(
+            self.time_ms, self.last_task, self.ready_before_ms, self.ready_before_task
+        )
 
 
 class RestorePart(Command, frozen=True, tag=16):
@@ -198,7 +200,7 @@ class Remember(Command, frozen=True, tag=20):
     value: str
 
     def check(self) -> None:
-        memory_terms(self.service, self.key, self.value)
+        remembered_value(self.service, self.key, self.value)
 
 
 class ApplicationCommand(Command, frozen=True, tag=21):

@@ -10,9 +10,7 @@ from typing import ClassVar
 from msgspec import Struct
 
 from nefia.state import limits
-from nefia.state.limits import (
-    printable,
-)
+from nefia.state.validation import printable
 
 
 class CommandPart(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -6,14 +6,14 @@ from msgspec.structs import force_setattr
 
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.limits import (
+from nefia.state.validation import (
     free_text,
-    in_order,
     labels,
     lasts,
     not_empty,
     printable,
     session_id,
+    sorted_labels,
 )
 
 
@@ -35,7 +35,7 @@ class OpenSession(Command, frozen=True, tag=1):
     idle_timeout_ms: int
 
     def __post_init__(self) -> None:
-        force_setattr(self, "labels", in_order(self.labels))
+        force_setattr(self, "labels", sorted_labels(self.labels))
 
     def check(self) -> None:
         session_id(self.id)
@@ -50,6 +50,7 @@ class OpenSession(Command, frozen=True, tag=1):
 
 class TouchSession(Command, frozen=True, tag=2):
     """Restarts the idle timeout of a session."""
+
     action = "session_touch"
     ends_later = True
 
@@ -71,7 +72,7 @@ class UpdateSession(Command, frozen=True, tag=3):
 
     def __post_init__(self) -> None:
         if self.labels is not None:
-            force_setattr(self, "labels", in_order(self.labels))
+            force_setattr(self, "labels", sorted_labels(self.labels))
 
     def check(self) -> None:
         session_id(self.id)

@@ -7,7 +7,8 @@ from msgspec.structs import astuple
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits
 from nefia.state.commands.command import Command, CommandPart
-from nefia.state.limits import (
+from nefia.state.records import TaskState
+from nefia.state.validation import (
     at_most,
     between,
     json_text,
@@ -15,10 +16,9 @@ from nefia.state.limits import (
     not_empty,
     printable,
     task_id,
-    task_terms,
+    task_options,
     text_bytes,
 )
-from nefia.state.records import TaskState
 
 DEFAULT_QUEUE = "default"
 OWN_QUEUE_PREFIX = "_"
@@ -43,7 +43,7 @@ class NewTask(CommandPart, frozen=True):
     def check(self) -> None:
         json_text("payload", self.payload, limits.MAX_PAYLOAD_BYTES)
         printable("key", self.key, limits.MAX_KEY_BYTES)
-        task_terms(self.queue, self.host, self.priority, self.delay_ms, self.max_attempts)
+        task_options(self.queue, self.host, self.priority, self.delay_ms, self.max_attempts)
 
 
 class PushTasks(Command, frozen=True, tag=5):

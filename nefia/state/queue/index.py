@@ -27,12 +27,12 @@ ANY = ""
 KEY_MEMORY_MS = 24 * 3_600_000
 """How long a key is held after its task has finished."""
 
-Line: TypeAlias = tuple[int, str]
+Lane: TypeAlias = tuple[int, str]
 """Groups ready tasks by their negated priority, so that the highest sorts first, and their
 queue.
 """
 
-Turn: TypeAlias = int
+Timer: TypeAlias = int
 """A time, followed by a task's number in the low `NUMBER_BITS` bits.
 
 One integer takes half the memory of a pair, and compares in half the time.
@@ -50,19 +50,19 @@ MAX_GROUPED_TASKS = 1024
 READY, DELAYED, LEASED, DONE, DEAD, CANCELLED = range(6)
 """The stages. They are the task states, with pending split into ready and delayed."""
 
-PLACES_OF: dict[TaskState, tuple[int, ...]] = {
+STAGES_OF: dict[TaskState, tuple[int, ...]] = {
     TaskState.PENDING: (READY, DELAYED),
     TaskState.LEASED: (LEASED,),
     TaskState.DONE: (DONE,),
     TaskState.DEAD: (DEAD,),
     TaskState.CANCELLED: (CANCELLED,),
 }
-OFFERED = PLACES_OF[TaskState.PENDING]
-_PLACE = {state: places[0] for state, places in PLACES_OF.items()}
+OFFERED = STAGES_OF[TaskState.PENDING]
+_STAGE = {state: stages[0] for state, stages in STAGES_OF.items()}
 
 PUSHED, CLAIMED, COMPLETED, FAILED = range(4)
 """The events that a `RateCounter` counts. FAILED includes leases that ran out."""
-_FLOWS = {
+_EVENTS = {
     (READY, LEASED): CLAIMED,
     (LEASED, DONE): COMPLETED,
     (LEASED, READY): FAILED,
@@ -82,12 +82,12 @@ Group: TypeAlias = tuple[str, str, int, int, int]
 """Queue, host, stage, priority and block: the key of tasks that enter a bucket together."""
 
 
-def turn_ms(turn: Turn) -> int:
-    return turn >> NUMBER_BITS
+def timer_ms(timer: Timer) -> int:
+    return timer >> NUMBER_BITS
 
 
-def turn_number(turn: Turn) -> int:
-    return turn & _NUMBER_MASK
+def timer_number(timer: Timer) -> int:
+    return timer & _NUMBER_MASK
 
 
 class TaskIndex:
@@ -96,10 +96,10 @@ class TaskIndex:
     def __init__(self, tasks: Sequence[Task] = (), ready_before: tuple[int, int] = (0, 0)) -> None:
         self.ready_before = ready_before
         """See `Counters.ready_before_ms`. Unlike the other attributes, it is replicated."""
-        self.everything = QueueIndex()
-        self.later: SortedList[Turn] = SortedList()
+        self.everything = Bucket()
+        self.timers: SortedList[Timer] = SortedList()
         """The timers of delayed tasks and of leases, in order."""
-        self.finished: dict[bool, SortedList[Turn]] = {False: SortedList(), True: SortedList()}
+        self.finished: dict[bool, SortedList[Timer]] = {False: SortedList(), True: SortedList()}
         """The finished tasks in the order of finishing. Those with a key are under True, because
         their retention differs."""
         self.by_key: dict[tuple[str, str], int] = {}
@@ -107,19 +107,19 @@ class TaskIndex:
         self.size_bytes = self.largest_bytes = self.content_bytes = 0
         """The sum of `Task.size_bytes`, its highest value so far, and the sum of
         `footprint.of_content`."""
-        self._shelves: dict[tuple[str, str], QueueIndex] = {(ANY, ANY): self.everything}
+        self._buckets: dict[tuple[str, str], Bucket] = {(ANY, ANY): self.everything}
         """The buckets by queue and host. Only `everything` stays when it is empty."""
         self.queues: SortedList[str] = SortedList()
         """The names of the queues that hold any task."""
         self.offers: dict[tuple[str, str], None] = {}
         """The queue and host of tasks that became ready or delayed since `Machine.take_offers`."""
-        self._groups: dict[tuple[str, str], tuple[QueueIndex, ...]] = {}
+        self._groups: dict[tuple[str, str], tuple[Bucket, ...]] = {}
         """The buckets of a task, by its queue and host. The first is that of its queue."""
-        self._ends: dict[tuple[str, str], tuple[bool, int]] = {}
+        self._key_ranks: dict[tuple[str, str], tuple[bool, int]] = {}
         """While tasks are inserted, it ranks the holders of each key: unfinished, then finished
         last."""
         self.insert(tasks)
-        self.inserted()
+        self.finish_insert()
 
     def insert(self, tasks: Sequence[Task]) -> None:
         """Index loaded or restored tasks. Call `finish_insert` after the last batch."""
@@ -127,22 +127,22 @@ class TaskIndex:
             self.count(task.size_bytes)
             if task.key:
                 name, end = (task.queue, task.key), (not task.is_finished, task.finished_ms)
-                if end > self._ends.get(name, (False, -1)):
-                    self._ends[name] = end
+                if end > self._key_ranks.get(name, (False, -1)):
+                    self._key_ranks[name] = end
                     self.by_key[name] = task.number
         for start in range(0, len(tasks), MAX_GROUPED_TASKS):
             for group, bits in self._grouped(tasks[start : start + MAX_GROUPED_TASKS]).items():
                 self._enter(group, bits)
 
-    def inserted(self) -> None:
+    def finish_insert(self) -> None:
         """Free the memory that `insert` needed."""
-        self._ends = {}
+        self._key_ranks = {}
 
-    def place_of(self, task: Task) -> int:
-        place = _PLACE[task.state]
-        if place == READY and (task.run_at_ms, task.number) >= self.ready_before:
+    def stage_of(self, task: Task) -> int:
+        stage = _STAGE[task.state]
+        if stage == READY and (task.run_at_ms, task.number) >= self.ready_before:
             return DELAYED
-        return place
+        return stage
 
     # Updating the index.
 
@@ -157,8 +157,8 @@ class TaskIndex:
         already.
         """
         for group, bits in self._grouped(tasks).items():
-            shelves = self._enter(group, bits)
-            shelves[0].flow.note(PUSHED, tasks[0].created_ms, bits.bit_count())
+            buckets = self._enter(group, bits)
+            buckets[0].counter.add(PUSHED, tasks[0].created_ms, bits.bit_count())
 
     def replace(self, old: Task, new: Task) -> None:
         """Reindex a changed task. Its number, queue, host, priority and key must be unchanged."""
@@ -167,17 +167,17 @@ class TaskIndex:
             self.content_bytes += len(new.result) - len(old.result)
             if new.error or old.error:
                 self.content_bytes += footprint.of_text(new.error) - footprint.of_text(old.error)
-        shelves = self._groups[old.queue, old.host]
-        old_place, new_place = self.place_of(old), self.place_of(new)
-        what = _FLOWS.get((old_place, new_place))
-        if what is not None and new.attempt >= old.attempt:  # A release lowers `attempt`.
-            shelves[0].flow.note(what, new.updated_ms, 1)
-        if old_place != READY:
-            self._wait_no_more(old, old_place, shelves)
-        if old_place != new_place:
-            self._move(new, old_place, new_place, shelves)
-        if new_place != READY:
-            self._wait(new, new_place, shelves)
+        buckets = self._groups[old.queue, old.host]
+        old_stage, new_stage = self.stage_of(old), self.stage_of(new)
+        event = _EVENTS.get((old_stage, new_stage))
+        if event is not None and new.attempt >= old.attempt:  # A release lowers `attempt`.
+            buckets[0].counter.add(event, new.updated_ms, 1)
+        if old_stage != READY:
+            self._cancel_timer(old, old_stage, buckets)
+        if old_stage != new_stage:
+            self._move(new, old_stage, new_stage, buckets)
+        if new_stage != READY:
+            self._start_timer(new, new_stage, buckets)
 
     def hold_key(self, task: Task) -> None:
         """Give a new or retried task its key, whichever task held it before."""
@@ -190,23 +190,23 @@ class TaskIndex:
         name = (task.queue, task.key)
         if task.key and self.by_key.get(name) == task.number:
             del self.by_key[name]
-        place, shelves = self.place_of(task), self._groups[task.queue, task.host]
-        if place != READY:
-            self._wait_no_more(task, place, shelves)
+        stage, buckets = self.stage_of(task), self._groups[task.queue, task.host]
+        if stage != READY:
+            self._cancel_timer(task, stage, buckets)
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
-        for (queue, host), shelf in zip(filters(task.queue, task.host), shelves, strict=True):
-            shelf.remove(place, (-task.priority, task.queue), block, bit)
-            if not shelf.at(place) and shelf.is_empty and (queue, host) != (ANY, ANY):
-                del self._shelves[queue, host]
+        for (queue, host), bucket in zip(filters(task.queue, task.host), buckets, strict=True):
+            bucket.remove(stage, (-task.priority, task.queue), block, bit)
+            if not bucket.at(stage) and bucket.is_empty and (queue, host) != (ANY, ANY):
+                del self._buckets[queue, host]
                 self._groups.pop((task.queue, task.host), None)
                 if queue != ANY and host == ANY:
                     self.queues.remove(queue)
 
     def promote(self, task: Task) -> None:
         """Make `task`, the first of the delayed tasks, ready."""
-        shelves = self._groups[task.queue, task.host]
-        self._wait_no_more(task, DELAYED, shelves)
-        self._move(task, DELAYED, READY, shelves)
+        buckets = self._groups[task.queue, task.host]
+        self._cancel_timer(task, DELAYED, buckets)
+        self._move(task, DELAYED, READY, buckets)
         self.ready_before = (task.run_at_ms, task.number + 1)
 
     def _grouped(self, tasks: Sequence[Task]) -> dict[Group, int]:
@@ -215,94 +215,94 @@ class TaskIndex:
         groups: dict[Group, int] = {}
         ready_ms = self.ready_before[0]
         for task in tasks:
-            number, place = task.number, _PLACE[task.state]
-            if place == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
-                place = self.place_of(task)
-            group = task.queue, task.host, place, task.priority, number >> BLOCK_SHIFT
+            number, stage = task.number, _STAGE[task.state]
+            if stage == READY and task.run_at_ms >= ready_ms:  # Earlier tasks are all ready.
+                stage = self.stage_of(task)
+            group = task.queue, task.host, stage, task.priority, number >> BLOCK_SHIFT
             groups[group] = groups.get(group, 0) | BITS[number & BLOCK_MASK]
-            if place != READY:
-                self._wait(task, place, self._shelves_of(task.queue, task.host))
+            if stage != READY:
+                self._start_timer(task, stage, self._buckets_of(task.queue, task.host))
         return groups
 
-    def _enter(self, group: Group, bits: int) -> tuple[QueueIndex, ...]:
-        queue, host, place, priority, block = group
-        shelves = self._shelves_of(queue, host)
-        if place in OFFERED:
+    def _enter(self, group: Group, bits: int) -> tuple[Bucket, ...]:
+        queue, host, stage, priority, block = group
+        buckets = self._buckets_of(queue, host)
+        if stage in OFFERED:
             self.offers[queue, host] = None
-        for shelf in shelves:
-            shelf.add(place, (-priority, queue), block, bits)
-        return shelves
+        for bucket in buckets:
+            bucket.add(stage, (-priority, queue), block, bits)
+        return buckets
 
-    def _move(self, task: Task, old: int, new: int, shelves: tuple[QueueIndex, ...]) -> None:
+    def _move(self, task: Task, old: int, new: int, buckets: tuple[Bucket, ...]) -> None:
         if new in OFFERED:
             self.offers[task.queue, task.host] = None
         block, bit = task.number >> BLOCK_SHIFT, BITS[task.number & BLOCK_MASK]
-        line = -task.priority, task.queue
-        for shelf in shelves:
+        lane = -task.priority, task.queue
+        for bucket in buckets:
             if READY in (old, new):
-                shelf.remove(old, line, block, bit)
-                shelf.add(new, line, block, bit)
+                bucket.remove(old, lane, block, bit)
+                bucket.add(new, lane, block, bit)
             else:  # A shortcut, because every ack passes here.
-                shelf.places[old].remove(block, bit)
-                shelf.places[new].add(block, bit)
+                bucket.stages[old].remove(block, bit)
+                bucket.stages[new].add(block, bit)
 
-    def _wait(self, task: Task, place: int, shelves: tuple[QueueIndex, ...]) -> None:
-        line, turn = self._waiting(task, place)
-        line.add(turn)
-        if place == DELAYED:
-            for shelf in shelves:
-                shelf.delayed.add(turn)
+    def _start_timer(self, task: Task, stage: int, buckets: tuple[Bucket, ...]) -> None:
+        timers, timer = self._timer_of(task, stage)
+        timers.add(timer)
+        if stage == DELAYED:
+            for bucket in buckets:
+                bucket.delayed.add(timer)
 
-    def _wait_no_more(self, task: Task, place: int, shelves: tuple[QueueIndex, ...]) -> None:
-        line, turn = self._waiting(task, place)
-        line.remove(turn)
-        if place == DELAYED:
-            for shelf in shelves:
-                shelf.delayed.remove(turn)
+    def _cancel_timer(self, task: Task, stage: int, buckets: tuple[Bucket, ...]) -> None:
+        timers, timer = self._timer_of(task, stage)
+        timers.remove(timer)
+        if stage == DELAYED:
+            for bucket in buckets:
+                bucket.delayed.remove(timer)
 
-    def _waiting(self, task: Task, place: int) -> tuple[SortedList[Turn], Turn]:
+    def _timer_of(self, task: Task, stage: int) -> tuple[SortedList[Timer], Timer]:
         """Return the timer list and the timer of a task that is not ready."""
-        if place == LEASED:
-            return self.later, (task.lease_expires_ms << NUMBER_BITS) + task.number
-        if place == DELAYED:
-            return self.later, (task.run_at_ms << NUMBER_BITS) + task.number
+        if stage == LEASED:
+            return self.timers, (task.lease_expires_ms << NUMBER_BITS) + task.number
+        if stage == DELAYED:
+            return self.timers, (task.run_at_ms << NUMBER_BITS) + task.number
         return self.finished[bool(task.key)], (task.finished_ms << NUMBER_BITS) + task.number
 
-    def _shelves_of(self, queue: str, host: str) -> tuple[QueueIndex, ...]:
-        shelves = self._groups.get((queue, host))
-        if shelves is None:
+    def _buckets_of(self, queue: str, host: str) -> tuple[Bucket, ...]:
+        buckets = self._groups.get((queue, host))
+        if buckets is None:
             names = filters(queue, host)
-            if names[0] not in self._shelves:
+            if names[0] not in self._buckets:
                 self.queues.add(queue)
-            self._shelves |= {name: QueueIndex() for name in names if name not in self._shelves}
-            shelves = tuple([self._shelves[name] for name in names])
-            self._groups[queue, host] = shelves
-        return shelves
+            self._buckets |= {name: Bucket() for name in names if name not in self._buckets}
+            buckets = tuple([self._buckets[name] for name in names])
+            self._groups[queue, host] = buckets
+        return buckets
 
     # Reading.
 
     @property
-    def shelves(self) -> int:
+    def buckets(self) -> int:
         """The number of buckets besides `everything`."""
-        return len(self._shelves) - 1
+        return len(self._buckets) - 1
 
-    def new_shelves(self, tasks: Iterable[NewTask]) -> int:
+    def new_buckets(self, tasks: Iterable[NewTask]) -> int:
         """Return how many buckets these tasks would add."""
         groups = {(new.queue or DEFAULT_QUEUE, new.host) for new in tasks}
         names = {name for group in groups if group not in self._groups for name in filters(*group)}
-        return sum([name not in self._shelves for name in names])
+        return sum([name not in self._buckets for name in names])
 
-    def shelf(self, queue: str, host: str) -> QueueIndex:
+    def bucket(self, queue: str, host: str) -> Bucket:
         """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
-        return self._shelves.get((queue, host), _NOTHING)
+        return self._buckets.get((queue, host), _EMPTY)
 
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str
     ) -> Iterator[int]:
         """Yield, in order, the numbers above `number` of the tasks that match the filters."""
-        places = range(6) if state is None else PLACES_OF[state]
-        shelf = self.shelf(queue, host)
-        return merge(*[shelf.at(place).above(number) for place in places])
+        stages = range(6) if state is None else STAGES_OF[state]
+        bucket = self.bucket(queue, host)
+        return merge(*[bucket.at(stage).above(number) for stage in stages])
 
 
 def filters(queue: str, host: str) -> list[tuple[str, str]]:
@@ -313,53 +313,53 @@ def filters(queue: str, host: str) -> list[tuple[str, str]]:
     return names
 
 
-class QueueIndex:
+class Bucket:
     """The numbers of the tasks that match one filter, by stage."""
 
-    __slots__ = ("delayed", "flow", "places", "ready")
+    __slots__ = ("counter", "delayed", "ready", "stages")
 
     def __init__(self) -> None:
-        self.ready = Lines()
-        self.places = {place: NumberSet() for place in range(DELAYED, CANCELLED + 1)}
+        self.ready = ReadyTasks()
+        self.stages = {stage: NumberSet() for stage in range(DELAYED, CANCELLED + 1)}
         """The tasks in each stage other than READY."""
-        self.delayed: SortedList[Turn] = SortedList()
+        self.delayed: SortedList[Timer] = SortedList()
         """The timers of the delayed tasks."""
-        self.flow = Flow()
+        self.counter = RateCounter()
         """It is used only in the bucket of a whole queue."""
 
-    def add(self, place: int, line: Line, block: int, bits: int) -> None:
-        if place == READY:
-            self.ready.add(line, block, bits)
+    def add(self, stage: int, lane: Lane, block: int, bits: int) -> None:
+        if stage == READY:
+            self.ready.add(lane, block, bits)
         else:
-            self.places[place].add(block, bits)
+            self.stages[stage].add(block, bits)
 
-    def remove(self, place: int, line: Line, block: int, bits: int) -> None:
-        if place == READY:
-            self.ready.remove(line, block, bits)
+    def remove(self, stage: int, lane: Lane, block: int, bits: int) -> None:
+        if stage == READY:
+            self.ready.remove(lane, block, bits)
         else:
-            self.places[place].remove(block, bits)
+            self.stages[stage].remove(block, bits)
 
     @property
     def is_empty(self) -> bool:
-        return not self.ready and not any(self.places.values())
+        return not self.ready and not any(self.stages.values())
 
-    def at(self, place: int) -> NumberSet:
-        return self.ready.all if place == READY else self.places[place]
+    def at(self, stage: int) -> NumberSet:
+        return self.ready.all if stage == READY else self.stages[stage]
 
     def count(self, state: TaskState) -> int:
-        return sum(len(self.at(place)) for place in PLACES_OF[state])
+        return sum(len(self.at(stage)) for stage in STAGES_OF[state])
 
 
-class Lines:
+class ReadyTasks:
     """The numbers of a bucket's ready tasks, in all and by lane."""
 
-    __slots__ = ("_by_rank", "all", "by_line", "order")
+    __slots__ = ("_by_rank", "all", "by_lane", "order")
 
     def __init__(self) -> None:
         self.all = NumberSet()
-        self.by_line: dict[Line, NumberSet] = {}
+        self.by_lane: dict[Lane, NumberSet] = {}
         """No set in it is empty."""
-        self.order: SortedList[Line] = SortedList()
+        self.order: SortedList[Lane] = SortedList()
         """The keys of `by_lane`, sorted."""
         self._by_rank: dict[int, NumberSet] | None = None
         """The numbers by negated priority. It is maintained only after `oldest` has needed it."""
@@ -367,27 +367,27 @@ class Lines:
     def __len__(self) -> int:
         return len(self.all)
 
-    def add(self, line: Line, block: int, bits: int) -> None:
-        numbers = self.by_line.get(line)
+    def add(self, lane: Lane, block: int, bits: int) -> None:
+        numbers = self.by_lane.get(lane)
         if numbers is None:
-            numbers = self.by_line[line] = NumberSet()
-            self.order.add(line)
+            numbers = self.by_lane[lane] = NumberSet()
+            self.order.add(lane)
         numbers.add(block, bits)
         self.all.add(block, bits)
         if self._by_rank is not None:
-            self._by_rank.setdefault(line[0], NumberSet()).add(block, bits)
+            self._by_rank.setdefault(lane[0], NumberSet()).add(block, bits)
 
-    def remove(self, line: Line, block: int, bits: int) -> None:
-        numbers = self.by_line[line]
+    def remove(self, lane: Lane, block: int, bits: int) -> None:
+        numbers = self.by_lane[lane]
         numbers.remove(block, bits)
         self.all.remove(block, bits)
         if not numbers:
-            del self.by_line[line]
-            self.order.remove(line)
+            del self.by_lane[lane]
+            self.order.remove(lane)
         if self._by_rank is not None:
-            self._by_rank[line[0]].remove(block, bits)
-            if not self._by_rank[line[0]]:
-                del self._by_rank[line[0]]
+            self._by_rank[lane[0]].remove(block, bits)
+            if not self._by_rank[lane[0]]:
+                del self._by_rank[lane[0]]
 
     def oldest(self) -> tuple[int, int]:
         """Return the best negated priority and its oldest task's number. A task must be ready."""
@@ -396,27 +396,27 @@ class Lines:
             return best, self.all.first()
         if self._by_rank is None:
             self._by_rank = {}
-            for (rank, _), numbers in self.by_line.items():
+            for (rank, _), numbers in self.by_lane.items():
                 merged = self._by_rank.setdefault(rank, NumberSet())
                 for block, bits in numbers.blocks():
                     merged.add(block, bits)
         return best, self._by_rank[best].first()
 
 
-def oldest_to_claim(among: Sequence[Lines]) -> int | None:
+def oldest_to_claim(among: Sequence[ReadyTasks]) -> int | None:
     """Return the number of the oldest task of the highest priority, whichever queue it is in."""
-    candidates = [lines.oldest() for lines in among if lines.by_line]
+    candidates = [ready.oldest() for ready in among if ready.by_lane]
     return min(candidates)[1] if candidates else None
 
 
-def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
+def next_to_claim(among: Sequence[ReadyTasks], rotation: int) -> int | None:
     """Return the number of a task of the highest priority: the oldest in the queue served next.
 
     As `rotation` increases, each queue with such a task is served once for each item of `among`.
     """
-    if len(among) == 1 and len(among[0].by_line) == 1:  # The common case: one queue and priority.
+    if len(among) == 1 and len(among[0].by_lane) == 1:  # The common case: one queue and priority.
         return among[0].all.first()
-    orders = [lines.order for lines in among if lines.by_line]
+    orders = [ready.order for ready in among if ready.by_lane]
     if not orders:
         return None
     worse = (min([order[0][0] for order in orders]) + 1, "")
@@ -425,8 +425,8 @@ def next_to_claim(among: Sequence[Lines], rotation: int) -> int | None:
     while rotation >= counts[0]:
         rotation -= counts.pop(0)
         del orders[0]
-    line = orders[0][rotation]
-    return min([lines.by_line[line].first() for lines in among if line in lines.by_line])
+    lane = orders[0][rotation]
+    return min([ready.by_lane[lane].first() for ready in among if lane in ready.by_lane])
 
 
 class NumberSet:
@@ -498,7 +498,7 @@ def _numbers(block: int, bits: int) -> Iterator[int]:
         bits ^= lowest
 
 
-class Flow:
+class RateCounter:
     """Counts a queue's events in the current and the previous minute of cluster time.
 
     The counts cover only the entries that this node applied since it started or installed a
@@ -512,25 +512,25 @@ class Flow:
         self._current = [0, 0, 0, 0]
         self._previous = [0, 0, 0, 0]
 
-    def note(self, what: int, now_ms: int, count: int) -> None:
+    def add(self, event: int, now_ms: int, count: int) -> None:
         if now_ms // MINUTE_MS != self._minute:
-            self._turn(now_ms // MINUTE_MS)
-        self._current[what] += count
+            self._rotate(now_ms // MINUTE_MS)
+        self._current[event] += count
 
     def rates(self, now_ms: int) -> QueueRates:
         """Return the rates per minute. Events of the previous minute are assumed to be evenly
         spread."""
         if now_ms // MINUTE_MS != self._minute:
-            self._turn(now_ms // MINUTE_MS)
+            self._rotate(now_ms // MINUTE_MS)
         rest = 1 - now_ms % MINUTE_MS / MINUTE_MS
         counts = zip(self._current, self._previous, strict=True)
         return QueueRates(*[current + previous * rest for current, previous in counts])
 
-    def _turn(self, minute: int) -> None:
+    def _rotate(self, minute: int) -> None:
         nothing = [0, 0, 0, 0]
         self._previous = self._current if minute == self._minute + 1 else nothing
         self._current = [0, 0, 0, 0]
         self._minute = minute
 
 
-_NOTHING = QueueIndex()
+_EMPTY = Bucket()

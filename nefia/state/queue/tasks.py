@@ -43,7 +43,6 @@ from nefia.state.limits import (
     MAX_SWEPT_TASKS,
     MAX_TASKS_BYTES,
     effort,
-    task_number,
 )
 from nefia.state.queue.index import (
     DELAYED,
@@ -52,8 +51,8 @@ from nefia.state.queue.index import (
     TaskIndex,
     next_to_claim,
     oldest_to_claim,
-    turn_ms,
-    turn_number,
+    timer_ms,
+    timer_number,
 )
 from nefia.state.records import (
     CANCELLED,
@@ -72,13 +71,14 @@ from nefia.state.records import (
     TaskState,
     TimeOutcome,
 )
-from nefia.state.tables import Numbered, page_of
+from nefia.state.tables import NumberedTable, page_of
+from nefia.state.validation import task_number
 
 BACKOFF_MS = (10_000, 300_000, 600_000)
 """The delay after the first failure, the second, and every later one. A brief fault costs seconds,
 and the default three attempts outlast a restart of a service that the task depends on."""
 
-_NAMES_TOO_MUCH = Refusal(
+_NAMED_TASKS_TOO_LARGE = Refusal(
     "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
 )
 _NO_ROOM_FOR_TEXT = Refusal(
@@ -98,7 +98,7 @@ def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS)
     return half_ms + int.from_bytes(jitter) % (half_ms + 1)
 
 
-def shared(task: Task) -> Task:
+def interned(task: Task) -> Task:
     """Return the task with interned names, so that all tasks share one copy of each name."""
     queue, host, worker = intern(task.queue), intern(task.host), intern(task.worker)
     return replace(task, queue=queue, host=host, worker=worker)
@@ -111,7 +111,7 @@ class Queue:
     """
 
     def __init__(self, tasks: Sequence[Task], counters: Counters) -> None:
-        self.table: Numbered[Task] = Numbered((task.number, task) for task in tasks)
+        self.table: NumberedTable[Task] = NumberedTable((task.number, task) for task in tasks)
         self.last_task = counters.last_task
         self.last_token = counters.last_token
         self.retention_ms = counters.task_retention_ms
@@ -126,7 +126,7 @@ class Queue:
 
     def insert(self, tasks: Sequence[Task]) -> None:
         """Add restored tasks whose numbers are not in use."""
-        tasks = [shared(task) for task in tasks]
+        tasks = [interned(task) for task in tasks]
         for task in tasks:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
@@ -136,7 +136,7 @@ class Queue:
         """The bytes that the tasks count against the state limit. Call `flush` first."""
         index, count = self.index, len(self.table)
         unfinished = count - len(index.finished[False]) - len(index.finished[True])
-        return footprint.of_tasks(count, unfinished, index.content_bytes, index.shelves)
+        return footprint.of_tasks(count, unfinished, index.content_bytes, index.buckets)
 
     def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the most that a push of these tasks adds to `footprint_bytes`."""
@@ -146,8 +146,8 @@ class Queue:
             if not (new.key and self._holder(new.queue or DEFAULT_QUEUE, new.key, now))
         ]
         content_bytes = sum(map(footprint.of_new_content, added))
-        shelves = self.index.new_shelves(added)
-        return footprint.of_tasks(len(added), len(added), content_bytes, shelves)
+        buckets = self.index.new_buckets(added)
+        return footprint.of_tasks(len(added), len(added), content_bytes, buckets)
 
     # Commands.
 
@@ -165,7 +165,7 @@ class Queue:
             task, added = self._push_one(command.tasks[0], now)
             return TasksOutcome((task,), (added,))
         if not self.format3 and self._keyed_bytes(command.tasks, now) > MAX_NAMED_BYTES:
-            return _NAMES_TOO_MUCH
+            return _NAMED_TASKS_TOO_LARGE
         pushed = [self._push_one(new, now) for new in command.tasks]
         return TasksOutcome(
             tuple([task for task, _ in pushed]), tuple([added for _, added in pushed])
@@ -214,7 +214,7 @@ class Queue:
             self.index.hold_key(task)
         return task, True
 
-    def settle(self) -> None:
+    def flush(self) -> None:
         """Move pushed tasks into the table and the index. Doing so in a batch halves the cost."""
         if self._pushed:
             self.table.extend(self._pushed[0].number, self._pushed)
@@ -226,14 +226,14 @@ class Queue:
         number = self.index.by_key.get((queue, key))
         if number is None:
             return None
-        self.settle()
+        self.flush()
         task = self.table[number]
         released = task.is_finished and task.finished_ms + KEY_MEMORY_MS <= now
         return None if released else task
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
-        among = [self.index.shelf(command.queue, host).ready for host in command.hosts]
+        among = [self.index.bucket(command.queue, host).ready for host in command.hosts]
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
@@ -345,7 +345,7 @@ class Queue:
             if holder is not None and holder is not task:
                 return Refusal("conflict", f"Task {holder.id} has the key of task {task.id} now.")
             self.index.hold_key(task)
-        reborn = replace(
+        requeued = replace(
             task,
             state=PENDING,
             run_at_ms=now,
@@ -355,7 +355,7 @@ class Queue:
             updated_ms=now,
             finished_ms=0,
         )
-        return self._change(task, reborn)
+        return self._change(task, requeued)
 
     def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
         """Retry or cancel each matching task. A task whose key another task holds is skipped."""
@@ -383,7 +383,7 @@ class Queue:
         numbers = dict.fromkeys(map(task_number, command.ids))
         tasks = [task for number in numbers if (task := self.table.get(number or 0))]
         if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
-            return _NAMES_TOO_MUCH
+            return _NAMED_TASKS_TOO_LARGE
         for task in tasks:
             if task.state is LEASED:
                 return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
@@ -398,14 +398,14 @@ class Queue:
 
         It handles a bounded number of each. Returns True if none are left overdue.
         """
-        later = self.index.later
+        timers = self.index.timers
         all_ready, left = False, MAX_EXPIRIES_PER_APPLY
         while left > 0:
-            if not later or turn_ms(turn := later[0]) > now:
+            if not timers or timer_ms(timer := timers[0]) > now:
                 self.index.ready_before = (now + 1, 0)  # It never decreases.
                 all_ready = True
                 break
-            task = self.table[turn_number(turn)]
+            task = self.table[timer_number(timer)]
             if task.state is LEASED:
                 self._lose_lease(task, now)
                 left -= self._effort(task)
@@ -420,10 +420,10 @@ class Queue:
 
     def has_backlog(self, now: int) -> bool:
         most = MAX_EXPIRIES_PER_APPLY // effort(self.index.largest_bytes)
-        kept = [(turns, self._kept_ms(has_key)) for has_key, turns in self.index.finished.items()]
+        kept = [(timers, self._kept_ms(has_key)) for has_key, timers in self.index.finished.items()]
         return any(
-            len(turns) > most and turn_ms(turns[most]) + kept_ms <= now
-            for turns, kept_ms in ((self.index.later, 0), *kept)
+            len(timers) > most and timer_ms(timers[most]) + kept_ms <= now
+            for timers, kept_ms in ((self.index.timers, 0), *kept)
         )
 
     def _kept_ms(self, has_key: bool) -> int:
@@ -435,17 +435,17 @@ class Queue:
         kept_ms = self._kept_ms(has_key)
         left = MAX_EXPIRIES_PER_APPLY
         while left > 0:
-            if not finished or turn_ms(turn := finished[0]) + kept_ms > now:
+            if not finished or timer_ms(timer := finished[0]) + kept_ms > now:
                 return True
-            left -= self._effort(self._remove(turn_number(turn)))
+            left -= self._effort(self._remove(timer_number(timer)))
         return False
 
     @property
     def next_expiry_ms(self) -> int | None:
-        times = [turn_ms(self.index.later[0])] if self.index.later else []
+        times = [timer_ms(self.index.timers[0])] if self.index.timers else []
         for has_key, finished in self.index.finished.items():
             if finished:
-                times.append(turn_ms(finished[0]) + self._kept_ms(has_key))
+                times.append(timer_ms(finished[0]) + self._kept_ms(has_key))
         return min(times, default=None)
 
     def _lose_lease(self, task: Task, now: int) -> None:
@@ -476,11 +476,11 @@ class Queue:
         return page, page[-1].id if more else None
 
     def stats(self, queue: str) -> QueueStats:
-        shelf = self.index.shelf(queue, "")
-        ready, delayed = shelf.at(READY), shelf.at(DELAYED)
-        oldest = [place.first() for place in (ready, delayed) if place]
+        bucket = self.index.bucket(queue, "")
+        ready, delayed = bucket.at(READY), bucket.at(DELAYED)
+        oldest = [stage.first() for stage in (ready, delayed) if stage]
         return QueueStats(
-            **{state.value: shelf.count(state) for state in TaskState},
+            **{state.value: bucket.count(state) for state in TaskState},
             oldest_pending_ms=self.table[min(oldest)].created_ms if oldest else None,
             ready=len(ready),
             oldest_ready_ms=self.table[ready.first()].run_at_ms if ready else None,

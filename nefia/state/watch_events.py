@@ -1,0 +1,66 @@
+"""Describes each change of a session or task for the clients of `watch`."""
+
+from __future__ import annotations
+
+from attrs import frozen
+from msgspec.structs import replace
+
+from nefia.state.records import CANCELLED, DEAD, DONE, LEASED, PENDING, Session, Task, TaskState
+
+MAX_ERROR_CHARACTERS = 200
+"""The length to which a task's error is cut in a watch event."""
+
+
+_TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
+    (PENDING, LEASED): "claimed",
+    (LEASED, LEASED): "extended",
+    (LEASED, DONE): "done",
+    (LEASED, PENDING): "failed",
+    (LEASED, DEAD): "dead",
+    (PENDING, CANCELLED): "cancelled",
+    (LEASED, CANCELLED): "cancelled",
+    (DEAD, PENDING): "retried",
+    (CANCELLED, PENDING): "retried",
+}
+
+
+@frozen
+class Happening:
+    """A change of a session or task, as watchers see it."""
+
+    change: str
+    """The name of the change, such as "claimed"."""
+    record: Session | Task
+    """The record after the change, or its last value if it was removed. A task has no payload or
+    result here, and only the start of its error."""
+
+
+def task_event(old: Task | None, new: Task | None) -> Happening:
+    task = new or old
+    assert task is not None
+    if old is None:
+        change = "pushed"
+    elif new is None:
+        change = "removed"
+    elif new.state in (PENDING, DEAD) and old.state is LEASED and new.lease_expires_ms:
+        change = "lease_lost"  # `lease_expires_ms` stays set only if the lease ran out.
+    elif new.state is PENDING and old.state is LEASED and new.attempt < old.attempt:
+        change = "released"
+    else:
+        change = _TASK_CHANGES[old.state, new.state]
+    error = task.error[:MAX_ERROR_CHARACTERS]
+    return Happening(change, replace(task, payload=b"", result=b"", error=error))
+
+
+def session_event(old: Session | None, new: Session | None, now: int) -> Happening:
+    session = new or old
+    assert session is not None
+    if old is None:
+        change = "opened"
+    elif new is None:
+        change = "expired" if old.expires_ms <= now else "closed"
+    elif (old.cwd, old.labels) == (new.cwd, new.labels):
+        change = "used"
+    else:
+        change = "updated"
+    return Happening(change, session)
