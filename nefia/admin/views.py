@@ -10,7 +10,8 @@ from msgspec import Raw, Struct
 from nefia.admin.parameters import json_bytes
 from nefia.base.text import format_instant
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.records import Event, Happening, QueueRates, QueueStats, Session, Task, TaskState
+from nefia.state.records import Event, QueueRates, QueueStats, Session, Task, TaskState
+from nefia.state.watch_events import Happening
 
 MAX_REMEMBERED_INSTANTS = 1024
 

@@ -14,7 +14,8 @@ import trio
 from nefia.base.errors import Overloaded, ShuttingDown
 from nefia.node.replication.replica import Replica
 from nefia.raft.effects import ConfigurationChanged, LeaderChanged, Notice, Removed, RoleChanged
-from nefia.state.records import RECORD_OVERHEAD_BYTES, Happening, Task
+from nefia.state.records import RECORD_OVERHEAD_BYTES, Task
+from nefia.state.watch_events import Happening
 
 MAX_WATCHERS = 64
 MAX_UNREAD_EVENTS = 4096

@@ -79,7 +79,7 @@ LIAR_MUTANTS = (
     ),
     _mutant(
         "delayed tasks of a restored state have had their turn before their time",
-        "nefia/state/limits.py",
+        "nefia/state/validation.py",
         "last_task + 1 if before_ms <= time_ms else 0)",
         "MAX_COUNTED)",
         ("tests/state/test_state_replacing.py",),

@@ -78,8 +78,8 @@ PROOF_MUTANTS = (
     _of_cluster(
         "a pledge outlasts an acquired without one",
         SUCCESSION,
-        "self._note(_PLEDGE, pledge, now)",
-        "self._note(_PLEDGE, pledge or self.pledge, now)",
+        "self._store(_COMMITMENT, pledge, now)",
+        "self._store(_COMMITMENT, pledge or self.pledge, now)",
     ),
     _of_cluster(
         "the pledge is read before the own no-op is applied",

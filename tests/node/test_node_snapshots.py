@@ -15,8 +15,8 @@ from nefia.base.errors import ChangeInProgress, Conflict, NefiaError, NotInitial
 from nefia.node.settings import SnapshotSettings
 from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, Options, epoch_of
-from nefia.state.records import Happening
 from nefia.state.restore import Step, encode_step, steps
+from nefia.state.watch_events import Happening
 from nefia.storage.snapshot.format import read_records
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import (

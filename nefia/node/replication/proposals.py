@@ -295,7 +295,7 @@ class Applier:
         _log.error("command_failed", entry=failure.index, reason=str(failure), trace=trace)
         index, known = failure.index, self._failing.get(failure.index)
         assert known != 0, f"entry {index} fails though none of its changes is performed"
-        self._failing[index] = failure.place if known is None else 0
+        self._failing[index] = failure.position if known is None else 0
         self.failure = failure
         self.failed.set()
 

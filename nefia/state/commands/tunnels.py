@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.limits import between, lasts, not_empty
 from nefia.state.records import DisabledKey, PeerSighting, TunnelPeer
 from nefia.state.tunnels import validation
+from nefia.state.validation import between, lasts, not_empty
 
 
 class AddTunnelPeer(Command, frozen=True, tag=30):

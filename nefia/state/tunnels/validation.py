@@ -13,7 +13,7 @@ from typing import Protocol, TypeAlias
 
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import PEER_NAME
-from nefia.state.limits import between, not_empty
+from nefia.state.validation import between, not_empty
 
 MAX_ALLOWED_IPS = 32
 MAX_RESERVED = 16_384
