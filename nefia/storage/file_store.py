@@ -1,4 +1,4 @@
-"""The log store of a real node: `<data-dir>/raft.db/`, used from threads."""
+"""The `LogStore` of a real node. It runs the blocking calls of `wal.log_files` in threads."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ from nefia.storage.wal.stable_store import IDENTITY_FILE
 INSTANCE_ID_BYTES = 8
 CLOSE_TIMEOUT_SECONDS = 5.0
 REST_SECONDS = 0.1
-"""After so long without a write the state says how far the log goes (SPEC 6)."""
+"""After this long without a write, the end of the log is recorded in the state files."""
 NOTE_SECONDS = 1.0
-"""So often it does while writes go on."""
+"""While writes continue, the end is recorded at this interval."""
 
 ROOM_SECONDS = 5.0
-"""So often the free space of the file system is looked at."""
+"""The interval at which the file system's free space is measured."""
 
 _log = structlog.get_logger("nefia.storage")
 
@@ -49,11 +49,11 @@ T = TypeVar("T")
 async def open_store(
     data_dir: Path, node_id: str | None, clock: NodeClock | None = None
 ) -> FileStore:
-    """Open, or create with a new instance id, the store of `node_id` in `data_dir`.
+    """Open the store of `node_id` in `data_dir`, or create it with a new instance id.
 
-    Without a `node_id`, whosever it is; it has to be there then. Raises `DataInUse`, `DataDamaged`,
-    `OldFormat`, `NewerFormat`, `OtherNode`, `Permission`, `DiskFailed`, `Undecodable`; none of
-    them changes anything in the directory. A directory of log format 3 is migrated first.
+    If `node_id` is None, the store must exist and may belong to any node. A directory of log format
+    3 is migrated first. Raises `DataInUse`, `DataDamaged`, `OldFormat`, `NewerFormat`, `OtherNode`,
+    `Permission`, `DiskFailed` and `Undecodable`, none of which changes the directory.
     """
     store = FileStore(data_dir, node_id, clock or TrioNodeClock())
     try:
@@ -65,17 +65,15 @@ async def open_store(
 
 
 class FileStore:
-    """A `LogStore`. Made by `open_store`.
+    """A `LogStore` in a data directory. Use `open_store` to create one.
 
-    One thread writes and another reads, so that a write that hangs in the disk stops no read. A
-    caller that is cancelled stops waiting, but its write is still carried out, in order.
-
-    What only extends the log needs no thread where the kernel can do without one
-    (`direct_writer`).
+    One thread writes and another reads, so a write that hangs does not block reads. A cancelled
+    caller stops waiting, but its write is still carried out, in order. A plain append bypasses the
+    thread where the kernel supports that (`direct_writer`).
     """
 
     wrote: Callable[[float], None] = staticmethod(lambda seconds: None)
-    """Told how long each write took until it was durable, and its end known."""
+    """Called with the seconds from the start of each write until it was known to be durable."""
 
     def __init__(self, data_dir: Path, node_id: str | None, clock: NodeClock) -> None:
         self._data_dir = data_dir
@@ -83,15 +81,16 @@ class FileStore:
         self._clock = clock
         self._writer = IoThread("log writer")
         self._reader = IoThread("log reader")
-        self._opened = ExitStack()  # touched by the writing thread only
+        self._opened = ExitStack()  # Only the writing thread uses it.
         self._snapshots = FileSnapshots(data_dir / SNAPSHOTS_DIRECTORY)
         self._closed = False
         self._written = trio.Event()
         self._direct: DirectWriter | None = None
         self._chores = 0
-        """How many jobs of the writing thread leave the log to the event loop."""
+        """The number of maintenance jobs in the writing thread. The event loop may append beside
+        them."""
         self._files: LogFiles
-        self._room = Room(LOW_BYTES, LOW_BYTES)  # until it is looked at
+        self._room = Room(LOW_BYTES, LOW_BYTES)  # A placeholder until it is measured.
 
     @property
     def identity(self) -> Identity:
@@ -125,7 +124,7 @@ class FileStore:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._note_ends)
             nursery.start_soon(self._watch_room)
-            with suppress(OSError):  # then the thread does it
+            with suppress(OSError):  # Without it, the writing thread does all writes.
                 self._direct = DirectWriter(2 * MAX_QUICK_BYTES)
             task_status.started()
             if self._direct is not None:
@@ -155,7 +154,7 @@ class FileStore:
     def begin_write(self, write: Write, ended: Ended) -> None:
         self._written.set()
         tell = partial(self._tell, ended, time.perf_counter())
-        # Beside a chore of the thread the loop may add to the log.
+        # The event loop may append only if the thread has nothing but maintenance jobs.
         direct = self._direct if self._writer.unfinished == self._chores else None
         addition = self._files.addition(write) if direct is not None else None
         if direct is None or addition is None:
@@ -211,17 +210,17 @@ class FileStore:
         await self._do(self._writer, partial(self._files.join, cluster_id, lineage))
 
     async def recover(self, lineage: str, write: Write) -> None:
-        """Begin, or follow, another lineage of the same cluster, and make `write` durable with it.
+        """Switch to a new `lineage` of the same cluster, atomically with `write`.
 
-        For `nefia.storage.recovery` alone, while no daemon runs.
+        Only `nefia.storage.recovery` calls it, while no daemon runs.
         """
         await self._do(self._writer, partial(self._files.recover, lineage, write))
 
     async def close(self) -> None:
-        """Finish what was asked for and release the directory, also if cancelled.
+        """Finish the queued work and release the directory, even if the caller is cancelled.
 
-        A disk that hangs for longer than `CLOSE_TIMEOUT_SECONDS` is left to the threads; until
-        they are through, or the process ends, the directory stays locked.
+        It waits at most `CLOSE_TIMEOUT_SECONDS` for a disk that hangs. The directory then stays
+        locked until the threads finish or the process ends.
         """
         if self._closed:
             return
@@ -229,7 +228,7 @@ class FileStore:
         deadline = self._clock.now() + CLOSE_TIMEOUT_SECONDS
         with self._clock.deadline_scope(deadline) as scope:
             scope.shield = True
-            async with trio.open_nursery() as nursery:  # neither waits for the other
+            async with trio.open_nursery() as nursery:  # Neither waits for the other.
                 nursery.start_soon(self._snapshots.close)
                 nursery.start_soon(self._writer.run, self._opened.close)
         self._writer.stop()
@@ -238,7 +237,7 @@ class FileStore:
     # Opening.
 
     async def open(self) -> None:
-        """For `open_store` only, which see."""
+        """Only `open_store` calls this."""
         await self._do(self._writer, self._open)
         with self._errors():
             await self._snapshots.open()
@@ -270,7 +269,7 @@ class FileStore:
         self._look_at_room()
 
     def _is_known(self) -> bool:
-        """Whether there was a log here once: then this is no new node."""
+        """Return True if the directory once had a log. Then this is not a new node."""
         left = (SNAPSHOTS_DIRECTORY, IDENTITY_FILE)
         return any((self._data_dir / name).exists() for name in left)
 
@@ -304,7 +303,7 @@ class FileStore:
 
 
 def _quietly(work: Callable[[], None]) -> Callable[[], None]:
-    """If it fails, the next write is refused, and tells."""
+    """Wrap a maintenance job so that it does not raise. The next write reports the failure."""
 
     def perform() -> None:
         with suppress(errors.NefiaError):
@@ -314,7 +313,7 @@ def _quietly(work: Callable[[], None]) -> Callable[[], None]:
 
 
 def _make_directory(path: Path) -> None:
-    """With an entry in its parent that is durable."""
+    """Create the directory, and make its entry in the parent durable."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.mkdir(mode=0o700)
     files.sync_directory(path.parent)

@@ -1,4 +1,4 @@
-"""Steps on files that a crash may come between, each by a function: tests cut at every one."""
+"""File operations for the stores. Each is a function, so that tests can crash between any two."""
 
 from __future__ import annotations
 
@@ -19,25 +19,26 @@ from nefia.base import errors
 
 PART_BYTES = 1024 * 1024
 UNREADABLE = b"\xff" * mmap.PAGESIZE
-"""In place of what a disk has lost. No file of ours holds so many of these bytes."""
+"""The placeholder for a page that the disk has lost. No valid file has such a page."""
 _ZEROS = bytes(256 * 1024)
 _NO_FILE = (errno.ELOOP, errno.ENOTDIR, errno.ENXIO, errno.ENODEV)
-"""Of open(2), where there is something, but neither a file nor a link to one."""
+"""The errors of open(2) for a path that exists but is neither a file nor a link to one."""
 ASIDE_PREFIX = "damaged-"
+"""Marks files that were set aside because they are corrupt."""
 DISCARDED_PREFIX = "discarded-"
-"""Names files whose checksums hold, but whose content must not be used."""
+"""Marks files whose checksums hold, but whose content must not be used."""
 READ_RETRY_SECONDS = (0.1, 0.9, 4.0)
-"""The pauses between attempts to read what fails with EIO. Only then does it count as lost."""
+"""The pauses between attempts of a read that fails with EIO. Only after them are the data lost."""
 
 T = TypeVar("T")
 
 
 class Lost(OSError):
-    """The disk works, but does not give this back."""
+    """Raised when the disk works, but cannot read these particular data."""
 
 
 def make_directory(path: Path) -> None:
-    """What stands there and is no directory is set aside."""
+    """Create a directory. Anything but a directory that is in its way is set aside."""
     try:
         path.mkdir(mode=0o700)
     except FileExistsError:
@@ -48,16 +49,16 @@ def make_directory(path: Path) -> None:
 
 
 def _set_aside(path: Path) -> None:
-    """What is not ours stands in the way: keep it under another name, the last one of each."""
+    """Rename a foreign object that is in the way. Only the newest of each name is kept."""
     kept = path.with_name(f"{ASIDE_PREFIX}{path.name}")
     remove(kept)
     path.rename(kept)
 
 
 def open_regular(path: Path, flags: int = 0) -> int:
-    """To read a file. Whatever else stands there, such as a directory, is as good as no file.
+    """Open a regular file for reading. Raises FileNotFoundError for anything else at `path`.
 
-    Raises FileNotFoundError then. It never waits, as open(2) does for the writer of a pipe.
+    Unlike a plain open(2), it never waits for the writer of a pipe.
     """
     missing = FileNotFoundError(errno.ENOENT, "No regular file", str(path))
     try:
@@ -76,13 +77,13 @@ def open_regular(path: Path, flags: int = 0) -> int:
 
 
 def read_regular(path: Path) -> bytes:
-    """All of it. See `open_regular`."""
+    """Return the whole content of a file. See `open_regular`."""
     with open(open_regular(path), "rb") as file:
         return file.read()
 
 
 def open_new(path: Path) -> int:
-    """Never one that was there: what has failed to be written once is not tried again."""
+    """Create a file in place of any old one, so that a file whose write failed is never reused."""
     try:
         path.unlink(missing_ok=True)
     except IsADirectoryError:
@@ -91,7 +92,7 @@ def open_new(path: Path) -> int:
 
 
 def open_end(path: Path) -> int:
-    """To add to a file that may be there already."""
+    """Open a file for appending, and create it if it does not exist."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
 
@@ -102,10 +103,10 @@ def append(fd: int, data: bytes) -> None:
 
 
 def append_zeros(fd: int, size_bytes: int, *, gently: bool) -> None:
-    """Durable when it returns.
+    """Durably append zeros.
 
-    `gently`: in parts, since one sync of all holds up others on the same disk. While 4 MiB were
-    written, half of their writes took 1.6 ms and more, and 0.2 ms so (measured).
+    `gently` syncs them in parts, because one large sync delays other writes to the same disk. While
+    4 MiB are written, it lowers their median time from 1.6 ms to 0.2 ms.
     """
     for begin in range(0, size_bytes, len(_ZEROS)):
         append(fd, _ZEROS[: size_bytes - begin])
@@ -115,10 +116,10 @@ def append_zeros(fd: int, size_bytes: int, *, gently: bool) -> None:
 
 
 def read_past_cache(path: Path) -> Iterator[bytes]:
-    """A file in parts, from the disk itself where the file system allows that.
+    """Yield a file in parts, bypassing the page cache where the file system allows that.
 
-    After a failed sync the kernel's cache holds what the disk has lost. What cannot be read of a
-    disk that works is given out as `UNREADABLE`.
+    After a failed sync, the cache may hold data that the disk has lost. A page that a working disk
+    cannot read is replaced by `UNREADABLE`.
     """
     try:
         fd = open_regular(path, os.O_DIRECT)
@@ -126,7 +127,7 @@ def read_past_cache(path: Path) -> Iterator[bytes]:
         if error.errno != errno.EINVAL:
             raise
         fd = open_regular(path)
-    buffer = mmap.mmap(-1, PART_BYTES)  # the kernel wants whole pages
+    buffer = mmap.mmap(-1, PART_BYTES)  # Direct I/O needs a page-aligned buffer.
     try:
         offset = 0
         while count := _read_part(fd, buffer, offset, path.parent):
@@ -137,7 +138,7 @@ def read_past_cache(path: Path) -> Iterator[bytes]:
 
 
 def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
-    """How many bytes there were. Bad sectors are local: a wholly unreadable part raises Lost."""
+    """Return the number of bytes read. Bad sectors are local, so a fully unreadable part raises."""
     with suppress(Lost):
         return read_surely(partial(os.preadv, fd, [buffer], offset), directory)
     count = min(PART_BYTES, os.fstat(fd).st_size - offset)
@@ -155,9 +156,10 @@ def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
 
 
 def read_surely(read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
-    """What `read` returns. Raises Lost if the disk of `directory` works, but for that place.
+    """Return `read()`, and retry it after EIO. Raises Lost if only these data are unreadable.
 
-    If it fails altogether, what it says instead is raised: nothing is lost yet then.
+    A test write in `directory` shows whether the disk works. If it fails too, its error is raised
+    instead, because the data may still be intact.
     """
     for seconds in (0, *(pauses or READ_RETRY_SECONDS)):
         if seconds:
@@ -185,7 +187,7 @@ def sync(fd: int) -> None:
 
 
 def sync_data(fd: int) -> None:
-    """For a file whose length stays as it is."""
+    """Sync a file whose length has not changed."""
     os.fdatasync(fd)
 
 
@@ -202,7 +204,7 @@ def rename(old: Path, new: Path) -> None:
 
 
 def replace(old: Path, new: Path) -> None:
-    """`rename` a file of ours. A directory that stands in its place is set aside."""
+    """Rename a file over `new`. A directory that is in the way is set aside."""
     try:
         rename(old, new)
     except IsADirectoryError:
@@ -211,7 +213,7 @@ def replace(old: Path, new: Path) -> None:
 
 
 def remove(path: Path) -> None:
-    """A file or a whole directory; nothing if there is none."""
+    """Delete a file or a whole directory, if it exists."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
     else:
@@ -219,7 +221,7 @@ def remove(path: Path) -> None:
 
 
 def disk_failed(path: Path, error: OSError | MemoryError) -> errors.DiskFailed:
-    """The error for an operation on `path` that the environment refused, with its true cause."""
+    """Return the error for a failed operation on `path`, which names the true cause."""
     if lack := errors.lack_of_resources(error):
         return lack
     assert isinstance(error, OSError)

@@ -1,4 +1,4 @@
-"""The one protocol behind which `file_store` and its twin in memory stand."""
+"""The `LogStore` protocol. `file_store` implements it, and the tests have a version in memory."""
 
 from __future__ import annotations
 
@@ -15,26 +15,25 @@ from nefia.storage.snapshot.interface import SnapshotStore
 
 LOW_BYTES = 1024**3
 LOW_SHARE = 0.1
-"""With less room than one of these the file system may soon be full."""
+"""Free space is low below `LOW_BYTES`, or below this share of the file system."""
 
 
 @frozen
 class Identity:
-    """Whose data this is. `instance_id` is random and made with the directory (SPEC 2).
-
-    `cluster_id` is empty until the node has created a cluster or been added to one. `lineage` is
-    random and new with each `cluster recover`; empty in a cluster that has seen none.
-    """
+    """The node and the cluster to which a data directory belongs."""
 
     node_id: str
     instance_id: str
+    """A random id that is created with the directory. It reveals a node whose disk was wiped."""
     cluster_id: str
+    """Empty until the node has bootstrapped a cluster or was added to one."""
     lineage: str = ""
+    """The random id of the last `cluster recover`; empty if there was none."""
 
 
 @frozen
 class Room:
-    """Of the file system that holds the data."""
+    """The free and total space of the file system that holds the data directory."""
 
     free_bytes: int
     size_bytes: int
@@ -46,35 +45,35 @@ class Room:
 
 @frozen
 class Stored:
-    """What a store holds when it is opened.
-
-    The log covers `first_index`..`last_index` (empty: `last_index == first_index - 1`, which is
-    the snapshot's index, or 0). `term_starts` lists (index, term) at each index where the term
-    differs from that of the entry before, from `first_index` on. `configurations` lists
-    (index, configuration) for every configuration entry in the log. `tail` holds the newest
-    entries, as many as were asked for. `damage`: what is missing behind `last_index`, if anything.
-    """
+    """The contents of a log store, as Raft needs them at a start."""
 
     hard_state: HardState
     snapshot: SnapshotMeta | None
+    """The entry after which the log starts; None if it starts with entry 1."""
     first_index: int
     last_index: int
+    """It is `first_index - 1` if the log is empty."""
     term_starts: tuple[tuple[int, int], ...]
+    """The index and term of the first entry, and of each entry that starts a new term."""
     configurations: tuple[tuple[int, Configuration], ...]
+    """Every configuration entry in the log, with its index."""
     tail: tuple[Entry, ...]
+    """The newest entries, up to the requested size."""
     damage: Corruption | None = None
+    """What is missing after `last_index`, if anything."""
 
 
 Ended: TypeAlias = Callable[[Exception | None], None]
+"""Called when a write has ended, with None or its error."""
 
 
 class LogStore(Protocol):
-    """Term, vote, log and identity of one node.
+    """The term, vote, log and identity of one node.
 
-    Methods that wait for the disk are async: they never block the event loop. Every method raises
-    `DiskFailed` if the disk refuses and `DataDamaged` if what it reads fails its checksum; after a
-    failed `write` the store refuses all further writes, since nobody knows what the kernel has kept
-    (fsync must not be tried again).
+    Methods that wait for the disk are async and never block the event loop. Every method raises
+    `DiskFailed` if the disk fails, and `DataDamaged` if data fail their checksum. After a failed
+    `write` the store refuses all further writes: it is unknown what the kernel has kept, so fsync
+    must not be retried.
     """
 
     @property
@@ -82,63 +81,62 @@ class LogStore(Protocol):
 
     @property
     def room(self) -> Room:
-        """As it was some seconds ago at most, unless the disk hangs."""
+        """The disk space as measured a few seconds ago, or earlier if the disk hangs."""
         ...
 
     @property
     def snapshots(self) -> SnapshotStore:
-        """Those of the same data directory."""
+        """The snapshots in the same data directory."""
         ...
 
     async def load(self, tail_bytes: int) -> Stored:
-        """Everything the core needs to begin, with at most `tail_bytes` of entries."""
+        """Return the store's contents, with at most `tail_bytes` of entries."""
         ...
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """What `begin_write` needs of the event loop, until cancelled. Then no write tells its end.
+        """Serve `begin_write` until cancelled. After that, no write reports its end.
 
-        It is started when writes can be begun.
+        The task reports that it has started once writes can begin.
         """
         ...
 
     def begin_write(self, write: Write, ended: Ended) -> None:
-        """As `write`, and call `ended` with None or the error. One at a time.
+        """Start `write`, and call `ended` when it is durable or has failed. One may be in flight.
 
-        No task waits for it: to wake one costs a turn of the event loop.
+        It takes a callback because waking a task would cost an iteration of the event loop.
         """
         ...
 
     async def write(self, write: Write) -> None:
-        """Durable and whole when it returns; if it fails, all of it is there or nothing.
+        """Make `write` durable. If it fails, either all of it or none of it is on disk.
 
-        Of a log with a gap (`Stored.damage`), a `snapshot` keeps the later entries behind the gap,
-        unless they conflict with it.
-
-        A caller that is cancelled stops waiting; the write is still carried out, in its turn.
+        If the log has a gap (`Stored.corruption`), a `snapshot` keeps the entries after the gap
+        unless they conflict with it. A cancelled caller stops waiting, but the write is still
+        carried out, in order.
         """
         ...
 
     async def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
-        """Entries from `first` to at most `last`; at least one, then no more than `limit_bytes`.
+        """Return entries from `first` to at most `last`, up to `limit_bytes` but at least one.
 
         Raises KeyError if `first` is not in the log.
         """
         ...
 
     async def join(self, cluster_id: str, lineage: str = "") -> None:
-        """Record the cluster that this node belongs to. Durable. It can be set only once."""
+        """Durably record the cluster that this node belongs to. It can be set only once."""
         ...
 
     async def fill(self, entries: Sequence[Entry]) -> None:
-        """Put what another member has into the gap that `load` has told of (`Stored.damage`).
+        """Durably write entries into the gap that `load` has reported (`Stored.corruption`).
 
-        `entries` begin with the first that is missing. What is still there behind the gap stays;
-        what is then the log, and what is still missing, says `load`. Durable.
+        `entries` start with the first missing one. The entries after the gap stay. Call `load`
+        again to learn the resulting log and any remaining gap.
         """
         ...
 
     async def salvageable(self) -> Sequence[Entry]:
-        """Missing entries that a log which was set aside still has, for `fill`; else nothing."""
+        """Return the next missing entries that a set-aside log still has, for `fill`."""
         ...
 
     async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
@@ -147,7 +145,7 @@ class LogStore(Protocol):
         ...
 
     async def term_before(self, place: tuple[int, int]) -> int | None:
-        """The term of the lost entry before `place`, which is `Gap.behind`; None if unknown."""
+        """Return the term of the lost entry before `place`, which is `Gap.behind`, or None."""
         ...
 
     async def close(self) -> None: ...

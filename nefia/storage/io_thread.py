@@ -1,7 +1,7 @@
-"""A thread that lives as long as its store and waits for the disk in the event loop's place.
+"""A thread that does a store's blocking disk calls, so that the event loop never waits.
 
-`trio.to_thread` starts or wakes a worker for each call and costs some 150 us; this costs a queue
-and a wake-up of the loop.
+`trio.to_thread` starts or wakes a worker for each call, which costs about 150 us. This costs one
+queue operation and one wake-up of the loop.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ import outcome
 import trio
 
 MAX_WAITING_JOBS = 1024
-"""More means that somebody asks without waiting for answers."""
+"""More waiting jobs mean that a caller submits them without awaiting the results."""
 
 T = TypeVar("T")
 Then: TypeAlias = Callable[[outcome.Outcome[T]], None]
 
 
 class Job(Generic[T]):
-    """Something that an `IoThread` has been told to do. Made by `IoThread.begin`."""
+    """A job of an `IoThread`. `IoThread.begin` creates it."""
 
     def __init__(self, work: Callable[[], T], then: Then[T]) -> None:
         self._work = work
@@ -34,9 +34,9 @@ class Job(Generic[T]):
         self._waiting: trio.lowlevel.Task | None = None
 
     async def wait(self) -> T:
-        """What the work returns or raises; for one task.
+        """Return the job's result or raise its error. Only one task may wait.
 
-        A caller that is cancelled stops waiting; its job is done nevertheless, in its turn.
+        A cancelled caller stops waiting, but the job is still carried out, in order.
         """
         if self._result is not None:
             await trio.lowlevel.checkpoint()
@@ -46,9 +46,9 @@ class Job(Generic[T]):
         return result
 
     def perform(self) -> None:
-        """In the thread."""
+        """Run the job. The thread calls this."""
         result = outcome.capture(self._work)
-        with suppress(trio.RunFinishedError):  # then nobody is left who could be told
+        with suppress(trio.RunFinishedError):  # The event loop has ended.
             self._token.run_sync_soon(self._done, result)
 
     def _done(self, result: outcome.Outcome[T]) -> None:
@@ -63,20 +63,20 @@ class Job(Generic[T]):
 
 
 class IoThread:
-    """Jobs are done one at a time, in the order in which they were asked for."""
+    """Runs jobs one at a time, in the order of their submission."""
 
     def __init__(self, name: str) -> None:
         self._unfinished = 0
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._stopped = False
-        # A daemon thread: one that hangs in a dead disk must not keep the process alive.
+        # It is a daemon thread, so that a dead disk cannot keep the process alive.
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
     def begin(self, work: Callable[[], T], then: Then[T] = lambda result: None) -> Job[T]:
-        """Have `work` done, whether anybody waits for it or not.
+        """Queue `work`. It runs whether or not a task waits for it.
 
-        In the end `then` is called in the event loop, and must not raise.
+        Afterwards `then` is called in the event loop, and must not raise.
         """
         assert not self._stopped, "the store is closed"
         assert self._jobs.qsize() < MAX_WAITING_JOBS, "jobs without end"
@@ -91,24 +91,24 @@ class IoThread:
 
     @property
     def unfinished(self) -> int:
-        """How many jobs the event loop does not yet know to be done."""
+        """The number of jobs whose end the event loop has not seen yet."""
         return self._unfinished
 
     async def run(self, work: Callable[[], T]) -> T:
-        """What `work` returns or raises, done in the thread. See `Job.wait`."""
+        """Run `work` in the thread and return its result. See `Job.wait`."""
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self.begin(work).wait()
 
     def stop(self) -> None:
-        """The thread ends after the jobs that it has been given; it takes no more."""
+        """Accept no more jobs. The thread ends after the queued ones."""
         self._stopped = True
         self._jobs.put(None)
 
     def join(self) -> None:
-        """For another thread: wait until it has ended."""
+        """Block until the thread has ended. Do not call it in the event loop."""
         self._thread.join()
 
     def _work(self) -> None:
         while (perform := self._jobs.get()) is not None:
             perform()
-            del perform  # else what it has made stays until the next one
+            del perform  # Otherwise its result would stay in memory until the next job.

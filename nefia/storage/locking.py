@@ -1,4 +1,4 @@
-"""One process a data directory (SPEC 6)."""
+"""The lock that admits only one process to a data directory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MAX_PID_BYTES = 20
 
 
 class DirectoryLock:
-    """The flock on `<directory>/lock`, held from construction to `release` or death."""
+    """The flock on `<directory>/lock`. It is held until `release` or the end of the process."""
 
     def __init__(self, directory: Path) -> None:
         """Raises `DataInUse` at once if another process, or another store in this one, holds it."""
@@ -34,7 +34,7 @@ class DirectoryLock:
                 f"{directory} is in use by process {holder or 'unknown'}",
                 hint="Is another daemon running with this data directory?",
             ) from None
-        with suppress(OSError):  # it is only for people; the lock is held all the same
+        with suppress(OSError):  # The pid is only for error messages; the lock holds without it.
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, b"%d\n" % os.getpid(), 0)
 

@@ -1,4 +1,4 @@
-"""What a node begins with: the newest sound snapshot, and the log behind it (SPEC 6)."""
+"""Loads a node's state at the start: the newest valid snapshot and the log after it."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ NOTHING_REPAIRED = (
 )
 
 LOADED_BYTES = 1024 * 1024
-"""The newest entries that a start reads into memory. The state limit, which bounds the entries in
-memory later, is not known yet; older ones are read from the disk when they are needed."""
+"""The size of the newest entries that a start reads into memory. The state limit, which bounds them
+later, is not known yet. Older entries are read from disk when they are needed."""
 
 T = TypeVar("T")
 
@@ -37,20 +37,20 @@ _log = structlog.get_logger("nefia.node")
 
 
 class SnapshotMissing(DataDamaged):
-    """What was before the log begins is in no sound snapshot."""
+    """Raised when no valid snapshot covers the entries before the start of the log."""
 
 
 async def restore(
     store: LogStore, random: Random, features: int = FEATURES, host: Host | None = None
 ) -> tuple[HardState, Log, Machine]:
-    """Term and vote, log, and the state at `Machine.applied_index`, from which the log goes on.
+    """Return the hard state, the log, and the state machine from which the log is applied.
 
-    Where entries are missing, that is on disk before it returns (`HardState.healing`). Where the
-    snapshot is missing, the log stays as it is and the state is empty, so it is older than the
-    log's base: `node.snapshot.repair` fetches another. `host` makes a program's own machine.
+    Missing entries are recorded on disk before it returns (`HardState.repair`). If the snapshot is
+    missing, the log stays unchanged and the machine is empty, so it is older than the log's base;
+    `node.snapshot.repair` then fetches a snapshot. `host` creates an embedded state machine.
 
-    Raises DiskFailed, Undecodable, NewerFormat if the cluster has gone beyond the feature level
-    `features`, OtherMachine and MachineFailed.
+    Raises DiskFailed, Undecodable, OtherMachine and MachineFailed, and NewerFormat if the cluster's
+    feature level is above `features`.
     """
     build = partial(Machine.from_records, host=host)
     await note_damage(store, random)
@@ -69,7 +69,7 @@ async def restore(
 
 
 async def salvage(store: LogStore) -> bool:
-    """Put back the missing entries that logs which were set aside have. False if there are none."""
+    """Copy missing entries back from set-aside logs. Returns False if those have none."""
     found = False
     while entries := await store.salvageable():
         await store.fill(entries)
@@ -79,13 +79,13 @@ async def salvage(store: LogStore) -> bool:
 
 
 async def note_damage(store: LogStore, random: Random) -> None:
-    """Before anything else is written: the files of the log are as they were found until then."""
+    """Record corruption in the hard state. It must be the first write, which replaces the files."""
     stored = await store.load(0)
     damage, before = stored.damage, stored.hard_state.repair
     if damage is None:
         return
     if isinstance(damage, Gap) and before is not None and before.place >= damage.place[::-1]:
-        return  # a gap is found at each start until it is filled
+        return  # Every start finds the gap again until it is filled.
     _log.error("log_damaged", what=describe(damage))
     await store.write(Write(0, hard_state=_noted(stored, damage, random)))
 
@@ -96,7 +96,7 @@ def _noted(stored: Stored, damage: Corruption, random: Random) -> HardState:
 
 
 def describe(damage: Corruption) -> str:
-    """One clause for people."""
+    """Describe the corruption in one clause."""
     match damage:
         case Gap(first=first):
             return f"entry {first} of the log is damaged or missing, and perhaps more behind it"
@@ -107,13 +107,13 @@ def describe(damage: Corruption) -> str:
 async def begin_behind_snapshot(
     store: LogStore, build: Build[T], features: int = FEATURES
 ) -> tuple[HardState, Log, T | None]:
-    """Have the log begin where the newest sound snapshot ends, if that is not in it.
+    """Load the newest valid snapshot. If the log lacks its last entry, restart the log after it.
 
-    The last is what `build` makes of that snapshot, None if there is none.
+    The last item of the result is what `build` returns for that snapshot, or None if there is none.
     """
     stored = await store.load(LOADED_BYTES)
     log = log_of(stored)
-    places = (info.place for info in store.snapshots.found)  # one may be ahead of the log
+    places = (info.place for info in store.snapshots.found)  # One may be ahead of the log.
     for configuration in (log.configuration, *(place.configuration for place in places)):
         require_known(configuration.features, features)
     try:
@@ -125,9 +125,9 @@ async def begin_behind_snapshot(
         await _discard_superseded(store, log)
         place, built = await newest_sound_snapshot(store, log.base_index, build)
     if place is not None and log.term_at(place.index) != place.term:
-        # The snapshot holds what was committed and is not in this log: because it came from a
-        # leader, or because it was written sooner than the entries. The log begins anew behind it.
-        # The term of the snapshot may be new here too, and then no vote was given in it.
+        # The snapshot has committed entries that this log lacks: it came from a leader, or it was
+        # durable before the entries were. The log restarts after it. If the snapshot's term is new
+        # to this node, the node has not voted in it.
         newer = place.term > stored.hard_state.term
         hard_state = evolve(stored.hard_state, term=place.term, vote=None) if newer else None
         await store.write(Write(0, hard_state=hard_state, snapshot=place))
@@ -137,7 +137,7 @@ async def begin_behind_snapshot(
 
 
 async def _discard_superseded(store: LogStore, log: Log) -> None:
-    """A snapshot of an older epoch that the log does not contain was left out by `recover`."""
+    """Discard snapshots of an older epoch that the log lacks. `recover` has left those out."""
     for info in store.snapshots.found:
         place = info.place
         is_foreign = place.index >= log.base_index and log.term_at(place.index) != place.term
@@ -152,10 +152,11 @@ async def newest_sound_snapshot(
     *,
     before: float = math.inf,
 ) -> tuple[SnapshotMeta | None, T | None]:
-    """Of those that a log can go on from that begins behind `base_index`; and what `build` makes.
+    """Load the newest valid snapshot that reaches `base_index`, and is older than entry `before`.
 
-    Damaged ones are set aside. With `before` it is one from before that entry. If there is none and
-    the log needs one, it raises SnapshotMissing, or Undecodable if one is sound but does not load.
+    Returns its position and the result of `build`. Corrupt snapshots are set aside. If the log
+    needs a snapshot and none loads, it raises Undecodable if one matched its checksums, and
+    otherwise SnapshotMissing.
     """
     undecodable: Undecodable | None = None
     for info in store.snapshots.found:
@@ -185,7 +186,7 @@ async def newest_sound_snapshot(
 
 
 def missing_from(stored: Stored) -> str:
-    """What a log lacks that was damaged and has not healed yet; empty if it is whole."""
+    """Describe what a corrupt log that is not yet repaired lacks; empty if it is complete."""
     if stored.damage is not None:
         return describe(stored.damage)
     return "an earlier corruption is not repaired yet" if stored.hard_state.repair else ""

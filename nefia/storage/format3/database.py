@@ -32,7 +32,7 @@ INDEX_BYTES = 8
 
 _META: codec.Codec[object] = codec.Codec({1: Identity, 2: HardState, 3: SnapshotMeta})
 _LIST_OF_ONE = b"\x91"
-"""Put before an encoded entry, it makes the msgpack list that `wire.decode_entries` reads."""
+"""Put before an encoded entry, it makes the msgpack list that `codec.decode_entries` reads."""
 _META_PAGE = struct.Struct("=40xI92xQQ")
 """The page size, the last page and the transaction id in `MDB_meta` of LMDB 0.9."""
 _CORRUPTION = (
@@ -48,7 +48,7 @@ _CORRUPTION = (
 
 @frozen
 class OldLog:
-    """`entries` follow `base`, and each is checked as it is read."""
+    """The content of a format 3 log. `entries` follow `base`, and each is checked as it is read."""
 
     identity: Identity
     hard_state: HardState

@@ -1,6 +1,6 @@
-"""`nefia cluster recover`: going on without a lost majority (SPEC 3, issue 5).
+"""`nefia cluster recover`: continuing a cluster that has lost its quorum (docs/lost-quorum.md).
 
-`plan` decides and is pure; `act` reads data directories, dials and writes. Raft promises nothing
-here any more: what follows is the operator's decision, and these modules keep it from being made
-by mistake, with the wrong node or beside a cluster that still lives.
+`plan` decides, and is pure. `execute` reads data directories, probes addresses and writes. Raft's
+guarantees do not hold here, and the decision is the operator's. These modules guard against making
+it by mistake, on the wrong node, or beside a cluster that is still running.
 """

@@ -1,4 +1,4 @@
-"""Reading survivors' data directories, dialling who is left out, and beginning the new lineage."""
+"""Carries out a recovery: reads the survivors, probes the other members and writes the result."""
 
 from __future__ import annotations
 
@@ -47,28 +47,32 @@ MAX_SUMMARY_BYTES = 1024 * 1024
 
 @frozen
 class RecoveryRequest:
-    """What the command line says: other survivors as data directories and as summary files."""
+    """The options of `nefia cluster recover`."""
 
     lost: Collection[str] = ()
+    """The voters that are gone for good."""
     data_dirs: Sequence[Path] = ()
+    """The data directories of other survivors."""
     summaries: Sequence[Path] = ()
+    """The summary files of other survivors."""
     reason: str = ""
 
 
 @frozen
 class RecoveryOutcome:
-    """`answering`: members that still answer, which forbids it. `ticket`: None if nothing was
-    written."""
+    """The result of `recover`."""
 
     plan: RecoveryPlan
     answering: tuple[Member, ...]
+    """The members that still accept connections. Any of them prevents the recovery."""
     ticket: Ticket | None
+    """None if nothing was written."""
 
 
 async def export(config: Config) -> Summary:
-    """The summary of this node, whose daemon must not run.
+    """Return the summary of this node, whose daemon must be stopped.
 
-    Raises NotInitialized, DataInUse, and what opening a damaged or foreign directory raises.
+    Raises NotInitialized, and the errors of `open_store`.
     """
     store = await _open(config)
     try:
@@ -84,11 +88,11 @@ async def recover(
     plan_only: bool,
     show: Callable[[Sequence[Summary]], None] = lambda _: None,
 ) -> RecoveryOutcome:
-    """Plan, and unless `plan_only` make this node the beginning of a new lineage of its cluster.
+    """Plan a recovery and, unless `plan_only`, continue the cluster from this node's log.
 
-    `show` is given the survivors before anything is decided. The change is one transaction: after a
-    crash at any moment either all of it is there or nothing. Raises as `export` and `make_plan` do,
-    and RecoveryRefused if a member that is to stay off answers.
+    `show` is called with the survivors before anything is decided. The step that starts the new
+    lineage is atomic. Raises the errors of `export` and `make_plan`, and RecoveryRefused if a
+    member that must stay off answers.
     """
     others = [await _read_directory(path) for path in request.data_dirs]
     others += [_read_file(path) for path in request.summaries]
@@ -114,7 +118,7 @@ async def recover(
                 hint=f"if the cluster's majority lives, nothing has to be recovered; else stop "
                 f"{first.id} and keep it off",
             )
-        # As at every start: should what follows fail, the node heals in the cluster that there was.
+        # This is what a start does. If the rest fails, the node is repaired in the old cluster.
         if await _repair(store) != me:
             raise RecoveryRefused(
                 f"the disk of {me.node_id} gave other data at the second reading",
@@ -135,10 +139,10 @@ async def recover(
 
 
 async def follow(config: Config, ticket: Ticket) -> Summary:
-    """Have this node, another survivor, take part in the lineage that the winner has begun.
+    """Make this node, another survivor, join the lineage that the winner has started.
 
-    Its own log stays; the new leader replaces what differs, as after any election. Raises as
-    `export` does, and RecoveryRefused if this node's log is newer than the one that has won.
+    Its log stays, and the new leader overwrites what differs, as after any election. Raises the
+    errors of `export`, and RecoveryRefused if this node's log is newer than the winner's.
     """
     store = await _open(config)
     try:
@@ -159,7 +163,7 @@ async def follow(config: Config, ticket: Ticket) -> Summary:
                     "leader can have had",
                     hint="empty its data directory, and add the node anew on the new leader",
                 )
-            hard_state = None  # it stays, unless its term is none
+            hard_state = None  # It stays unchanged, unless its term is implausible.
             if summary.term < stored.hard_state.term:
                 hard_state = evolve(stored.hard_state, term=summary.term, vote=None)
             await store.recover(ticket.lineage, Write(sequence=0, hard_state=hard_state))
@@ -175,9 +179,10 @@ async def _open(config: Config) -> FileStore:
 
 
 async def _summary(store: FileStore, data_dir: Path) -> Summary:
-    """What `_repair` would return. It works on a scratch copy, so the node's files do not change.
+    """Return what `_repair` would, from a scratch copy, so that the node's files do not change.
 
-    The copy consists of hard links, and no store writes to a file that it has not made.
+    The copy consists of hard links, which is safe because a store writes only to files that it has
+    created.
     """
     scratch = data_dir / SCRATCH
     try:
@@ -204,9 +209,9 @@ def _link_data(data_dir: Path, scratch: Path) -> None:
 
 
 async def _repair(store: FileStore) -> Summary:
-    """Repair what a start would, with the files that were set aside, and summarize the result.
+    """Repair what a start would, using the set-aside files, and summarize the result.
 
-    Raises DataDamaged if nothing is left.
+    Raises DataDamaged if no data are left.
     """
     missing = missing_from(await store.load(0))
     await note_damage(store, Random())
@@ -225,7 +230,7 @@ async def _repair(store: FileStore) -> Summary:
             f"{store.identity.node_id} belongs to no cluster, so there is nothing to recover"
         )
     for info in store.snapshots.found:
-        if info.place.index > stored.last_index:  # It was passed over as undecodable: say so.
+        if info.place.index > stored.last_index:  # It was skipped as undecodable: report that.
             await store.snapshots.restore(info, read_through)
     summary = Summary.of(store.identity, stored)
     if has_snapshot:
@@ -238,13 +243,13 @@ async def _repair(store: FileStore) -> Summary:
 
 
 async def _last_resort(store: FileStore) -> SnapshotInfo | None:
-    """The newest discarded snapshot that the log continues."""
+    """Return the newest discarded snapshot whose last entry is in the log."""
     log, discarded = log_of(await store.load(0)), await store.snapshots.discarded()
     return next((it for it in discarded if log.term_at(it.place.index) == it.place.term), None)
 
 
 async def _discard_log(store: FileStore) -> None:
-    """Set aside a log that no snapshot reaches. The node then counts for nothing until repaired."""
+    """Set the log aside. The node then has no vote until it is repaired."""
     stored = await store.load(0)
     healing = RepairState(secrets.randbits(GENERATION_BITS) + 1)
     await store.write(Write(0, evolve(stored.hard_state, repair=healing), snapshot=EMPTY_BASE))
@@ -274,7 +279,7 @@ def _read_file(path: Path) -> Summary:
 
 
 async def _answering(members: Sequence[Member]) -> tuple[Member, ...]:
-    """Those at whose address a connection is accepted, by a stopped process too."""
+    """Return the members whose address accepts a connection, as even a frozen process does."""
     network = TcpNetwork(DIAL_SECONDS)
     found: set[str] = set()
 

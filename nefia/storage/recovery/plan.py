@@ -1,4 +1,4 @@
-"""What the logs of the survivors hold, which of them must win, and what is to be written there."""
+"""Plans a recovery: compares the survivors' logs, picks the winner and builds its first entry."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ from nefia.storage.interface import Identity, Stored
 from nefia.storage.startup import NOTHING_REPAIRED, missing_from
 
 SUMMARY_FORMAT = 2
-"""Format 1 lacks `needs_index`. It is still written where that is 0, for older releases."""
+"""Format 1 lacks `needs_index`. It is still written when that is 0, so older releases can read
+it.
+"""
 
 _converter = Converter(forbid_extra_keys=True)
 
 
 @frozen
 class Summary:
-    """One survivor's log, as far as it decides, with the newest configuration in it."""
+    """The facts about one survivor's log that a recovery needs, with its newest configuration."""
 
     node_id: str
     instance_id: str
@@ -39,14 +41,14 @@ class Summary:
     configuration_index: int
     configuration: Configuration
     missing: str = ""
-    """What a damage has taken from this log, a clause; empty if it is whole."""
+    """A clause that says what corruption has taken from this log; empty if it is complete."""
     needs_index: int = 0
     """If not 0, the log needs a snapshot of this entry and has no trusted one. The other fields
     describe what is left: the log if a discarded snapshot reaches it, else an older snapshot."""
 
     @classmethod
     def of(cls, identity: Identity, stored: Stored) -> Summary:
-        """Of a store as it was opened; `stored.tail` is not looked at."""
+        """Summarize a store's contents. `stored.tail` is not used."""
         base = stored.snapshot
         index, configuration = (
             (base.configuration_index, base.configuration) if base else (0, Configuration())
@@ -73,7 +75,7 @@ class Summary:
         )
 
     def beginning_behind(self, place: SnapshotMeta) -> Summary:
-        """Of the log that a start will make of this one, since the snapshot is ahead of it."""
+        """Return the summary of an empty log that starts after the snapshot at `place`."""
         return evolve(
             self,
             term=max(self.term, place.term),
@@ -85,7 +87,9 @@ class Summary:
         )
 
     def without_log(self, place: SnapshotMeta | None) -> Summary:
-        """Of this node if no snapshot reaches its log. `place` is that of an older snapshot."""
+        """Return the summary if no snapshot reaches the log. `place` is an older snapshot, if
+        any.
+        """
         base_index, index = self.first_index - 1, place.index if place else 0
         left = evolve(self, first_index=1, last_index=0, last_term=0)
         return evolve(
@@ -97,24 +101,26 @@ class Summary:
 
     @property
     def uses_discarded(self) -> bool:
-        """Whether the log is usable only with a snapshot that was discarded."""
+        """True if the log is usable only with a snapshot that was discarded."""
         return 0 < self.needs_index <= self.last_index
 
     @property
     def position(self) -> tuple[int, int]:
-        """By this logs are compared: the larger one is the more up-to-date (paper 5.4.1)."""
+        """The log with the larger position is more up to date (paper 5.4.1)."""
         return self.last_term, self.last_index
 
 
 def _follows(term: int, before: int) -> bool:
-    """Whether leaders can have come to `term` from `before`. Nobody believes what a liar has made
-    of it now (`raft.validation`), but a log of before may hold it, and no term comes after the
-    last."""
+    """Return True if honest leaders can have reached `term` from `before`.
+
+    `raft.validation` refuses such a jump by a faulty member, but a log may already contain one, and
+    no term could follow the highest one.
+    """
     return epoch_of(term) <= epoch_of(before) + MAX_EPOCHS_AHEAD
 
 
 def _credible_end(stored: Stored) -> tuple[int, int]:
-    """(index, term) of the last entry before any whose term cannot be; see `_follows`."""
+    """Return the index and term of the last entry before any with an implausible term."""
     last_term = stored.snapshot.term if stored.snapshot else 0
     for index, term in stored.term_starts:
         if not _follows(term, last_term):
@@ -124,7 +130,7 @@ def _credible_end(stored: Stored) -> tuple[int, int]:
 
 
 def to_json(summary: Summary) -> str:
-    """The text of an exported summary."""
+    """Return the text of an exported summary."""
     fields = asdict(summary)
     if not summary.needs_index:
         del fields["needs_index"]
@@ -133,7 +139,7 @@ def to_json(summary: Summary) -> str:
 
 
 def from_json(text: str, source: str) -> Summary:
-    """Raises InvalidArgument, which names `source`, for anything but what `to_json` has made."""
+    """Parse the output of `to_json`. Raises InvalidArgument, which names `source`."""
     try:
         raw = json.loads(text)
         if (found := raw.pop("format")) not in (1, SUMMARY_FORMAT):
@@ -141,7 +147,7 @@ def from_json(text: str, source: str) -> Summary:
         return _converter.structure(raw, Summary)
     except MemoryError:
         raise
-    except Exception as error:  # whatever else is wrong with it, it is the file's fault
+    except Exception as error:  # Every other error means that the file is invalid.
         raise InvalidArgument(
             f"{source} is no summary of a node: {error}",
             hint="make one on that node with nefia cluster recover --export FILE",
@@ -150,7 +156,7 @@ def from_json(text: str, source: str) -> Summary:
 
 @frozen
 class Ticket:
-    """What another survivor needs to follow: the new lineage, and where the winner's log ended."""
+    """The argument of `--follow`: the new lineage, and the end of the winner's log."""
 
     lineage: str
     last_term: int
@@ -170,7 +176,7 @@ class Ticket:
         return cls(lineage, int(position[0]), int(position[1]))
 
     def check(self, summary: Summary) -> None:
-        """Raises RecoveryRefused unless `summary` is of a node that may follow."""
+        """Raise RecoveryRefused if the log in `summary` is newer than the winner's."""
         if summary.position > (self.last_term, self.last_index):
             raise RecoveryRefused(
                 f"the log of {summary.node_id} is newer than the one that has won: it ends with "
@@ -183,17 +189,17 @@ class Ticket:
 
 @frozen
 class RecoveryPlan:
-    """`survivors`, this node among them, the newest log first; `lost`: voters that are left out.
-
-    `dropped`: learners that are left out. `write` makes the winner's log the beginning of the new
-    lineage, and is to be made durable together with that.
-    """
+    """The decisions of one recovery."""
 
     survivors: tuple[Summary, ...]
+    """This node, which is the winner, and then the other survivors, the newest log first."""
     lost: tuple[str, ...]
+    """The voters that are left out."""
     dropped: tuple[str, ...]
+    """The learners that are left out."""
     configuration: Configuration
     write: Write
+    """The write that starts the new lineage. It must become durable together with the lineage."""
 
     @property
     def winner(self) -> Summary:
@@ -201,7 +207,7 @@ class RecoveryPlan:
 
     @property
     def absent(self) -> tuple[Member, ...]:
-        """Every other member as the winner knows it: none of them may answer now."""
+        """All other members in the winner's configuration. None of them may be running."""
         members = self.winner.configuration.members
         return tuple(member for member in members if member.id != self.winner.node_id)
 
@@ -215,7 +221,7 @@ def make_plan(
     reason: str,
     utc_ms: int,
 ) -> RecoveryPlan:
-    """What recovering on this node, `me`, comes to. `address`: where it is dialled from now on.
+    """Plan a recovery on this node, `me`. `address` is where the others will reach it.
 
     Raises InvalidArgument, OtherCluster, NotMember, DataDamaged and RecoveryRefused.
     """
@@ -268,7 +274,7 @@ def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
 
 
 def _check_repairs(survivors: Sequence[Summary]) -> None:
-    """No log is given up that another survivor's snapshot can repair, and some state is left."""
+    """Check that some state is left, and that no log is dropped that a survivor can repair."""
     best = next((each for each in survivors if not each.uses_discarded), None)
     for each in survivors:
         if best is not None and 0 < each.needs_index <= best.last_index:
@@ -287,7 +293,7 @@ def _check_repairs(survivors: Sequence[Summary]) -> None:
 def _check_lost(
     configuration: Configuration, shown: Mapping[str, Summary], lost: Collection[str]
 ) -> None:
-    """Each voter is either shown to be here or said to be lost, and whole logs are no majority."""
+    """Check that each voter is a survivor or declared lost, and that the quorum is really lost."""
     if strangers := sorted(set(shown) - configuration.ids):
         raise NotMember(
             f"{strangers[0]} is no member of the cluster, by the newest log of the survivors",
@@ -318,9 +324,10 @@ def _check_lost(
 
 
 def _kept(me: Summary, shown: dict[str, Summary], address: str) -> Iterator[Member]:
-    """The members that go on: this node as a voter, the other survivors as what they were.
+    """Yield the members that remain: this node as a voter, and the others in their old roles.
 
-    Whose log is damaged heals as a learner first: nothing could be decided if its vote were needed.
+    A voter with a corrupt log is a learner until it is repaired, because no entry could be
+    committed if its vote were needed.
     """
     for member in me.configuration.members:
         if member.id == me.node_id:

@@ -1,4 +1,4 @@
-"""A saved snapshot: one file, the metadata and then the data, for an operator to keep (SPEC 3)."""
+"""Backups: a snapshot saved as one file, with its metadata followed by its data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COPY_BYTES = 1024 * 1024
 
 
 def newest_in(data_dir: Path) -> Path:
-    """The newest snapshot in a node's data directory. Raises NotFound, Permission, NewerFormat."""
+    """Return the newest snapshot in a data directory. Raises NotFound, Permission, NewerFormat."""
     found: list[tuple[tuple[int, int], Path]] = []
     with _told(data_dir):
         for path in (data_dir / SNAPSHOTS_DIRECTORY).glob("[0-9]*-[0-9]*"):
@@ -41,10 +41,10 @@ def newest_in(data_dir: Path) -> Path:
 
 
 def save(source: Path, target: Path) -> SnapshotInfo:
-    """Write the snapshot in the directory `source` to the file `target`, and verify it there.
+    """Copy the snapshot in the directory `source` to the file `target`, and verify the copy.
 
-    What was under that name is replaced once the new file is durable and found to be sound. Raises
-    InvalidArgument, NotFound, DataDamaged, NewerFormat, DiskFailed, Permission.
+    An existing `target` is replaced only after the new file is durable and verified. Raises
+    InvalidArgument, NotFound, DataDamaged, NewerFormat, DiskFailed and Permission.
     """
     if target.is_dir():
         raise InvalidArgument(f"{target} is a directory", hint="give the name of a file in it")
@@ -74,14 +74,14 @@ def _write(path: Path, info: SnapshotInfo, data: BinaryIO) -> None:
         while piece := data.read(COPY_BYTES):
             files.append(fd, piece)
         files.sync(fd)
-        # What is verified next shall come from the disk.
+        # Drop it from the cache, so that the verification reads the disk.
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
     finally:
         os.close(fd)
 
 
 def verify(path: Path) -> SnapshotInfo:
-    """Read all of a saved file, or of a snapshot's directory. Raises as `save` does."""
+    """Read and check a backup file or a snapshot's directory. Raises the errors of `save`."""
     with opened(path) as (info, records):
         for _ in records:
             pass
@@ -90,7 +90,7 @@ def verify(path: Path) -> SnapshotInfo:
 
 @contextmanager
 def opened(path: Path) -> Iterator[tuple[SnapshotInfo, Records]]:
-    """What `path` describes, and its records, each checked when it comes."""
+    """Yield a snapshot's description and its records, which are checked as they are read."""
     with _told(path):
         info, begin = _metadata_of(path)
         with (path / DATA_FILE if path.is_dir() else path).open("rb", COPY_BYTES) as file:
@@ -99,14 +99,14 @@ def opened(path: Path) -> Iterator[tuple[SnapshotInfo, Records]]:
 
 
 def _metadata_of(path: Path) -> tuple[SnapshotInfo, int]:
-    """And where in the file they end."""
+    """Return the metadata, and the offset at which they end."""
     with (path / METADATA_FILE if path.is_dir() else path).open("rb") as file:
         return read_metadata(file, str(path)), file.tell()
 
 
 @contextmanager
 def _told(path: Path) -> Iterator[None]:
-    """Errors of the file system as errors for people."""
+    """Turn errors of the file system into errors for the user."""
     try:
         yield
     except NefiaError:

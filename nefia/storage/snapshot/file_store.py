@@ -1,10 +1,11 @@
-"""The snapshots of a real node: `<data-dir>/snapshots/<term>-<index>/`, metadata.json and data.
+"""The snapshots of a real node, in `<data-dir>/snapshots/<term>-<index>/`.
 
-A directory under such a name is whole and durable: it is written beside, synced, renamed, and the
-rename is synced too. Names that begin with a dot are of what is not, or no longer, a snapshot, and
-are removed when the store is opened, but for `.incoming`, which a broken transfer goes on with.
+A directory with such a name is complete and durable: it is written under another name, synced and
+renamed, and the rename is synced too. Names that start with a dot are unfinished or half deleted.
+They are removed when the store is opened, except `.incoming`, from which an interrupted transfer
+resumes.
 
-A corrupt snapshot is renamed to `damaged-<term>-<index>`, a sound one that must not be used to
+A corrupt snapshot is renamed to `damaged-<term>-<index>`, and a valid one that must not be used to
 `discarded-<term>-<index>`. One that the disk fails to read keeps its name, since that may pass.
 """
 
@@ -50,8 +51,8 @@ NEW_PREFIX, OLD_PREFIX, DAMAGED_PREFIX = ".new-", ".old-", files.ASIDE_PREFIX
 INCOMING = ".incoming"
 
 SYNC_BYTES = 8 * 1024 * 1024
-"""Data are synced in such pieces while they are written: one sync of all of them at the end would
-hold up those of the log, which share the disk."""
+"""Data are synced in steps of this size. One sync at the end would delay the writes of the log,
+which shares the disk."""
 READ_BUFFER_BYTES = 1024 * 1024
 
 _ID = re.compile(r"[0-9]+-[0-9]+")
@@ -62,8 +63,10 @@ T = TypeVar("T")
 
 
 class _Descriptor:
-    """It is closed once, since another file may have the number by then; and at the latest when
-    nobody has it any more: whoever waited for it may have been cancelled."""
+    """A file descriptor that is closed exactly once, because its number may be reused.
+
+    It is also closed when it is garbage collected, since its caller may have been cancelled.
+    """
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -78,7 +81,7 @@ class _Descriptor:
 
 
 class _DataFile(_Descriptor):
-    """Data that are being written. `size_bytes` counts what was there before too."""
+    """A data file that is being written. `size_bytes` includes its earlier content."""
 
     def __init__(self, fd: int) -> None:
         super().__init__(fd)
@@ -98,18 +101,21 @@ class _DataFile(_Descriptor):
 
 
 class SnapshotDirectory:
-    """Blocking calls, for one thread; the data directory's lock keeps others out.
+    """The blocking operations on the snapshot directory, for one thread.
 
-    Raises DataDamaged, NewerFormat and OSError.
+    The data directory's lock excludes other processes. Raises DataDamaged, NewerFormat and OSError.
     """
 
     def __init__(self, path: Path) -> None:
-        """Creates the directory if there is none, and removes what a crash has left."""
+        """Create the directory if necessary, and remove the leftovers of a crash."""
         self._path = path
         self._incoming: tuple[SnapshotInfo, _DataFile] | None = None
         self.found: tuple[SnapshotInfo, ...] = ()
-        """Replaced, never changed: any thread may read it."""
+        """The complete snapshots. The tuple is replaced, never changed, so any thread may read
+        it.
+        """
         self._unreadable: set[Path] = set()
+        """The snapshots that failed with a read error. They keep their names."""
         if not path.is_dir():
             files.make_directory(path)
             files.sync_directory(path.parent)
@@ -140,7 +146,7 @@ class SnapshotDirectory:
     def place_of(self, info: SnapshotInfo) -> Path:
         return self._path / info.id
 
-    # Making one.
+    # Creating a snapshot.
 
     def begin(self, snapshot_id: str) -> tuple[Path, _DataFile]:
         path = self._path / f"{NEW_PREFIX}{snapshot_id}"
@@ -149,7 +155,7 @@ class SnapshotDirectory:
         return path, _DataFile(files.open_new(path / DATA_FILE))
 
     def complete(self, path: Path, info: SnapshotInfo) -> None:
-        """`path` holds the synced data of `info`: make it a snapshot."""
+        """Turn the directory `path`, which holds the synced data of `info`, into a snapshot."""
         _write_metadata(path, info)
         files.sync_directory(path)
         self._unreadable.discard(self.place_of(info))
@@ -164,12 +170,12 @@ class SnapshotDirectory:
             old = self._path / f"{OLD_PREFIX}{info.id}"
             self.found = tuple([each for each in self.found if each.id != info.id])
             files.remove(old)
-            files.rename(self.place_of(info), old)  # so that no half of it is ever found
+            files.rename(self.place_of(info), old)  # A half-deleted one must not keep its name.
             files.remove(old)
         self._prune_aside(DAMAGED_PREFIX)
         self._prune_aside(files.DISCARDED_PREFIX)
 
-    # Those that count no more.
+    # Snapshots that were set aside.
 
     def set_aside(self, info: SnapshotInfo) -> None:
         if self._forget(info):
@@ -182,7 +188,7 @@ class SnapshotDirectory:
             self._prune_aside(files.DISCARDED_PREFIX)
 
     def _named_with(self, prefix: str) -> list[Path]:
-        """The directories that are named by `prefix` and an id, the newest first."""
+        """Return the directories whose names are `prefix` and an id, the newest first."""
         named = [each for each in self._path.iterdir() if each.name.startswith(prefix)]
         named = [each for each in named if _ID.fullmatch(each.name.removeprefix(prefix))]
         return sorted(named, key=_index_of, reverse=True)
@@ -192,7 +198,7 @@ class SnapshotDirectory:
             files.remove(path)
 
     def _forget(self, info: SnapshotInfo) -> bool:
-        """False if it was no longer there."""
+        """Remove `info` from `available`. Returns False if it was not there."""
         before, self.found = self.found, tuple([each for each in self.found if each != info])
         return self.found != before
 
@@ -207,7 +213,7 @@ class SnapshotDirectory:
         return kept
 
     def sound_among(self, prefix: str) -> list[SnapshotInfo]:
-        """Those that count no more, are named with `prefix`, and match their checksums."""
+        """Return the set-aside snapshots with this `prefix` that match their checksums."""
         sound = []
         for path in self._named_with(prefix):
             snapshot_id = path.name.removeprefix(prefix)
@@ -227,7 +233,7 @@ class SnapshotDirectory:
         return self.found != before
 
     def take_back(self, prefix: str, info: SnapshotInfo) -> None:
-        """One of `sound_among(prefix)` counts again."""
+        """Put a snapshot that `valid_among(prefix)` returned back into use."""
         place = self.place_of(info)
         self._unreadable.discard(place)
         if prefix:
@@ -247,7 +253,7 @@ class SnapshotDirectory:
                     files.rename(path, kept)
         files.sync_directory(self._path)
 
-    # Reading one.
+    # Reading a snapshot.
 
     def open_data(self, info: SnapshotInfo) -> _Descriptor:
         path = self.place_of(info) / DATA_FILE
@@ -265,7 +271,7 @@ class SnapshotDirectory:
                 try:
                     return build(read_records(file, info, str(where)))
                 except errors.DataDamaged as error:
-                    # The checksum alone decides that data are corrupt, never a decoder.
+                    # Only the checksum decides that data are corrupt, never a decoder.
                     os.posix_fadvise(data.fd, 0, 0, os.POSIX_FADV_DONTNEED)
                     if _is_whole(where, info):
                         reason = error.message.removeprefix(f"{where} is damaged: ")
@@ -275,7 +281,7 @@ class SnapshotDirectory:
         return self.read(read, where)
 
     def read(self, read: Callable[[], T], path: Path) -> T:
-        """What `read` returns. Raises DataDamaged if the disk has lost just that."""
+        """Return `read()`. Raises DataDamaged if the disk works but has lost these data."""
         try:
             return files.read_surely(read, path.parent)
         except files.Lost as error:
@@ -294,7 +300,7 @@ class SnapshotDirectory:
 
         return self.read(read, path / METADATA_FILE)
 
-    # Taking one in.
+    # Receiving a snapshot.
 
     def stage(self, info: SnapshotInfo) -> int:
         if any(each == info for each in self.found):
@@ -340,7 +346,7 @@ class SnapshotDirectory:
 
     @contextmanager
     def _receiving(self) -> Iterator[_DataFile]:
-        """After an error nobody knows what the file holds, and it is begun anew."""
+        """Yield the staged file. After an error its content is unknown, so it is deleted."""
         assert self._incoming is not None, "nothing is staged"
         try:
             yield self._incoming[1]
@@ -351,7 +357,7 @@ class SnapshotDirectory:
             raise
 
     def _drop_incoming(self) -> None:
-        """The file is closed; what it holds stays."""
+        """Close the staged file, but keep its content."""
         if self._incoming is not None:
             self._incoming[1].close()
             self._incoming = None
@@ -370,7 +376,7 @@ def _size_of(data: Path) -> int:
 
 
 def _is_whole(data: Path, info: SnapshotInfo) -> bool:
-    """On the disk itself: of a file that was synced once, and failed, the cache says nothing."""
+    """Check the data on the disk itself. After a failed sync, the cache proves nothing."""
     hasher, size_bytes = data_hasher(), 0
     for part in files.read_past_cache(data):
         hasher.update(part)
@@ -388,7 +394,7 @@ def _write_metadata(path: Path, info: SnapshotInfo) -> None:
 
 
 class FileSnapshots:
-    """A `SnapshotStore`. One thread does its work, one job after the other."""
+    """A `SnapshotStore` that does its work in one thread, one job at a time."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -396,7 +402,7 @@ class FileSnapshots:
         self._opened: SnapshotDirectory | None = None
 
     async def open(self) -> None:
-        """To be awaited first. Raises NewerFormat and OSError."""
+        """Call this first. Raises NewerFormat and OSError."""
         self._opened = await self._thread.run(partial(SnapshotDirectory, self._path))
 
     @property
@@ -405,7 +411,7 @@ class FileSnapshots:
         return self._opened
 
     async def do(self, job: Callable[[], T]) -> T:
-        """What `job` returns or raises, done in the thread; OSError becomes DiskFailed."""
+        """Run `job` in the thread and return its result. OSError becomes DiskFailed."""
         try:
             return await self._thread.run(job)
         except (OSError, MemoryError) as error:
@@ -437,15 +443,15 @@ class FileSnapshots:
         return await self.do(self._directory.reinstate)
 
     async def discarded(self) -> list[SnapshotInfo]:
-        """Those that were discarded and match their checksums."""
+        """Return the discarded snapshots that match their checksums."""
         return await self.do(partial(self._directory.sound_among, files.DISCARDED_PREFIX))
 
     async def reinstate_discarded(self, info: SnapshotInfo) -> None:
-        """For `recover`, when no other snapshot is left."""
+        """Put a discarded snapshot back into use. Only `recover` does, when no other is left."""
         await self.do(partial(self._directory.take_back, files.DISCARDED_PREFIX, info))
 
     async def discard_beyond(self, index: int) -> None:
-        """For `recover`: no snapshot after `index` is ever used, even if it becomes readable."""
+        """Discard all snapshots after `index`, even unreadable ones. Only `recover` does."""
         await self.do(partial(self._directory.discard_beyond, index))
 
     async def prune(self, retain: int) -> None:
@@ -461,7 +467,7 @@ class FileSnapshots:
         await self.do(partial(self._directory.adopt, info))
 
     async def close(self) -> None:
-        """Ends after the jobs that it has; a caller that is cancelled does not wait for them."""
+        """Stop the thread after its queued jobs. A cancelled caller does not wait for them."""
         try:
             if self._opened is not None:
                 await self._thread.run(self._opened.close)
@@ -469,7 +475,7 @@ class FileSnapshots:
             self._thread.stop()
 
     def wait_until_closed(self) -> None:
-        """For a thread: until nothing here is written any more, though the disk may hang."""
+        """Block until nothing is written here any more, however long the disk hangs."""
         self._thread.join()
 
 

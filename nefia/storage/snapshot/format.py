@@ -1,10 +1,10 @@
-"""What a snapshot consists of: data in chunks, and metadata that describes and seals them. No I/O.
+"""The format of a snapshot: data in chunks, and metadata with their checksum. No I/O.
 
-The data are the records of the state as `nefia.state.codec` encodes them, each behind its
-length, in
-chunks. A chunk is a header (its length, a checksum over its number and body) and a body, compressed
-with Zstandard. The metadata are one line of JSON and one with its checksum, so that an operator can
-read them. A saved snapshot (`nefia snapshot save`) is one file: the metadata, then the data.
+The data are the state's records, each encoded by `nefia.state.codec` and preceded by its length.
+They are grouped into chunks. A chunk has a header (its length, and a checksum over its number and
+body) and a body that is compressed with Zstandard. The metadata are one line of JSON, which an
+operator can read, and one line with its checksum. A backup (`nefia snapshot save`) is one file with
+the metadata and then the data.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ LEVEL_3_VALUES = "level_3_values"
 value that only feature level 3 allows."""
 
 CHUNK_BYTES = 128 * 1024
-"""A chunk is full with so many bytes of records, or one record more."""
+"""A chunk ends with the record that reaches this size."""
 MAX_CHUNK_BYTES = 16 * 1024 * 1024
-"""Of a chunk, compressed or not, when it is read. The largest record has below 2 MiB."""
+"""The size limit of a chunk that is read, compressed or not. Every record is below 2 MiB."""
 MAX_METADATA_BYTES = 1024 * 1024
 COMPRESSION_LEVEL = 1
 CHECKSUM_BYTES = 16
@@ -65,18 +65,19 @@ Records: TypeAlias = Iterable[tuple[str, Record]]
 
 @frozen
 class Described:
-    """What a snapshot is a snapshot of. `cluster_ms` is the cluster time of the state."""
+    """The origin of a snapshot: its position in the log, its cluster and its time."""
 
     place: SnapshotMeta
     cluster_id: str
     cluster_ms: int
+    """The cluster time of the state."""
     version: str
-    """Of the nefia that made it."""
+    """The version of nefia that wrote it."""
 
 
 @frozen
 class KindSize:
-    """How many records of a kind there are, and their bytes before compression."""
+    """The number of records of one kind, and their size before compression."""
 
     kind: str
     count: int
@@ -85,15 +86,16 @@ class KindSize:
 
 @frozen
 class SnapshotInfo:
-    """A snapshot that is complete. `data_checksum` is the BLAKE2b of the whole data file.
+    """The description of a complete snapshot.
 
-    Sent to other nodes before the data: fields may be added only at the end and with a default.
+    It is sent to other nodes before the data, so a new field must come last and have a default.
     """
 
     described: Described
     kinds: tuple[KindSize, ...]
     data_bytes: int
     data_checksum: bytes
+    """The BLAKE2b hash of the whole data file."""
 
     @property
     def place(self) -> SnapshotMeta:
@@ -110,12 +112,12 @@ class SnapshotInfo:
 
     @property
     def order(self) -> tuple[int, int]:
-        """Larger is newer."""
+        """The sort key: a larger one is newer."""
         return self.place.index, self.place.term
 
 
 INFOS: Codec[SnapshotInfo] = Codec({1: SnapshotInfo}, MAX_PLAIN_BYTES)
-"""For the metadata, and for what a leader offers to a follower."""
+"""The codec of the description, in the metadata and in an offer to another node."""
 
 
 # Records and chunks.
@@ -143,7 +145,7 @@ def _has_level_3_values(record: Record) -> bool:
 
 
 def seal_chunk(number: int, records: bytes) -> bytes:
-    """The chunk `number`, counted from 0, of encoded records. Compresses: for a thread."""
+    """Build chunk `number`, counted from 0. It compresses the records, so call it in a thread."""
     with _allocating():
         body = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL).compress(records)
     return _CHUNK.pack(len(body), _chunk_checksum(number, body)) + body
@@ -169,10 +171,10 @@ def data_hasher() -> blake2b:
 
 
 def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tuple[str, Record]]:
-    """The records of a data file, each checked before it is given out.
+    """Yield the records of a data file. Each chunk's checksum is checked before its records.
 
-    Raises DataDamaged, which names `where`, for a chunk that is not as it was written and for data
-    that are shorter, longer or other than `info` says.
+    Raises DataDamaged, which names `where`, for a corrupt chunk and for data that do not match
+    `info`.
     """
     decompressor = zstandard.ZstdDecompressor()
     hasher, found = data_hasher(), Counter[str]()
@@ -200,7 +202,7 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
 
 
 def _body_of(file: BinaryIO, header: bytes, number: int) -> bytes | None:
-    """The body behind `header`; None if it is not what was written there."""
+    """Read the body after `header`. Returns None if it is corrupt."""
     if len(header) < _CHUNK.size:
         return None
     size_bytes, checksum = _CHUNK.unpack(header)
@@ -232,7 +234,7 @@ def gone(info: SnapshotInfo) -> NotFound:
 
 
 def encode_metadata(info: SnapshotInfo) -> bytes:
-    """What people want to know, and under `info` all of it for `read_metadata`."""
+    """Encode the metadata. `read_metadata` uses `format` and `info`; the rest is for operators."""
     value = {
         "format": info.format,
         "id": info.id,
@@ -254,7 +256,7 @@ def _metadata_checksum(line: bytes) -> bytes:
 
 
 def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
-    """What stands at the beginning of `file`. Raises DataDamaged and NewerFormat."""
+    """Read the metadata at the start of `file`. Raises DataDamaged and NewerFormat."""
     line = file.readline(MAX_METADATA_BYTES).removesuffix(b"\n")
     checksum = file.readline(2 * CHECKSUM_BYTES + 1)
     if checksum != _metadata_checksum(line) + b"\n":
@@ -274,10 +276,9 @@ def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
 
 
 class Encoder:
-    """Records in, encoded chunks out, a slice at a time: whoever calls decides when to go on.
+    """Encodes records one chunk at a time, so that the caller can do other work in between.
 
-    The records are read while the state goes on changing: they have to be a reference to it as it
-    was (`Machine.snapshot_records`).
+    The state keeps changing meanwhile, so the records must come from `Machine.snapshot_records`.
     """
 
     def __init__(self, records: Records) -> None:
@@ -285,9 +286,10 @@ class Encoder:
         self._counts = dict.fromkeys(KINDS, 0)
         self._bytes = dict.fromkeys(KINDS, 0)
         self._is_marked = False
+        """True if a record needs the mark `LEVEL_3_VALUES`."""
 
     def next_chunk(self) -> bytes:
-        """The encoded records of one chunk; empty when there are no more. Some 0.5 ms."""
+        """Return the encoded records of the next chunk, or nothing at the end. It takes 0.5 ms."""
         parts: list[bytes] = []
         size_bytes = 0
         for kind, record in self._records:
@@ -304,13 +306,13 @@ class Encoder:
 
     @property
     def kinds(self) -> tuple[KindSize, ...]:
-        """Of what has been given out."""
+        """The counts and sizes of the records encoded so far."""
         kinds = [KindSize(k, n, self._bytes[k]) for k, n in self._counts.items() if n]
         return (*kinds, KindSize(LEVEL_3_VALUES, 0, 0)) if self._is_marked else tuple(kinds)
 
 
 class Sealer:
-    """Encoded chunks in, the bytes of the data file out; for a thread."""
+    """Compresses and checksums chunks for the data file. Use it in a thread."""
 
     def __init__(self) -> None:
         self.size_bytes = 0

@@ -1,7 +1,7 @@
-"""The one protocol behind which `snapshot_files` and its twin in memory stand (SPEC 6).
+"""The `SnapshotStore` protocol. `file_store` implements it, and the tests do so in memory.
 
-A snapshot is either whole and durable under its id or not there at all. What comes in from another
-node is staged: it survives a restart and grows until it is whole, then it is adopted or dropped.
+A snapshot is either complete and durable, or does not exist. A snapshot from another node is staged
+first: it grows, also across restarts, until it is complete. Then it is adopted or dropped.
 """
 
 from __future__ import annotations
@@ -16,34 +16,35 @@ from nefia.state.consistency import checked
 from nefia.storage.snapshot.format import Described, KindSize, Records, SnapshotInfo
 
 MAX_SET_ASIDE = 2
+"""How many corrupt snapshots are kept, and how many discarded ones."""
 
 T = TypeVar("T")
 
 Build = Callable[[Records], T]
-"""Makes something of the records of a snapshot, in the order in which they were written."""
+"""Builds a value from the records of a snapshot, which come in the order of writing."""
 
 
 def read_through(records: Records) -> None:
-    """A `Build` of nothing: every record is checked as it is read."""
+    """A `Build` that only checks the records."""
     deque(checked(records), maxlen=0)
 
 
 class SnapshotWriter(Protocol):
-    """A snapshot in the making. Either `finish` or `abandon` ends it."""
+    """A snapshot that is being written. End it with `finish` or `abandon`."""
 
     async def add(self, records: bytes) -> None:
-        """The encoded records of one chunk (`Encoder.next_chunk`)."""
+        """Append the encoded records of one chunk (`Encoder.next_chunk`)."""
         ...
 
     async def finish(self, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
-        """Whole and durable when it returns."""
+        """Complete the snapshot. It is durable when this returns."""
         ...
 
     async def abandon(self) -> None: ...
 
 
 class SnapshotReader(Protocol):
-    """The bytes of one data file; they stay readable even if the snapshot is pruned meanwhile."""
+    """Reads one data file. It stays readable even if the snapshot is pruned meanwhile."""
 
     async def read(self, offset: int, size_bytes: int) -> bytes: ...
 
@@ -53,13 +54,13 @@ class SnapshotReader(Protocol):
 class SnapshotStore(Protocol):
     """The snapshots of one node. Methods that wait for the disk do so in a thread.
 
-    Each of these raises DiskFailed. That is no fault of the log: the node may go on without a
-    snapshot, and try again.
+    They all may raise DiskFailed. The log is not affected by that, so the node may continue without
+    a snapshot and retry later.
     """
 
     @property
     def found(self) -> tuple[SnapshotInfo, ...]:
-        """All that are whole, the newest first."""
+        """All complete snapshots, the newest first."""
         ...
 
     async def create(self, described: Described) -> SnapshotWriter: ...
@@ -69,32 +70,28 @@ class SnapshotStore(Protocol):
         ...
 
     async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
-        """`build(records)`; every record is checked. Raises what `build` raises, and NotFound if it
-        has been pruned or set aside meanwhile.
+        """Return `build(records)`. Raises NotFound if the snapshot was pruned or set aside
+        meanwhile.
 
-        Raises DataDamaged only if the data do not match their checksum or cannot be read. If they
-        match and cannot be loaded all the same, it raises Undecodable.
-
-        A real store calls it in its thread, without the garbage collector.
+        Raises DataDamaged only if the data fail their checksum or cannot be read, and Undecodable
+        if they match it but do not load. Other errors of `build` propagate. A real store calls
+        `build` in its thread, with the garbage collector off.
         """
         ...
 
     async def set_aside(self, info: SnapshotInfo) -> None:
-        """It is corrupt: it counts no more, and is kept for `reinstate`.
-
-        Nothing happens if it is no longer there.
-        """
+        """Stop using a corrupt snapshot, and keep it for `reinstate`. It may be gone already."""
         ...
 
     async def discard(self, info: SnapshotInfo) -> None:
-        """As `set_aside`, for one whose checksum holds. Only `recover` uses it again.
+        """Set aside a valid snapshot that must not be used. Only `recover` uses it again.
 
         The newest `MAX_SET_ASIDE` are kept.
         """
         ...
 
     async def reinstate(self) -> bool:
-        """Take back those that were set aside and match their checksum after all; False if none."""
+        """Use the set-aside snapshots again that now match their checksum. False if none does."""
         ...
 
     async def prune(self, retain: int) -> None:
@@ -105,30 +102,30 @@ class SnapshotStore(Protocol):
         ...
 
     async def stage(self, info: SnapshotInfo) -> int:
-        """How many bytes of exactly these data are here; all of them if it has been adopted.
+        """Start or resume receiving `info`, and return how many of its bytes are here already.
 
-        What was staged of any other snapshot is dropped.
+        That is all of them if it was adopted. Staged data of any other snapshot are dropped.
         """
         ...
 
     async def add_staged(self, data: bytes) -> int:
-        """The data go on so; returns how many bytes there are now. After `stage` only."""
+        """Append to the staged data and return their new size. Call `stage` first."""
         ...
 
     async def adopt(self, info: SnapshotInfo) -> None:
-        """What is staged, if it is whole, becomes one of the snapshots, durably.
+        """Durably turn the staged data into a snapshot.
 
-        Raises DataDamaged, and drops it, if it is not what `info` says.
+        If they do not match `info`, it drops them and raises DataDamaged.
         """
         ...
 
 
 @contextmanager
 def collector_off() -> Iterator[None]:
-    """Keep the garbage collector from looking again and again through what is being made.
+    """Keep the garbage collector from repeatedly scanning the objects that the block creates.
 
-    It would take more than twice the time, and hold up the event loop at each look. Afterwards
-    all that there is counts as lasting (`gc.freeze`), since the state does.
+    That would more than double the time, and stall the event loop at each scan. Afterwards all
+    objects are treated as permanent (`gc.freeze`), because the state is long-lived.
     """
     was_on = gc.isenabled()
     gc.disable()

@@ -1,17 +1,17 @@
-"""Writes that the kernel carries out while the event loop goes on: io_submit(2) of Linux.
+"""Asynchronous durable writes with Linux's io_submit(2), without a thread.
 
-To hand a write to a thread and to hear of its end takes as long as the write: two threads are
-woken, and each waits for the other to give up the interpreter. Without that, a change that is alone
-takes a fifth less time, on the clock and of the processors (docs/performance.md).
+Passing a write to a thread and learning of its end takes as long as the write itself: two threads
+are woken, and each waits for the other to release the GIL. Without that, a single change takes a
+fifth less wall-clock and CPU time.
 
-Files are opened with O_DIRECT and O_DSYNC, so a write that has ended is durable, and none has to
-wait for room in the kernel's cache. Of file systems only those are asked that carry such a write
-out without blocking whoever submits it, as long as they themselves are not stopped: one that is
-frozen, or whose own journal waits for a disk that hangs, blocks it (docs/guarantees.md).
+Files are opened with O_DIRECT and O_DSYNC, so a completed write is durable and never waits for room
+in the page cache. Only file systems that do not block the submitter of such a write are used. They
+still block it if they are frozen, or if their journal waits for a disk that hangs
+(docs/guarantees.md).
 
-By ctypes, since Python has no such call and no library fits: caio takes no aligned buffers, and to
-import it holds the interpreter for 30 ms at every start. What it costs: a process with such a
-context is gone some 30 ms later when it is killed (measured; exit_aio waits for a grace period).
+It uses ctypes because Python has no such call and no library fits: caio takes no aligned buffers,
+and importing it costs 30 ms at every start. The price is that a killed process with an AIO context
+exits about 30 ms later, because exit_aio waits for a grace period.
 """
 
 from __future__ import annotations
@@ -37,44 +37,44 @@ from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 _IOCB = struct.Struct("=16xHhIQQq8xII")
 """struct iocb of linux/aio_abi.h: opcode, priority, fd, buffer, bytes, offset, flags, eventfd.
 
-The bytes before are for those who have several under way."""
+The leading bytes matter only with several requests in flight.
+"""
 _PWRITE = 1
 _TELL_EVENTFD = 1
 _EVENT = struct.Struct("=16xq8x")
-"""struct io_event: what the write has returned, or an errno below zero."""
+"""struct io_event: the result of the write, or a negative errno."""
 
 _X86_64 = (206, 207, 209, 208)
 _GENERIC = (0, 1, 2, 4)
 _CALLS = {"x86_64": _X86_64, "aarch64": _GENERIC, "riscv64": _GENERIC, "loongarch64": _GENERIC}
-"""By machine: the numbers of io_setup, io_destroy, io_submit, io_getevents. libc has no names."""
+"""The numbers of io_setup, io_destroy, io_submit and io_getevents, which libc does not wrap."""
 
 _FILE_SYSTEMS = ("ext4", "xfs")
 
 _quick = ctypes.PyDLL(None, use_errno=True).syscall
 _waiting = ctypes.CDLL(None, use_errno=True).syscall
-"""The same call, but other threads run meanwhile."""
+"""The same call, but it releases the GIL."""
 _ONE = ctypes.c_long(1)
 
 
 class File(NamedTuple):
-    """One whose blocks are all there, and which is written to durably.
-
-    Writes begin and end at multiples of `unit` sectors. `direct`: past the kernel's cache.
-    """
+    """An open file whose blocks are all allocated, and whose writes are durable."""
 
     fd: int
     unit: int
+    """Writes must start and end at multiples of this many sectors."""
     direct: bool
+    """True if writes bypass the page cache."""
 
     def write(self, data: bytes, offset: int) -> None:
-        """In the thread that calls. Durable when it returns."""
-        buffer = mmap.mmap(-1, len(data))  # the kernel wants whole pages for a direct write
+        """Write in the calling thread. The data are durable when it returns."""
+        buffer = mmap.mmap(-1, len(data))  # Direct I/O needs a page-aligned buffer.
         buffer[:] = data
         files.write_at(self.fd, buffer, offset)
 
 
 def open_file(path: Path) -> File:
-    """Whoever opens it closes `fd`."""
+    """Open a segment for durable writes. The caller closes `fd`."""
     flags = os.O_RDWR | os.O_DSYNC | os.O_CLOEXEC
     if _file_system(path) in _FILE_SYSTEMS:
         with suppress(OSError):
@@ -84,7 +84,7 @@ def open_file(path: Path) -> File:
 
 
 def _unit(fd: int) -> int:
-    """A disk with larger sectors takes nothing that is not a multiple of those."""
+    """Find the unit of direct I/O. A disk with larger sectors refuses a read of 512 bytes."""
     try:
         os.preadv(fd, [mmap.mmap(-1, SECTOR_BYTES)], SECTOR_BYTES)
     except OSError:
@@ -93,10 +93,10 @@ def _unit(fd: int) -> int:
 
 
 class DirectWriter:
-    """Has the kernel write to files that are `direct`, one write at a time, for one event loop."""
+    """Submits writes to `direct` files, one at a time, for one event loop."""
 
     def __init__(self, max_bytes: int) -> None:
-        """Raises OSError where the kernel, or whoever confines us, allows none."""
+        """Raises OSError if the kernel or a sandbox does not allow asynchronous I/O."""
         calls = _CALLS.get(platform.machine())
         if calls is None or sys.maxsize < 2**32:
             raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
@@ -118,9 +118,9 @@ class DirectWriter:
         self._then: Then[None] | None = None
 
     def begin(self, file: File, data: bytes, offset: int, then: Then[None]) -> bool:
-        """Write `data`, and have `run` tell `then` how that has ended.
+        """Submit a write of `data`. `run` calls `then` with its result.
 
-        False if that is not to be had, or not now.
+        Returns False if it cannot be submitted, so that the caller must use a thread.
         """
         assert self._then is None, "one at a time"
         if not file.direct or len(data) > len(self._buffer):
@@ -135,7 +135,7 @@ class DirectWriter:
         return True
 
     async def run(self) -> None:
-        """Wait for each and tell, until cancelled. `then` must not raise."""
+        """Report the end of each write until cancelled. `then` must not raise."""
         while True:
             await trio.lowlevel.wait_readable(self._ended)
             os.eventfd_read(self._ended)
@@ -145,7 +145,7 @@ class DirectWriter:
             then(outcome.capture(self._result))
 
     def _get_event(self) -> None:
-        """A signal may come first: then the event is still there."""
+        """Fetch the completion event. After an interruption by a signal, it is still there."""
         while _quick(self._get_events, self._context, _ONE, _ONE, self._event, None) < 0:
             error = _last_error()
             if error.errno != errno.EINTR:
@@ -159,7 +159,7 @@ class DirectWriter:
             raise OSError(errno.EIO, f"{result} of {self._size_bytes} bytes were written")
 
     def close(self) -> None:
-        """Waits for a write that is out, and some 30 ms for the kernel."""
+        """Release the context. It blocks for a write in flight, and about 30 ms for the kernel."""
         self._opened.close()
 
 
@@ -169,10 +169,10 @@ def _last_error() -> OSError:
 
 
 def _file_system(path: Path) -> str:
-    """Its type, as in proc(5), or nothing."""
+    """Return the file system's type as in proc(5); empty if it is unknown or unsuitable."""
     device = path.stat().st_dev
     number = f"{os.major(device)}:{os.minor(device)}"
-    # Of somebody's mount point any byte may be there as it is, line feeds and blanks excepted.
+    # A mount point may contain any raw byte except line feeds and blanks.
     mounts = Path("/proc/self/mountinfo").read_bytes().decode("ascii", "replace")
     return _type_of(number, mounts)
 
@@ -182,6 +182,6 @@ def _type_of(device: str, mounts: str) -> str:
         mount, _, source = line.partition(" - ")
         if mount.split(" ")[2:3] == [device]:
             kind, *_, options = source.split(" ")
-            # Then ext4 goes through its journal, and whoever submits waits.
+            # In that mode ext4 writes through its journal, which blocks the submitter.
             return "" if "data=journal" in options.split(",") else kind
     return ""

@@ -1,12 +1,12 @@
-"""What a write adds to the log: one piece, in sectors that each tell where they belong. No I/O.
+"""The format of a log segment. Each write adds one frame of checksummed sectors. No I/O.
 
-A disk writes a sector whole or not at all. Each sector of a segment is written once, over zeros,
-and ends with a checksum that depends on the segment and on the sector's place in it. So a sector is
-as it was written, or was never written (zeros), or is damaged, as is one from another place.
+A disk writes a sector completely or not at all. Each sector of a segment is written once, over
+zeros, and ends with a checksum that also covers the segment and the sector's position. So a sector
+is either valid, unwritten (zeros) or corrupt. A sector from another position is corrupt too.
 
-A piece is written when the one before it is durable, and has the next sequence number. So of a log
-that a crash has ended only the last piece may be there in part, some of its sectors being zeros.
-Every other flaw is damage, and what stands behind it can still be read.
+A frame has the next sequence number, and is written only after the previous one is durable. So a
+crash can tear only the last frame, by leaving some of its sectors zero. Every other flaw is
+corruption, and the frames after it can still be read.
 """
 
 from __future__ import annotations
@@ -21,50 +21,51 @@ from nefia.raft.entries import Entry
 
 SECTOR_BYTES = 512
 BLOCK_BYTES = 4096
-"""Of file systems, and of the disks that have the largest sectors."""
+"""The block size of file systems, and the largest sector size of disks."""
 
 MIN_BITS = 8
-"""With fewer that are set a sector was never written, and some have flipped since: what is written
-has some 16 of them in its checksum alone."""
+"""A sector with fewer set bits counts as unwritten, with a few flipped bits. A written sector has
+about 16 set bits in its checksum alone."""
 
 _NOTHING, _BEGINS, _GOES_ON, _DAMAGED = range(4)
-"""What a sector is to a piece; its first byte, but for the last, which no sector says of itself."""
+"""The kinds of sectors. A sector's first byte is its kind, except for `_CORRUPT`."""
 _CHECKSUM = struct.Struct("<I")
 _CHECKED_BYTES = SECTOR_BYTES - _CHECKSUM.size
 _CONTENT_BYTES = _CHECKED_BYTES - 1
 _SOUND = 0x2144DF1C
-"""The CRC-32 of anything that is followed by its own CRC-32."""
+"""The CRC-32 of any data that are followed by their own CRC-32."""
 _ALL_BITS = 0xFFFFFFFF
 _ZEROS = bytes(128 * SECTOR_BYTES)
 
 
 class Head(NamedTuple):
-    """How a piece begins. `first` and `last` are indexes of its entries, which replace the log from
-    `first` on.
-
-    `replaced_at` is the sequence number of the last piece before this one that did more than extend
-    the log, and `replaced_from` the lowest index that any such piece has begun with: what has to be
-    known if that piece is lost. `configured`: 1 if a configuration is among the entries.
-    """
+    """The header of a frame. The frame's entries replace the log from index `first` on."""
 
     sequence: int
+    """Frames are numbered consecutively."""
     first: int
+    """The index of the first entry."""
     last: int
+    """The index of the last entry."""
     first_term: int
     last_term: int
     configured: int
+    """1 if one of the entries is a configuration, else 0."""
     replaced_at: int
+    """The sequence number of the last earlier frame that overwrote entries."""
     replaced_from: int
+    """The lowest index that any such frame overwrote. If that frame is lost, the entries from here
+    on cannot be trusted."""
     body_bytes: int
 
     @property
     def is_plain(self) -> bool:
-        """Whether its head says all that an index has to know of its entries."""
+        """True if the header suffices to index the entries, so they need not be decoded."""
         return self.first_term == self.last_term and not self.configured
 
     @property
     def place(self) -> tuple[int, int]:
-        """Index and term of its last entry."""
+        """The index and term of the last entry."""
         return self.last, self.last_term
 
     @property
@@ -76,27 +77,26 @@ _HEAD = struct.Struct(">9Q")
 
 
 class Found(NamedTuple):
-    """A piece that begins at `sector`. `entries`: as `wire` encodes them; None if not all is there.
-
-    `damaged`: not because it was never written whole.
-    """
+    """A frame that starts at `sector`, as it was read."""
 
     sector: int
     head: Head
     entries: bytes | None
+    """The encoded entries; None if the frame is incomplete."""
     damaged: bool = False
+    """True if it is incomplete because of corruption, not because its write was torn."""
 
 
 class Scanned(NamedTuple):
-    """What a segment holds. `ends_clean`: behind the last piece that begins there is nothing, or
-    what is left of one piece that was never written whole."""
+    """The contents of a segment."""
 
     pieces: Sequence[Found]
     ends_clean: bool
+    """True if only zeros, or the rest of one torn frame, follow the start of the last frame."""
 
 
 def head_of(entries: Sequence[Entry], sequence: int, replaced: tuple[int, int], size: int) -> Head:
-    """Of a piece whose `entries` take `size` bytes."""
+    """Build the header of a frame whose encoded `entries` take `size` bytes."""
     first, last = entries[0], entries[-1]
     configured = any(type(entry.payload) is Configuration for entry in entries)
     return Head(
@@ -105,7 +105,7 @@ def head_of(entries: Sequence[Entry], sequence: int, replaced: tuple[int, int], 
 
 
 def seal(head: Head, body: bytes, seed: int, sector: int) -> bytes:
-    """The sectors of a piece that is to begin at `sector` of the segment with this `seed`."""
+    """Return the sectors of a frame that will start at `sector` of the segment with this `seed`."""
     content = _HEAD.pack(*head) + body
     sealed: list[bytes] = []
     kind = _BEGINS
@@ -118,7 +118,7 @@ def seal(head: Head, body: bytes, seed: int, sector: int) -> bytes:
 
 
 def seed_of(instance_id: str, number: int) -> int:
-    """That of the segment `number` of a data directory."""
+    """Return the checksum seed of segment `number` in the data directory `instance_id`."""
     return crc32(f"{instance_id} {number}".encode())
 
 
@@ -127,9 +127,9 @@ def _seeded(seed: int, sector: int) -> int:
 
 
 def scan(data: bytes, seed: int, sectors: int, known: Mapping[int, Head] | None = None) -> Scanned:
-    """The pieces in a segment that should have so many `sectors`.
+    """Find the frames in a segment that should have `sectors` sectors.
 
-    `known`: heads that are known from elsewhere, by sector, for where the sector is damaged.
+    `known` maps sectors to headers that are known from elsewhere. They stand in for corrupt ones.
     """
     kinds = _kinds(data, seed, sectors)
     heads = {at: head for at, head in (known or {}).items() if kinds[at] == _DAMAGED}
@@ -154,7 +154,7 @@ def scan(data: bytes, seed: int, sectors: int, known: Mapping[int, Head] | None 
 
 
 def _kinds(data: bytes, seed: int, sectors: int) -> bytearray:
-    """What each sector is. Those that are missing are damaged."""
+    """Return the kind of each sector. Sectors beyond the end of `data` are corrupt."""
     there = min(len(data) // SECTOR_BYTES, sectors)
     used = there * SECTOR_BYTES
     while used and data[max(0, used - len(_ZEROS)) : used] == _ZEROS[: min(used, len(_ZEROS))]:

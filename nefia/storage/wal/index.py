@@ -1,4 +1,4 @@
-"""Where each entry of the log stands on the disk, and what is asked of all of them. No I/O."""
+"""The in-memory index of the log: the location and term of each entry. No I/O."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from nefia.storage.wal.format import Head
 
 
 class Place(NamedTuple):
-    """Where a piece begins."""
+    """The position at which a frame starts."""
 
     segment: int
     sector: int
 
 
 class Span(NamedTuple):
-    """Entries `first`..`last` are in the piece at `place`."""
+    """The entries `first` to `last`, which are in the frame at `location`."""
 
     place: Place
     first: int
@@ -30,14 +30,16 @@ class Span(NamedTuple):
 
 
 class Runs:
-    """The log up to its first gap, and `behind` each gap what there is up to the next."""
+    """The indexes of a log that may have gaps. Each run is a sequence of consecutive entries."""
 
     def __init__(self, base: SnapshotMeta | None) -> None:
         self.log = LogIndex(base.index, base.term) if base else LogIndex()
+        """The run up to the first gap."""
         self.behind: list[LogIndex] = []
+        """The run after each gap."""
         self.terms_before: dict[tuple[int, int], int] = {}
-        """By the index and term of an entry behind a gap: the term of the lost entry before it,
-        where the head of the corrupt piece is readable."""
+        """Maps the index and term of an entry after a gap to the term of the lost entry before it.
+        It is known where the corrupt frame's header is readable."""
 
     @property
     def last(self) -> LogIndex:
@@ -51,13 +53,13 @@ class Runs:
         self.last.add(place, head, entries)
 
     def cut(self, first: int) -> None:
-        """Forget the entries from `first` on."""
+        """Drop the entries from `first` on."""
         while self.behind and first <= self.behind[-1].first_index:
             self.behind.pop()
         self.last.cut(first)
 
     def spans_after(self, place: SnapshotMeta) -> list[Span]:
-        """The entries behind a gap that come after the snapshot at `place`, unless they conflict.
+        """Return the entries after a gap that follow the snapshot at `place`, unless they conflict.
 
         If the entry at `place` is itself missing, only an older term shows a conflict. Any other
         entries that do not descend from `place` are harmless: they are older than the term that
@@ -87,15 +89,15 @@ class Runs:
         return []
 
     def continuation(self, log: LogIndex, through: tuple[int, int] | None) -> list[Span]:
-        """The entries here that continue `log`, which is another copy of the same log.
+        """Return the entries here that continue `log`, which is another copy of the same log.
 
-        With `through`, an index and its term, they must lead to that entry, and end with it.
+        With `through`, an index and its term, they must reach that entry, and they end with it.
         """
         index, term = log.last_place
         for run in (self.log, *self.behind):
             if not run.first_index <= index + 1 <= run.last_index:
                 continue
-            # Neighbouring entries of one term are of one leader. For a snapshot see `spans_after`.
+            # Adjacent entries of one term come from one leader. For a snapshot see `spans_after`.
             nearest = run.term_at(max(index, run.first_index))
             follows_base = run.first_index == log.first_index == index + 1 and nearest > term
             if nearest != term and not follows_base:
@@ -107,7 +109,9 @@ class Runs:
         return []
 
     def gap(self, reached: tuple[int, int]) -> Gap | None:
-        """What is missing, if the log once went on to `reached`, an index and its term."""
+        """Return the gap, if any, of a log that once extended to `reached`, an index and its
+        term.
+        """
         if not self.behind and self.log.last_place[::-1] >= reached[::-1]:
             return None
         behind = self.behind[0].first_place if self.behind else reached
@@ -115,9 +119,9 @@ class Runs:
 
 
 class LogIndex:
-    """Entries from `first_index` to `last_index`, without a gap.
+    """The index of the consecutive entries from `first_index` to `last_index`.
 
-    One thread at a time changes it, and any may ask for `spans`.
+    One thread at a time may change it, and any thread may call `spans`.
     """
 
     def __init__(self, base_index: int = 0, base_term: int = 0) -> None:
@@ -127,6 +131,7 @@ class LogIndex:
         self._configurations: list[tuple[int, Configuration]] = []
         self._lock = threading.Lock()
         self._firsts = array("Q")
+        """The first index, segment and sector of each frame, in three parallel arrays."""
         self._segments = array("Q")
         self._sectors = array("Q")
 
@@ -136,7 +141,7 @@ class LogIndex:
 
     @property
     def first_place(self) -> tuple[int, int]:
-        """Index and term of the first entry, of which there is one."""
+        """The index and term of the first entry. The index must not be empty."""
         return self.term_starts[0]
 
     @property
@@ -145,14 +150,14 @@ class LogIndex:
 
     @property
     def term_starts(self) -> tuple[tuple[int, int], ...]:
-        """(index, term) at each index where the term is new, and at the first."""
+        """The index and term of the first entry, and of each entry that starts a new term."""
         if self.last_index < self.first_index:
             return ()
         starts = [(max(index, self.first_index), term) for index, term in self._term_starts]
         return tuple([s for s, after in pairwise([*starts, (0, 0)]) if s[0] != after[0]])
 
     def term_at(self, index: int) -> int:
-        """Of an entry that is there."""
+        """Return the term of an entry, which must be in the index."""
         return [term for first, term in self.term_starts if first <= index][-1]
 
     @property
@@ -160,9 +165,9 @@ class LogIndex:
         return tuple(dropwhile(lambda each: each[0] <= self._base_index, self._configurations))
 
     def add(self, place: Place, head: Head, entries: Sequence[Entry]) -> None:
-        """A piece replaces everything from its first entry on.
+        """Add a frame, which replaces everything from its first entry on.
 
-        `entries` are looked at only if they hold a configuration or are of several terms.
+        `entries` are used only if they include a configuration or several terms.
         """
         self.cut(head.first)
         starts = entries if head.first_term != head.last_term else ()
@@ -183,7 +188,7 @@ class LogIndex:
             self.last_index, self.last_term = head.last, head.last_term
 
     def cut(self, first: int) -> None:
-        """Forget the entries from `first` on."""
+        """Drop the entries from `first` on."""
         if first > self.last_index:
             return
         with self._lock:
@@ -197,7 +202,7 @@ class LogIndex:
             self.last_term = self._term_starts[-1][1] if self._term_starts else self._base_term
 
     def compact(self, base_index: int, base_term: int) -> None:
-        """The log begins behind `base_index`."""
+        """Drop the entries up to `base_index`."""
         with self._lock:
             self._base_index, self._base_term = base_index, base_term
             if base_index >= self.last_index:
@@ -216,16 +221,18 @@ class LogIndex:
 
     @property
     def first_segment(self) -> int | None:
-        """Where the oldest entry is; None if there is none."""
+        """The segment of the oldest entry; None if there are no entries."""
         return self._segments[0] if self._segments else None
 
     def first_in(self, segment: int) -> int:
-        """The index from which on all entries are in `segment`, the last one in use."""
+        """Return the index from which all entries are in `segment`, which is the last one in
+        use.
+        """
         count = self._segments.count(segment)
         return max(self._firsts[-count], self.first_index) if count else self.last_index + 1
 
     def spans(self, first: int | None = None, last: int | None = None) -> list[Span]:
-        """Where the entries from `first` to `last` are; nothing if `first` is not there."""
+        """Return the locations of the entries `first` to `last`; nothing if `first` is missing."""
         with self._lock:
             first = self.first_index if first is None else first
             last = self.last_index if last is None else min(last, self.last_index)

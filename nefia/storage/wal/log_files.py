@@ -1,12 +1,12 @@
-"""The log of one node on its disk, as blocking calls, which `file_store` makes in threads (SPEC 6).
+"""The write-ahead log of one node. The calls block, so `file_store` makes them in threads.
 
-`<data-dir>/raft.db/` holds segments, files of one length for ever, to which pieces are added
-(`pieces`), and the two files of the state (`state_files`), which name the segments that count. So a
-change is one more piece or one more state, and after a crash it is there whole or not at all.
+`<data-dir>/raft.db/` holds segments and two state files. A segment has a fixed length, and frames
+are appended to it (`format`). The state files name the segments that belong to the log
+(`stable_store`). Every change is one more frame or one new state, so it is atomic in a crash.
 
-Nothing is written to a file of an earlier process, nor to one that a write has failed on. Whoever
-opens the log copies the entries of the last segment in use, which alone may hold what never became
-durable, to a new one, and goes on there.
+Nothing is ever written to a file of an earlier process, or to one on which a write has failed. Only
+the last segment in use can hold data that never became durable. So opening the log copies that
+segment's entries to a new one, and continues there.
 """
 
 from __future__ import annotations
@@ -42,22 +42,22 @@ from nefia.storage.wal.stable_store import FORMAT_VERSION, Segment, State, State
 DIRECTORY = "raft.db"
 
 SEGMENT_BYTES = 4 * 1024 * 1024
-"""So much room a new segment has. It is of zeros, not of blocks that are only set aside: a sync of
-those has to write the file system's journal too, and takes two thirds more time, at times ten times
-as much (measured on ext4)."""
+"""The size of a new segment. It is filled with zeros, because syncing merely preallocated blocks
+also writes the file system's journal. On ext4 that takes two thirds longer, and at times ten times
+as long."""
 COPIED_BYTES = 64 * 1024
-"""A piece of copied entries is full with so many, or one entry more."""
+"""A frame of copied entries ends with the entry that reaches this size."""
 COPIED_SHARE = 8
-"""One in so many bytes is set aside for what pieces add to their entries: a hundredth for the
-checksums of sectors, and up to a block at the end of each piece."""
+"""One in this many bytes is reserved for the overhead of frames: a hundredth for the checksums, and
+up to a block at the end of each frame."""
 FIRST_SECTOR = BLOCK_BYTES // SECTOR_BYTES
-"""Where pieces begin: behind a block with the head of the segment."""
+"""The first frame starts here, after a block with the segment's header."""
 MAX_QUICK_BYTES = 1024 * 1024
-"""More than so many bytes of entries are not encoded in the event loop."""
+"""Entries of more than this size are not encoded in the event loop."""
 
 
 class Addition(NamedTuple):
-    """A piece on its way to the disk: `data` go to `offset` of `file`."""
+    """An encoded frame that is ready to be written: `data` go to `offset` of `file`."""
 
     file: File
     offset: int
@@ -68,7 +68,7 @@ class Addition(NamedTuple):
 
 
 class _Open(NamedTuple):
-    """A segment that can be written to: from one multiple of `unit` sectors to another."""
+    """A segment that is open for writing."""
 
     segment: Segment
     file: File
@@ -78,7 +78,7 @@ class _Open(NamedTuple):
 
 
 def create(path: Path, identity: Identity) -> None:
-    """Make the log of a new node, whole and durable before it stands under its name."""
+    """Create the log of a new node. It is complete and durable before it gets its name."""
     unfinished = path.with_suffix(".new")
     files.remove(unfinished)
     files.make_directory(unfinished)
@@ -88,17 +88,18 @@ def create(path: Path, identity: Identity) -> None:
 
 
 class LogFiles:
-    """One writing and one reading thread at most. Methods raise `DiskFailed` or `DataDamaged`.
+    """An open log, for at most one writing and one reading thread.
 
-    After a failed write all further ones are refused, for nobody knows what the disk has kept; a
-    new `LogFiles` reads it again.
+    Methods raise `DiskFailed` or `DataDamaged`. After a failed write all further ones are refused,
+    because it is unknown what the disk has kept. A new `LogFiles` reads the files again.
     """
 
     def __init__(self, path: Path) -> None:
-        """Reads and checks all there is, and changes nothing. To be followed by `begin`."""
+        """Read and check all files without changing them. Call `begin` next."""
         self._path = path
         self._failure: errors.DiskFailed | None = None
         self._noted = stable_store.read_identity(path)
+        """The identity in the file beside the log."""
         state = stable_store.read(path)
         if state is not None and self._noted is not None and is_foreign(path, state, self._noted):
             state = None
@@ -109,14 +110,17 @@ class LogFiles:
         self._state_files: StateFiles | None = None
         self._open: _Open | None = None
         self._spare: _Open | None = None
+        """The next segment, which is prepared ahead of time."""
         self._spare_refused = False
         self._sector = 0
-        """Where in the open segment the next piece begins, at the earliest."""
+        """The sector of the open segment at which the next frame starts."""
         self._reader = LogReader(path, self.identity.instance_id)
         self._runs, self._course, found, is_corrupt = replay(self._reader, self._state)
         self._found = found if state is not None else STATE_MISSING
+        """The corruption that was found when the files were read."""
         self._terms_before: dict[tuple[int, int], int] | None = None
         self._must_set_aside = state is None or (found is not None and is_corrupt)
+        """True while the files are corrupt and have not been set aside and replaced yet."""
 
     @property
     def identity(self) -> Identity:
@@ -124,8 +128,8 @@ class LogFiles:
 
     @property
     def damage(self) -> Corruption | None:
-        """What was missing when the files were read, and is still. If anything was, they stay as
-        they are until the first write."""
+        """The corruption that was found and is not repaired yet. Corrupt files stay untouched until
+        the first write."""
         if isinstance(self._found, Gap):
             return self._runs.gap(self._found.place)
         return self._found
@@ -134,17 +138,18 @@ class LogFiles:
 
     @property
     def may_begin(self) -> bool:
-        """Whether nothing is missing, or that stands in the state already (`HardState.healing`)."""
+        """True if nothing is missing, or if `HardState.repair` already records what is."""
         damage, healing = self.damage, self._state.hard_state.repair
         if isinstance(damage, Gap):
             return healing is not None and healing.place >= damage.place[::-1]
         return damage is None
 
     def begin(self, added: Sequence[Entry] = (), **changes: Any) -> None:
-        """Go on in new files, with what is `added` to the log, and with `changes` of the state.
+        """Continue the log in new files, with the `added` entries and `changes` of the stable
+        state.
 
-        Of a damaged log all that can be read goes there, that behind a gap too, and its files are
-        set aside first.
+        If the log is corrupt, its files are set aside first, and all readable entries are copied,
+        including those after a gap.
         """
         with self._writing():
             if not self._path.is_dir():
@@ -163,12 +168,14 @@ class LogFiles:
                 self._must_set_aside = False
                 set_aside.prune_logs(self._path, files.ASIDE_PREFIX)
         if self._runs.behind and not isinstance(self._found, Gap):
-            # The state records what is forgotten. What remains to be repaired here is a gap.
+            # The hard state records the amnesia. Only a gap remains to be repaired here.
             self._found = self._runs.gap(self._runs.last.last_place)
 
     def _renew(self, kept: Sequence[Segment], entries: Sequence[Entry], **changes: Any) -> None:
-        """Write `entries` to a new segment behind those that are `kept`. From one moment on these
-        are the log, and `changes` of the state count too."""
+        """Write `entries` to a new segment after the `kept` ones.
+
+        These segments become the log, and `changes` take effect, in one atomic step.
+        """
         course = self._course
         begun = {each.number: course.begun.pop(each.number) for each in kept}
         course.sequence = min(course.begun.values(), default=course.sequence)
@@ -191,9 +198,9 @@ class LogFiles:
         self._remove_others()
 
     def _new_segment(self, needed_bytes: int, *, gently: bool = False) -> _Open:
-        """An empty one with room for so much, and some more, all of which is there."""
+        """Create a zeroed segment with room for `needed_bytes` and `SEGMENT_BYTES` more."""
         taken = [each.number for each in self._state.segments]
-        if self._must_set_aside:  # Sound segments that the state does not name stay for now.
+        if self._must_set_aside:  # Valid segments that the state does not name must stay for now.
             taken += self._reader.numbers()
         number = 1 + max(taken, default=0)
         needed_bytes += needed_bytes // COPIED_SHARE
@@ -206,7 +213,7 @@ class LogFiles:
             files.append(fd, head.encode().ljust(BLOCK_BYTES, b"\0"))
             files.append_zeros(fd, size_bytes - BLOCK_BYTES, gently=gently)
         except OSError:
-            files.remove(path)  # what it took is needed elsewhere
+            files.remove(path)  # Free its space for other writes.
             raise
         finally:
             os.close(fd)
@@ -214,7 +221,7 @@ class LogFiles:
         return _Open(segment, open_file(path))
 
     def _change(self, **changes: Any) -> None:
-        """Of the state, durably."""
+        """Durably apply `changes` to the stable state."""
         state = evolve(self._state, **changes)
         with self._writing():
             if self._state_files is None:
@@ -228,7 +235,9 @@ class LogFiles:
             self._noted = self.identity
 
     def _remove_others(self) -> None:
-        """Files that do not count, or no longer. No directory there is ours."""
+        """Delete the files that the state does not name. Directories there are not ours, and
+        stay.
+        """
         names = {name_of(each.number) for each in self._state.segments}
         for each in self._path.iterdir():
             if each.name not in names and each.name not in stable_store.NAMES and not each.is_dir():
@@ -241,7 +250,7 @@ class LogFiles:
         self._open = self._spare = None
 
     def close(self) -> None:
-        """What is durable is so without it."""
+        """Close the files. Durability does not depend on it."""
         self._close_segments()
         if self._state_files is not None:
             self._state_files.close()
@@ -278,7 +287,7 @@ class LogFiles:
         except errors.DataDamaged:
             if index is self._runs.log and first >= index.first_index:
                 raise
-            # It was compacted away meanwhile, or a snapshot has taken the place of all.
+            # It was compacted meanwhile, or a snapshot has replaced the whole log.
         self._reader.forget(1)
         if not found:
             raise KeyError(first)
@@ -292,7 +301,8 @@ class LogFiles:
             changes: dict[str, Any] = (
                 {} if write.hard_state is None else {"hard_state": write.hard_state}
             )
-            if self._state_files is None:  # there is damage, which stood until now
+            # The files are corrupt, and were left as they were found.
+            if self._state_files is None:
                 self.begin(**changes)
             if write.snapshot is not None:
                 if write.snapshot == EMPTY_BASE and self._runs.last.last_index:
@@ -312,17 +322,16 @@ class LogFiles:
                 self._compact(write.compact)
 
     def _discard(self) -> None:
-        """Set the whole log aside. The next state goes to new files, since these are kept."""
+        """Set the whole log aside. The next state goes to new files, because these are kept."""
         set_aside.keep_log(self._path, files.DISCARDED_PREFIX)
         self.close()
         self._state_files = None
         self._runs.cut(self._runs.log.first_index)
 
     def addition(self, write: Write) -> Addition | None:
-        """What has to be added to a file, and nothing else, to make `write` durable.
+        """Return the one append that makes `write` durable, or None if it needs the method `write`.
 
-        None if it takes more, which is up to `write`. For the event loop too, while no thread
-        writes: it waits for nothing.
+        It does not block, so the event loop may call it while no thread writes.
         """
         if (
             self._failure is not None
@@ -337,7 +346,7 @@ class LogFiles:
         return self._addition(write.entries)
 
     def _addition(self, entries: Sequence[Entry]) -> Addition | None:
-        """None if there is no room for it."""
+        """Encode a frame for the open segment. Returns None if there is no room."""
         assert entries[-1].index - entries[0].index == len(entries) - 1, "a gap"
         body = codec.encode_entries(entries)
         head = pieces.head_of(entries, self._course.sequence, self._course.replaced, len(body))
@@ -352,7 +361,7 @@ class LogFiles:
         return Addition(file, self._sector * SECTOR_BYTES, sealed, place, head, entries)
 
     def _find_room(self, sectors: int) -> bool:
-        """Have it in the open segment; in the spare one, if that has to take its place."""
+        """Make sure that the open segment has room, by switching to the spare one if necessary."""
         assert self._open is not None
         if self._sector + sectors <= self._open.segment.sectors:
             return True
@@ -371,13 +380,13 @@ class LogFiles:
         self.add(addition)
 
     def add(self, addition: Addition) -> None:
-        """Durable when it returns."""
+        """Write the frame. It is durable when this returns."""
         with self._writing():
             addition.file.write(addition.data, addition.offset)
         self.added(Value(None), addition)
 
     def added(self, result: Outcome[None], addition: Addition) -> None:
-        """Whoever has written it says how that ended. Raises as `add` would."""
+        """Account for a frame whose write ended with `result`. Raises the same errors as `add`."""
         with self._writing():
             result.unwrap()
         head, place = addition.head, addition.place
@@ -386,7 +395,7 @@ class LogFiles:
         self._sector += len(addition.data) // SECTOR_BYTES
 
     def _compact(self, base: SnapshotMeta) -> None:
-        """The log begins behind `base`. Segments that only hold what was before go."""
+        """Start the log after `base`, and delete the segments that hold only earlier entries."""
         assert self._open is not None
         self._runs.log.compact(base.index, base.term)
         course = self._course
@@ -410,7 +419,7 @@ class LogFiles:
         end = behind[0].first_index if behind else math.inf
         added = [each for each in entries if log.last_index < each.index < end]
         hard_state = self._state.hard_state
-        if added and added[-1].term > hard_state.term:  # The node has forgotten its term too.
+        if added and added[-1].term > hard_state.term:  # The node has lost its term too.
             hard_state = evolve(hard_state, term=added[-1].term, vote=None)
         self.begin(added, hard_state=hard_state)
 
@@ -420,7 +429,7 @@ class LogFiles:
         gap = self.damage if isinstance(self.damage, Gap) else tail_gap(healing, log.last_index)
         if healing is None or not (gap or healing.has_amnesia):
             return ()
-        # Without a known entry to lead to, an older log could bring back replaced entries.
+        # Without a known entry to reach, an older log could bring back replaced entries.
         for reader, runs in self._set_aside_logs(MAX_LOGS if gap else 1):
             if spans := runs.continuation(log, gap.behind if gap else None):
                 return tuple(reader.entries(spans))
@@ -440,13 +449,13 @@ class LogFiles:
         return self._terms_before.get(place)
 
     def _set_aside_logs(self, count: int) -> Iterator[tuple[LogReader, Runs]]:
-        """The newest `count` corrupt predecessors of this log, as far as they can be read."""
+        """Yield the readable parts of the newest `count` corrupt logs that were set aside."""
         for path in set_aside.kept_logs(self._path, files.ASIDE_PREFIX)[:count]:
             with suppress(files.Lost, errors.NewerFormat, errors.Undecodable):
                 yield replay_set_aside(path, self.identity)
 
     def recover(self, lineage: str, write: Write) -> None:
-        """See `FileStore.recover`: all of it from one moment on."""
+        """See `FileStore.recover`."""
         changes: dict[str, Any] = {"identity": evolve(self.identity, lineage=lineage)}
         if write.hard_state is not None:
             changes["hard_state"] = write.hard_state
@@ -456,7 +465,7 @@ class LogFiles:
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
-        """Refuse whatever comes after a failure."""
+        """Record a failure of the block, and refuse to run it after an earlier failure."""
         if self._failure is not None:
             raise type(self._failure)(
                 f"Refused, since an earlier write failed. {self._failure.message}",
@@ -474,25 +483,25 @@ class LogFiles:
             self._failure = errors.DiskFailed(str(error), full=False)
             raise
 
-    # Chores, for the writing thread while the event loop may go on with additions.
+    # Maintenance jobs. They run in the writing thread while the event loop may append.
 
     def note_end(self) -> None:
-        """Have the state say how far the log goes, so that an end that goes missing is missed."""
+        """Record the end of the log in the state files, so that its loss can be detected."""
         end = self._course.end
         if end != self._state.end and self._state_files is not None:
             self._change(end=end)
 
     @property
     def wants_spare(self) -> bool:
-        """Whether `have_spare` is due."""
+        """True if `prepare_spare` is due."""
         if self._open is None or self._spare is not None or self._spare_refused:
             return False
         return self._sector > self._open.segment.sectors // 2
 
     def have_spare(self) -> None:
-        """Have the next segment ready, so that what is added meets no full disk.
+        """Prepare the next segment, so that appends do not run into a full disk.
 
-        If there is no room for it, that is met by the write that would need it.
+        If there is no room for it, the write that needs the segment reports that.
         """
         try:
             self._make_spare(0)
@@ -500,7 +509,7 @@ class LogFiles:
             self._spare_refused = True
 
     def _make_spare(self, needed_bytes: int) -> None:
-        """In place of another that is too small."""
+        """Create the spare segment. It replaces an earlier one that is too small."""
         spare = self._new_segment(needed_bytes, gently=not needed_bytes)
         too_small, self._spare = self._spare, None
         if too_small is not None:
@@ -511,7 +520,8 @@ class LogFiles:
         except BaseException:
             spare.close()
             raise
-        self._spare = spare  # only now: what is in a segment that does not count yet is lost
+        # Not earlier: frames in a segment that the state does not name are lost.
+        self._spare = spare
         self._spare_refused = False
 
 
@@ -527,7 +537,7 @@ def _limited(entries: Iterable[Entry], limit_bytes: int) -> tuple[Entry, ...]:
 
 
 def _batches(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
-    """A piece each. None goes over a gap."""
+    """Split the entries into one batch per frame. No batch spans a gap."""
     begin = size_bytes = 0
     for end, entry in enumerate(entries, 1):
         size_bytes += entry.size_bytes

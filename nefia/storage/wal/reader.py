@@ -1,4 +1,4 @@
-"""What the files of a log hold, and what of it is missing. Nothing here changes a file."""
+"""Replays the files of a log, and finds out what is missing. Nothing here changes a file."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from nefia.storage.wal.stable_store import Segment, State, name_of
 
 @define
 class Course:
-    """How far the pieces have come, which the next one goes on with.
-
-    `sequence` is its number and `replaced` is what its `Head` says under these names. `end` is the
-    last piece, as in `State`. `begun`: the number of the first piece in each segment.
-    """
+    """The position in the sequence of frames at which the next frame is written."""
 
     sequence: int
+    """The sequence number of the next frame."""
     end: tuple[int, ...] = ()
+    """The last frame, as in `StableState.end`."""
     replaced: tuple[int, int] = (0, 0)
+    """The `replaced_at` and `replaced_from` of the next frame's header."""
     begun: dict[int, int] = field(factory=dict)
+    """The sequence number of the first frame in each segment."""
 
     def add(self, place: Place, head: Head, last_index: int) -> None:
-        """A piece that is whole. Before it the log went on to `last_index`."""
+        """Advance past a complete frame. Before it, the log ended at `last_index`."""
         self.sequence = head.sequence + 1
         self.end = (*place, *head)
         self.begun.setdefault(place.segment, head.sequence)
@@ -47,29 +47,29 @@ class Replayed(NamedTuple):
     course: Course
     damage: Corruption | None
     is_corrupt: bool
-    """Whether the files themselves have a flaw. A gap that was copied to sound files is none."""
+    """True if the files themselves are corrupt, unlike valid files to which a gap was copied."""
 
 
 class LogReader:
-    """Reads and checks segments whole, and remembers those that it has read lately.
+    """Reads and checks whole segments, and caches the recent ones.
 
-    For any thread: each may find forgotten what it has just read.
+    Any thread may use it, but another thread may empty the cache at any time.
     """
 
     def __init__(self, path: Path, instance_id: str) -> None:
         self._path = path
         self._instance_id = instance_id
         self._lately: dict[int, dict[int, Found]] = {}
-        """By segment, then by sector."""
+        """The cached frames by segment, and then by sector."""
 
     def numbers(self) -> Sequence[int]:
-        """Of the segments that are there, whether they count or not."""
-        # Not `glob`, which takes a directory that it cannot open for an empty one.
+        """Return the numbers of all segment files, whether the state names them or not."""
+        # `glob` would treat a directory that it cannot open as empty.
         stems = [each.stem for each in self._path.iterdir() if each.suffix == ".log"]
         return [int(stem) for stem in stems if stem.isdecimal()]
 
     def scan(self, number: int, sectors: int = 0, known: dict[int, Head] | None = None) -> Scanned:
-        """See `pieces.scan`. Without `sectors` the file is as long as it should be."""
+        """See `format.scan`. Without `sectors`, the file's length is taken to be correct."""
         try:
             data = b"".join(files.read_past_cache(self._path / name_of(number)))
         except FileNotFoundError:
@@ -84,17 +84,17 @@ class LogReader:
             yield from self._entries_of(span)
 
     def newest(self, spans: Sequence[Span]) -> Iterator[Entry]:
-        """The same, the last one first."""
+        """Yield the entries of `spans`, the last one first."""
         for span in reversed(spans):
             yield from reversed(self._entries_of(span))
 
     def forget(self, remembered: int = 0) -> None:
-        """Remember no more than so many segments."""
+        """Shrink the cache to `remembered` segments."""
         for number in list(self._lately)[: max(0, len(self._lately) - remembered)]:
             self._lately.pop(number, None)
 
     def _entries_of(self, span: Span) -> Sequence[Entry]:
-        """Raises DataDamaged if they can no longer be read."""
+        """Raises DataDamaged if the entries can no longer be read."""
         number, sector = span.place
         found = self._lately.get(number, {}).get(sector)
         if found is None:
@@ -117,7 +117,7 @@ def decoded(found: Found) -> Sequence[Entry]:
 
 
 def replay(reader: LogReader, state: State) -> Replayed:
-    """The log as its pieces have made it."""
+    """Rebuild the index by replaying all frames in order."""
     base, runs = state.base, Runs(state.base)
     course = Course(state.first_sequence)
     last: Found | None = None
@@ -134,13 +134,13 @@ def replay(reader: LogReader, state: State) -> Replayed:
                 course.begun.setdefault(segment.number, head.sequence)
                 continue
             if head.sequence != course.sequence and head.replaced_at >= course.sequence:
-                runs.cut(head.replaced_from)  # by a piece that is lost
+                runs.cut(head.replaced_from)  # A lost frame overwrote these.
             place = Place(segment.number, found.sector)
             course.add(place, head, runs.last.last_index)
             if base is None or head.last > base.index:
                 runs.add(place, head, () if head.is_plain else decoded(found))
             else:
-                runs.cut(head.first)  # it may have replaced more than was compacted
+                runs.cut(head.first)  # It may have overwritten entries after the base.
     damage = _missing(runs, last, course, state) if ends_clean else END_DAMAGED
     if _is_old(reader, state, course, last):
         damage = STATE_OLD
@@ -152,9 +152,9 @@ def _extends(head: Head, before: Head) -> bool:
 
 
 def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:
-    """All entries that can be read in the log that was set aside at `path`.
+    """Index all readable entries of the log that was set aside at `path`.
 
-    If its state files are lost or outdated, every segment there counts.
+    If its state files are lost or outdated, all its segments are replayed.
     """
     reader = LogReader(path, identity.instance_id)
     state = stable_store.read(path)
@@ -169,15 +169,16 @@ def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:
 END_DAMAGED = Amnesia("the end of the log is damaged")
 END_MISSING = Amnesia("the end of the log is missing")
 STATE_MISSING = Amnesia("the state of the log is missing")
-"""No file of the log counts then, for nothing says which do."""
+"""No segment can be trusted then, because nothing says which ones belong to the log."""
 STATE_OLD = Amnesia("the state of the log is older than its entries")
 
 
 def _is_old(reader: LogReader, state: State, course: Course, last: Found | None) -> bool:
-    """Whether there are entries of a term, or in a segment, that the state does not know yet.
+    """Return True if there are entries of a term, or in a segment, that the state does not know.
 
-    It does before the first of them is written. Only a segment that a crash has left half made has
-    some all the same: it begins with the number of a piece that it was to replace, if there is one.
+    The state records both before the first such entry is written. The exception is a segment that a
+    crash left half written. It starts with the sequence number of a frame that it was to replace,
+    if there was one.
     """
     if last is not None and last.head.last_term > state.hard_state.term:
         return True
@@ -189,8 +190,7 @@ def _is_old(reader: LogReader, state: State, course: Course, last: Found | None)
 
 
 def is_foreign(path: Path, state: State, noted: Identity) -> bool:
-    """Whether `state` came from another node into the log at `path`, whose segments are of the one
-    that is `noted` beside it."""
+    """Return True if `state` is another node's, while the segments at `path` belong to `noted`."""
     if state.identity.instance_id == noted.instance_id:
         return False
     reader = LogReader(path, noted.instance_id)
@@ -198,14 +198,14 @@ def is_foreign(path: Path, state: State, noted: Identity) -> bool:
 
 
 def _known(state: State, segment: Segment) -> dict[int, Head]:
-    """What the state says of pieces in this segment, by sector."""
+    """Return the frame headers that the state holds for this segment, by sector."""
     if not state.end or state.end[0] != segment.number:
         return {}
     return {state.end[1]: Head._make(state.end[2:])}
 
 
 def _missing(runs: Runs, last: Found | None, course: Course, state: State) -> Corruption | None:
-    """What is not there of a log whose last piece that begins is `last`."""
+    """Return what the log lacks. `last` is its last frame, complete or not."""
     durable = Head._make(state.end[2:]).sequence if state.end else 0
     if durable > (last.head.sequence if last else 0):
         return END_MISSING
@@ -215,5 +215,5 @@ def _missing(runs: Runs, last: Found | None, course: Course, state: State) -> Co
         if last.damaged or sequence <= durable or sequence != course.sequence:
             runs.cut(last.head.first)
             reached = last.head.place
-        # Else it was never written whole, and nobody was told of it.
+        # Otherwise its write was torn, and it was never acknowledged.
     return runs.gap(reached)

@@ -29,7 +29,7 @@ _log = structlog.get_logger("nefia.storage")
 
 
 def keep_log(log: Path, prefix: str) -> None:
-    """Keep the present files of `log` durably, unless they are kept already. Raises OSError.
+    """Durably keep the current files of `log`, unless they are kept already. Raises OSError.
 
     They are hard links, which need no free space, so the caller must not write to them again.
     """
@@ -47,13 +47,13 @@ def keep_log(log: Path, prefix: str) -> None:
 
 
 def prune_logs(log: Path, prefix: str) -> None:
-    """Delete the oldest. The replacement of the newest has to be durable."""
+    """Delete all but the newest `MAX_LOGS`. The replacement of the newest must be durable."""
     for path in kept_logs(log, prefix)[MAX_LOGS:]:
         files.remove(path)
 
 
 def kept_logs(log: Path, prefix: str) -> list[Path]:
-    """The predecessors of `log` that were set aside under `prefix`, the newest first."""
+    """Return the logs that were set aside under `prefix`, the newest first."""
     named = [each for each in log.parent.iterdir() if each.name.startswith(f"{prefix}log-")]
     return sorted(filter(_number, named), key=_number, reverse=True)
 
@@ -68,7 +68,7 @@ def _segments(log: Path) -> list[Path]:
 
 
 def _is_unreplaced(kept: Path, log: Path) -> bool:
-    """Whether `log` still has all segments of `kept`, because its repair was interrupted."""
+    """Return True if `log` still has all segments of `kept`, because a repair was interrupted."""
     pairs = [(each, log / each.name) for each in _segments(kept)]
     try:
         same = [one.samefile(other) or filecmp.cmp(one, other, False) for one, other in pairs]
@@ -80,7 +80,7 @@ def _is_unreplaced(kept: Path, log: Path) -> bool:
 
 
 def link_files(source: Path, target: Path) -> None:
-    """Make the directory `target`, with the regular files of `source`."""
+    """Create the directory `target`, with links to the regular files of `source`."""
     files.make_directory(target)
     for path in source.iterdir():
         if path.is_file():

@@ -1,7 +1,7 @@
-"""What a node must never forget, in two small files that say the same (SPEC 6).
+"""The stable store: identity, term, vote and the list of segments, in two identical files.
 
-Nobody is told of a state before both are durable. So each of them that is whole holds at least what
-was told, and the newer one counts, whatever has become of the other.
+A change is acknowledged only after both files are durable. So each valid file holds at least
+everything that was acknowledged, and the newer one can be used whatever happened to the other.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from nefia.storage.interface import Identity
 from nefia.storage.wal.format import SECTOR_BYTES
 
 FORMAT_VERSION = 4
-"""Of the whole log. Raised when its layout, or what `nefia.wire` makes of an entry, changes."""
+"""The format of the whole log. Raise it when the layout or the encoding of an entry changes."""
 
 NAMES = ("state.1", "state.2")
 IDENTITY_FILE = "identity"
-"""Beside the log's directory: a state that says nothing but whose it is."""
+"""A file beside the log's directory. It holds a `StableState` with only the identity."""
 FILE_BYTES = 16 * 1024
-"""Set aside, so that a change needs no room. A larger state takes more."""
+"""The files are preallocated to this size, so that a change needs no free space. They can grow."""
 CHECKSUM_BYTES = 16
 LENGTH_BYTES = 4
 
@@ -40,7 +40,7 @@ _VERSION = re.compile(rb"nefia state ([0-9]{1,9})\n")
 
 @frozen
 class Segment:
-    """A file of the log: `number` is its name, `size_bytes` its length for ever."""
+    """A file of the log. `number` gives its name, and its length never changes."""
 
     number: int
     size_bytes: int
@@ -52,38 +52,38 @@ class Segment:
 
 @frozen
 class State:
-    """`base` is where the log begins (None: with entry 1), and `segments` hold it.
-
-    `first_sequence`: of the first piece in them. `end`: the last piece that is known to be durable,
-    as its segment, its sector and its `pieces.Head`; empty if there is none.
-    """
+    """The content of the state files."""
 
     identity: Identity
     hard_state: HardState = field(factory=HardState)
     base: SnapshotMeta | None = None
+    """The entry after which the log starts; None if it starts with entry 1."""
     segments: tuple[Segment, ...] = ()
     first_sequence: int = 1
+    """The sequence number of the first frame in `segments`."""
     end: tuple[int, ...] = ()
+    """The last frame that is known to be durable, as its segment, its sector and the fields of its
+    header; empty if there is none."""
     version: int = 0
-    """Grows with each change that is written."""
+    """It increases with every write."""
 
 
 _STATES: Codec[State] = Codec({1: State})
 
 
 def name_of(number: int) -> str:
-    """That of the file of a segment."""
+    """Return the file name of segment `number`."""
     return f"{number:08d}.log"
 
 
 def read(path: Path) -> State | None:
-    """The state of the log in the directory `path`; None if all of it is lost.
+    """Read the state of the log in the directory `path`. Returns None if both files are lost.
 
     Raises NewerFormat, Undecodable and OSError.
     """
     found = [_read(path / name) for name in NAMES]
     whole = [state for state in found if isinstance(state, State)]
-    if len({state.identity.instance_id for state in whole}) > 1:  # one is another node's
+    if len({state.identity.instance_id for state in whole}) > 1:  # One is another node's.
         own = read_identity(path)
         whole = [state for state in whole if own and state.identity == own]
     if whole:
@@ -91,7 +91,8 @@ def read(path: Path) -> State | None:
             _log.warning("log_damaged", what=f"one of the two files of the state in {path}")
         return max(whole, key=lambda state: state.version)
     for each in found:
-        if isinstance(each, files.Lost):  # It may be the only record of a vote, and be read later.
+        # It may be the only record of a vote, and become readable.
+        if isinstance(each, files.Lost):
             raise each
     newer = max([version for version in found if isinstance(version, int)], default=0)
     if newer > FORMAT_VERSION:
@@ -103,13 +104,13 @@ def read(path: Path) -> State | None:
 
 
 def read_identity(path: Path) -> Identity | None:
-    """What stands beside the log at `path`, for when that is gone. None if it cannot be read."""
+    """Read the identity file beside the log at `path`. Returns None if it is unreadable."""
     found = _read(path.with_name(IDENTITY_FILE))
     return found.identity if isinstance(found, State) else None
 
 
 def write_identity(path: Path, identity: Identity) -> None:
-    """In place of what `read_identity` finds."""
+    """Atomically replace the identity file beside the log at `path`."""
     target = path.with_name(IDENTITY_FILE)
     unfinished = target.with_name(f"{IDENTITY_FILE}.new")
     os.close(_write_new(unfinished, _encode(State(identity))))
@@ -118,7 +119,7 @@ def write_identity(path: Path, identity: Identity) -> None:
 
 
 def _write_new(path: Path, data: bytes) -> int:
-    """The descriptor of a new file that durably holds `data`."""
+    """Create a file that durably holds `data`, and return its descriptor."""
     fd = files.open_new(path)
     try:
         files.append(fd, data)
@@ -130,7 +131,7 @@ def _write_new(path: Path, data: bytes) -> int:
 
 
 def _read(path: Path) -> State | int | files.Lost:
-    """The state; else the error of reading it; else its format version, or 0 if it has none."""
+    """Return the state if it is valid, else the read error, else the format version or 0."""
     try:
         data = files.read_surely(partial(files.read_regular, path), path.parent)
     except FileNotFoundError:
@@ -162,10 +163,10 @@ def _encode(state: State) -> bytes:
 
 
 class StateFiles:
-    """Keeps the state of one open log. Methods raise OSError; after one it is of no more use."""
+    """Writes the state files of one open log. After an OSError it must not be used again."""
 
     def __init__(self, path: Path, state: State) -> None:
-        """Write `state` to new files, which then take the places of those that are there."""
+        """Write `state` to new files, which then replace the existing ones."""
         self.state = evolve(state, version=state.version + 1)
         data = _encode(self.state).ljust(FILE_BYTES, b"\0")
         self._fds: list[int] = []
@@ -180,7 +181,7 @@ class StateFiles:
             raise
 
     def write(self, state: State) -> None:
-        """Durable in both when it returns."""
+        """Write `state`. It is durable in both files when this returns."""
         self.state = evolve(state, version=self.state.version + 1)
         data = _encode(self.state)
         for fd in self._fds:
