@@ -1,4 +1,4 @@
-"""`nefia tunnel`: the peers of a WireGuard hub, kept once for all nodes."""
+"""`nefia tunnel`: manages the peers of a WireGuard hub, which are replicated to all nodes."""
 
 from __future__ import annotations
 
@@ -46,11 +46,13 @@ LEADER_WAIT_SECONDS = 30.0
 RETRY_SECONDS = 0.2
 TRANSIENT_ERRORS = (NoLeader, NotLeader, NoQuorum, OutcomeUnknown, ShuttingDown)
 KEEPALIVE_SECONDS = 25
-"""What wg(8) recommends behind NAT; a new hub can call a client only while the NAT knows it."""
+"""The interval that wg(8) recommends. A new hub reaches a client only while its NAT mapping
+lasts.
+"""
 PAGE_PEERS = 1000
 MIN_MTU, MIN_IPV6_MTU, MAX_MTU = 576, 1280, 65535
 EVERYTHING = ("0.0.0.0/0", "::/0")
-"""Both, even without IPv6 in the tunnel: otherwise that traffic would go around it."""
+"""A full tunnel has both IP versions, since IPv6 traffic would otherwise bypass an IPv4 tunnel."""
 COLUMNS = ("name", "allowed_ips", "state", "endpoint", "latest_handshake", "received", "sent")
 WIDE_COLUMNS = (*COLUMNS, "source", "expires_at", "public_key")
 NOT_IN_EFFECT = "This is not in effect on the hub: nefia cluster status on the leader says why."
@@ -62,7 +64,7 @@ _SERVICE = click.option(
 
 @click.group(cls=Group)
 def tunnel() -> None:
-    """Create a WireGuard hub, and manage its peers on any node for all of them."""
+    """Create a WireGuard hub and manage its peers, from any node."""
 
 
 tunnel.add_command(init)
@@ -71,7 +73,7 @@ tunnel.add_command(init)
 def _list_option(
     name: str, metavar: str, parse: Callable[[str], object], meaning: str
 ) -> Callable[[F], F]:
-    """An option that may be repeated, or have commas."""
+    """Declare an option that may be repeated, or have several values with commas."""
 
     def values(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> list[str]:
         try:
@@ -83,17 +85,18 @@ def _list_option(
 
 
 def _server_or_domain(word: str) -> object:
-    """Raises ValueError."""
+    """Parse a word of --dns. Raises ValueError."""
     from nefia.config.tunnel.wg_quick import is_name_server
 
     if is_name_server(word):
-        return ip_address(word.replace("%", " "))  # wg-quick takes no scope
+        return ip_address(word.replace("%", " "))  # This refuses a scope, as wg-quick does.
     if not re.fullmatch(r"~?(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?", word):
         raise ValueError(f"{word!r} is neither an IP address nor a domain in ASCII")
     return word
 
 
 def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+    """Convert days to hours, the largest unit that the daemon knows."""
     return text and re.sub(r"^([0-9]{1,5})d", lambda days: f"{24 * int(days[1])}h", text)
 
 
@@ -135,7 +138,8 @@ def add(
 ) -> None:
     """Add a peer, and print its configuration for wg-quick or an app.
 
-    It gets the next free address. Its private key is made here, printed this once and kept nowhere.
+    The peer gets the next free address. Its private key is generated here and printed once; nefia
+    does not store it.
     """
     from nefia.tls import tunnel_keys
 
@@ -180,13 +184,13 @@ def add(
 
 
 def _excluding_hub(endpoint: str, routes: list[str]) -> Iterator[str]:
-    """The routes without the hub's own address: the tunnel cannot be carried inside itself.
+    """Yield the routes without the hub's own address, which cannot be reached through the tunnel.
 
-    wg-quick and the apps see to that only for a default route.
+    wg-quick and the apps exclude it only from a default route.
     """
     try:
         hub: Any = ip_network(endpoint.rpartition(":")[0].strip("[]"))
-    except ValueError:  # a host name
+    except ValueError:  # The endpoint is a host name.
         hub = None
     for network in map(ip_network, routes):
         if hub and network.prefixlen and hub.network_address in network:
@@ -196,7 +200,10 @@ def _excluding_hub(endpoint: str, routes: list[str]) -> Iterator[str]:
 
 
 def _describe_hub(setup: Setup, service: str | None, timeout: float | None) -> dict[str, Any]:
-    """Before anything is changed. Raises InvalidConfiguration if a client could not be told."""
+    """Ask for the hub's key and endpoint. Raises InvalidConfiguration if either is unknown.
+
+    This comes before the peer is added, so that a failure changes nothing.
+    """
     ask = partial(setup.read, "tunnel_list", consistency=None, service=service, limit=1)
     hub: dict[str, Any] = _with_retries(ask, timeout)["hub"]
     for key, hint in (
@@ -209,14 +216,14 @@ def _describe_hub(setup: Setup, service: str | None, timeout: float | None) -> d
 
 
 def _add(setup: Setup, *, timeout: float | None, **params: Any) -> dict[str, Any]:
-    """Nobody else could repeat it: another call of the command would make another key."""
+    """Add the peer, with retries. The user cannot retry: another run would generate another key."""
     request_id = os.urandom(REQUEST_ID_BYTES).hex()
     ask = partial(setup.ask, "tunnel_add", request_id=request_id, forward=True, **params)
     return _with_retries(ask, timeout)
 
 
 def _with_retries(ask: Callable[..., dict[str, Any]], timeout: float | None) -> dict[str, Any]:
-    """Through changes of the leader. An outcome that was unknown once is so until it is heard."""
+    """Retry through a failover. An unknown outcome stays unknown until an attempt is answered."""
     deadline = time.monotonic() + (LEADER_WAIT_SECONDS if timeout is None else timeout)
     is_unknown = False
     while True:
@@ -234,7 +241,7 @@ def _with_retries(ask: Callable[..., dict[str, Any]], timeout: float | None) -> 
 
 @contextmanager
 def _destination(path: Path | None, again: str) -> Iterator[TextIO]:
-    """Opened before the peer is added. `again`: what to do should nothing come to be there."""
+    """Open the output before the peer is added. `again` is the hint if nothing gets written."""
     try:
         with _new_file(path) if path else nullcontext(sys.stdout) as file:
             yield file
@@ -271,9 +278,10 @@ def _client_config(
     routes: list[str],
     more: dict[str, Any],
 ) -> str:
-    """For wg-quick(8). `keys`: the private and the preshared one, as far as they were made here.
+    """Return a client's file for wg-quick(8).
 
-    `more` are further settings of its [Interface].
+    `keys` are the private and the preshared key, where they were generated here. `more` has further
+    settings for [Interface].
     """
     private_key, preshared_key = keys
     own = {
@@ -313,7 +321,10 @@ def _show_code(text: str) -> None:
 @changing_state
 @pass_setup
 def remove(setup: Setup, /, form: str, **params: Any) -> None:
-    """Lock a peer out for good, by its name or public key; also one of the tunnel's file."""
+    """Remove a peer and revoke its key permanently, even if the tunnel's file lists it.
+
+    NAME is the peer's name or public key.
+    """
     result = setup.change("tunnel_remove", **params)
     done = "is removed" if result["changed"] else "was removed already"
     show_changed(result, form, f"{result['peer']['name']} {done}: no hub lets its key in again.")
@@ -327,7 +338,7 @@ def remove(setup: Setup, /, form: str, **params: Any) -> None:
 @changing_state
 @pass_setup
 def disable(setup: Setup, /, form: str, **params: Any) -> None:
-    """Keep a peer out until it is enabled. It keeps its key and its addresses."""
+    """Block a peer until it is enabled. It keeps its key and its addresses."""
     _show_switched(setup.change("tunnel_disable", **params), form, "disabled")
 
 
@@ -337,7 +348,7 @@ def disable(setup: Setup, /, form: str, **params: Any) -> None:
 @changing_state
 @pass_setup
 def enable(setup: Setup, /, form: str, **params: Any) -> None:
-    """Let a disabled peer in again."""
+    """Admit a disabled peer again."""
     result = setup.change("tunnel_enable", **params)
     _show_switched(result, form, "enabled")
     if result["peer"]["state"] == "expired":
@@ -393,10 +404,10 @@ def _size(count: int) -> str:
 @timeout_option
 @pass_setup
 def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> int:
-    """Add the peers of FILE, a hub's file for wg-quick, as they are. It may be repeated.
+    """Import the peers of FILE, a hub's wg-quick file, with their keys and addresses.
 
-    A comment such as `# laptop` at a [Peer] is its name. Keys that the cluster has already, or has
-    removed, are passed over.
+    A comment such as `# laptop` at a [Peer] becomes its name. Keys that the cluster already has, or
+    has removed, are skipped, so it is safe to run this again.
     """
     from nefia.config.tunnel.wg_quick import read_tunnel_file
 
@@ -425,7 +436,7 @@ def import_peers(setup: Setup, /, file: Path, dry_run: bool, **params: Any) -> i
 
 
 def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, dict[str, Any]]:
-    """By public key, as `tunnel_add` takes them. Peers of one name are numbered."""
+    """Return the parameters of `tunnel_add` by public key. Duplicate names get a number."""
     found, taken, seen = {}, {peer.name for peer in peers}, Counter[str]()
     for peer in peers:
         name = peer.name
@@ -447,7 +458,7 @@ def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, dict[str, Any]]:
 
 
 def _why_not_imported(peer: WireguardPeer) -> str:
-    """What shows without asking the leader; "" if nothing does."""
+    """Return the reason to refuse a peer without asking the leader, or ""."""
     from nefia.state.tunnels.validation import MAX_ALLOWED_IPS, is_endpoint
 
     if peer.error:
@@ -464,7 +475,7 @@ def _why_not_imported(peer: WireguardPeer) -> str:
 def _import(
     setup: Setup, peers: list[dict[str, Any]], params: dict[str, Any], *, dry_run: bool
 ) -> dict[str, str]:
-    """Returns the reason for each public key that is refused."""
+    """Send the peers to the leader, and return the reason for each refused public key."""
     refused: dict[str, str] = {}
     parts = [*_parts(peers)]
     for part in parts:
@@ -475,7 +486,7 @@ def _import(
         try:
             try:
                 result = _with_retries(partial(ask, service=params["service"]), params["timeout"])
-            except UnknownAction:  # the daemon or the leader has version 0.1
+            except UnknownAction:  # The daemon or the leader runs version 0.1.
                 if dry_run:
                     note("The leader runs version 0.1 and cannot check names and networks yet.")
                     break
@@ -491,7 +502,7 @@ def _import(
 
 
 def _parts(peers: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """As many at a time as one request holds."""
+    """Split the peers into parts that each fit into one request."""
     part: list[dict[str, Any]] = []
     size_bytes = 0
     for peer in peers:

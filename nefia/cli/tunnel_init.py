@@ -1,4 +1,4 @@
-"""`nefia tunnel init`: a new tunnel's file with its key, and its services in nefia.yaml."""
+"""`nefia tunnel init`: writes a new tunnel's file, and adds its services to nefia.yaml."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _with_prefix(text: str) -> Interface:
 
 
 def _hub_address(text: str) -> Interface:
-    """The hub has the first address of a network, unless another is named."""
+    """Parse --network. The hub gets the network's first address, unless another is given."""
     given = _with_prefix(text)
     network = given.network
     if network.num_addresses < 4:
@@ -102,7 +102,8 @@ def init(
 ) -> None:
     """Create a hub: write NAME.conf with a new key, and add its services to nefia.yaml.
 
-    NAME is that of the interface and of the service; the default is wg0. No file is overwritten.
+    NAME is the name of the interface and of the service; the default is wg0. No file is
+    overwritten.
     """
     from nefia.config.loader import find_config, place_of_config
     from nefia.config.tunnel.template import tunnel_text
@@ -151,7 +152,7 @@ def _free_port(wanted: int | None, hubs: dict[str, TunnelFile]) -> int:
 def _free_addresses(
     wanted: list[Interface], hubs: dict[str, TunnelFile], virtual_ip: Interface | None
 ) -> list[Interface]:
-    """Raises Conflict for a network that this machine reaches in another way."""
+    """Choose the hub's addresses. Raises Conflict if a network is in use on this machine."""
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
     taken |= _own_addresses() | ({virtual_ip: "the virtual IP"} if virtual_ip else {})
 
@@ -170,7 +171,7 @@ def _free_addresses(
 
 
 def _own_addresses() -> dict[Interface, str]:
-    """The interface of each address. The check of the configuration reports a missing ip."""
+    """Map this machine's addresses to their interfaces. `config check` reports a missing ip."""
     with suppress(OSError, ValueError, subprocess.SubprocessError):
         links = json.loads(subprocess.check_output(("ip", "-json", "address"), timeout=IP_SECONDS))
         return {
@@ -190,7 +191,7 @@ def _services(
     interface: str | None,
     endpoint: str | None,
 ) -> list[dict[str, Any]]:
-    """The sections to add. A virtual IP that nefia.yaml has already is used."""
+    """Return the services to add. A virtual IP that is already in nefia.yaml is reused."""
     from nefia.config.schema.services import AddressConfig
 
     known = [ip for each in present if isinstance(each, AddressConfig) for ip in each.ips]
@@ -213,7 +214,7 @@ def _services(
 
 
 def _write(setup: Setup, path: Path, services: list[dict[str, Any]], file: Path, text: str) -> None:
-    """Both files, or neither if the configuration would be wrong with them."""
+    """Write both files, or neither if the configuration would be invalid with them."""
     from nefia.config.parsing.reader import yaml_text
     from nefia.config.parsing.writer import with_services
     from nefia.tls.keystore import write_file

@@ -1,8 +1,9 @@
-"""WireGuard's keys, all in base64: made, and sealed for the log.
+"""Generates WireGuard keys, and encrypts ("seals") preshared keys for the Raft log.
 
-A preshared key is sealed by AES-SIV (RFC 5297) under a key that HKDF (RFC 5869) makes of the
-tunnel's private key, which every hub has and no log, snapshot or backup. It opens for one peer
-only, and the same key is sealed to the same bytes, so that a repeated request is the same request.
+All keys are in base64. A preshared key is sealed with AES-SIV (RFC 5297), under a key that HKDF
+(RFC 5869) derives from the tunnel's private key. Every hub has that private key, but no log,
+snapshot or backup does. The result is bound to one peer. It is deterministic, so that a retried
+request equals the first.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ def public_key_of(private_key: str) -> str:
 
 
 def seal(preshared_key: str, *, hub_key: str, peer_key: str) -> bytes:
-    """`hub_key` is the tunnel's private key, `peer_key` the peer's public one."""
+    """Encrypt a preshared key. `hub_key` is the tunnel's private key, `peer_key` a public key."""
     return _cipher(hub_key).encrypt(b64decode(preshared_key), [peer_key.encode()])
 
 
 def unseal(sealed: bytes, *, hub_key: str, peer_key: str) -> str | None:
-    """None if it was sealed with other keys."""
+    """Decrypt a preshared key. Return None if it was sealed with other keys."""
     try:
         return b64encode(_cipher(hub_key).decrypt(sealed, [peer_key.encode()])).decode()
     except InvalidTag:

@@ -62,7 +62,7 @@ LEFT_OUT = "left_out"
 THREAD_SECONDS = 10.0
 MAX_THREADS = 2
 IMPORTED_AT_ONCE = 100
-"""Peers in one entry of the log. Every node applies it without a pause."""
+"""The most peers in one log entry, which every node applies without a pause."""
 NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
 _UNHEARD = {"endpoint": None, "latest_handshake": None, "received_bytes": 0, "sent_bytes": 0}
@@ -125,10 +125,10 @@ _CHANGED = (
 
 
 class TunnelActions:
-    """The handlers.
+    """The handlers of the tunnel actions.
 
-    Each may look at all peers: hundreds at once would hold up heartbeats. So there is one of each
-    kind at a time, and no removal waits for additions.
+    Each may go through all peers, so hundreds at once would delay heartbeats. One addition, one
+    removal and one listing run at a time, and a removal never waits for additions.
     """
 
     def __init__(self, context: Context) -> None:
@@ -137,7 +137,7 @@ class TunnelActions:
         self._threads = trio.CapacityLimiter(MAX_THREADS)
         self._adding, self._removing, self._listing = trio.Lock(), trio.Lock(), trio.Lock()
         self._directory: PeerDirectory | None = None
-        """The last one. The pages of a list and the parts of an import share its indexes."""
+        """The last directory. The pages of a list and the parts of an import share its indexes."""
 
     @action(
         Access.CHANGE,
@@ -171,11 +171,13 @@ class TunnelActions:
             command = await self._in_thread(complete)
             what = "changed" if asked.public_key in directory.records else "added"
             if directory.only_in_file(asked.public_key):
-                what = ""  # an import lets nobody in, and would be all that the history holds
+                what = ""  # Version 0.1 imports peer by peer, which would fill the history.
             return await self._change(tunnel, directory, command, request_id, what)
 
     def _addition(self, directory: PeerDirectory, peer: Any, lifetime_ms: int = 0) -> AddTunnelPeer:
-        """A peer that needs feature level 3 is refused for that reason until it is in force."""
+        """Build the command. One that needs feature level 3 gets it, to be refused for that
+        cause.
+        """
         needs_it = not peer.name.isascii() or (peer.keepalive and not peer.endpoint)
         has_it = self._node.replica.feature_level >= AddTunnelPeerV3.level
         return (AddTunnelPeerV3 if has_it or needs_it else AddTunnelPeer)(
@@ -258,7 +260,7 @@ class TunnelActions:
     async def _commit_all(
         self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
     ) -> list[str]:
-        """Commit them together. Returns the names of those that were added."""
+        """Commit the commands together, and return the names of the peers that were added."""
         replica, client = self._node.replica, client_who_asks()
         promises = []
         for command in commands:
@@ -294,7 +296,8 @@ class TunnelActions:
             )
             known = directory.records.get(command.public_key)
             if known is not None and known.is_removed:
-                request_id = ""  # it changes nothing, and may be of another that had this name
+                # Nothing changes, and the id may belong to an earlier peer of this name.
+                request_id = ""
             return await self._change(tunnel, directory, command, request_id, "removed")
 
     @action(Access.CHANGE, _NAME_OR_KEY, _SERVICE, result=_CHANGED)
@@ -368,14 +371,14 @@ class TunnelActions:
         request_id: str,
         what: str,
     ) -> dict[str, Any]:
-        """`what` the history says that the peer is; "" for nothing."""
+        """Commit and apply a command. `what` is the verb for the history, or "" for no event."""
         before = tunnel.store.registry().peers
         outcome = await self._context.commit(command, request_id)
         assert isinstance(outcome, TunnelOutcome)
         peer, after = outcome.peer, tunnel.store.registry()
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
         place = peer.service, peer.public_key
-        if what and before.get(place) != after.peers.get(place):  # not of a repetition
+        if what and before.get(place) != after.peers.get(place):  # A retry adds no event.
             networks = ", ".join(command.allowed_ips or peer.allowed_ips)
             await self._record(f"{peer.name} of {peer.service} is {what}: {networks}")
         view = self._view(tunnel, evolve(directory, registry=after).of_record(peer))
@@ -437,7 +440,7 @@ class TunnelActions:
         }
 
     def _heard(self, tunnel: Tunnel, key: str) -> Mapping[str, Any]:
-        """What this hub has heard of a peer, or else an earlier one."""
+        """Return the peer's traffic and last handshake, which may be with an earlier hub."""
         status = tunnel.peer_status.get(key) if tunnel.is_up else None
         heard = status.to_json() if status else _UNHEARD
         sightings = self._node.replica.applier.machine.tunnels.sightings.records
@@ -461,7 +464,7 @@ def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory)
 
 
 def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:
-    """What a client has to know of it."""
+    """Return what a client's configuration needs to know about the hub."""
     source, port = tunnel.config.source, directory.hub.listen_port
     floating = format_address(source, port) if source and port else None
     return {

@@ -1,1 +1,5 @@
-"""A tunnel's file, in the format of wg-quick."""
+"""Tunnel files in the format of wg-quick.
+
+`wg_quick` parses them, `peer_names` names their peers, `references` finds the files and routes that
+they touch, and `template` writes a new one.
+"""

@@ -29,7 +29,7 @@ _OTHER_CHARACTERS = re.compile(rf"[^{PEER_NAME_LETTERS}._@-]+")
 
 
 def name_in(comments: Iterable[str]) -> str:
-    """The best name in `comments`, of which the nearest comes first; "" if there is none.
+    """Return the best name in `comments`, or "". The nearest comment comes first, and wins a tie.
 
     A labelled name is better than a single word, and that is better than several words.
     """
@@ -38,6 +38,7 @@ def name_in(comments: Iterable[str]) -> str:
 
 
 def _candidate(comment: str) -> tuple[int, str] | None:
+    """Return a rank, of which the lowest is best, and the name; or None if there is no name."""
     if len(comment) > MAX_COMMENT_CHARACTERS:
         return None
     text = " ".join(comment.split()).strip("# ")
@@ -53,7 +54,7 @@ def _candidate(comment: str) -> tuple[int, str] | None:
 
 
 def as_name(text: str) -> str:
-    """`text` as the name of a peer: "Tom's Laptop" becomes "Toms-Laptop". It may be empty."""
+    """Turn text into a peer's name, which may be empty: "Tom's Laptop" becomes "Toms-Laptop"."""
     composed = re.sub("['\N{RIGHT SINGLE QUOTATION MARK}]", "", unicodedata.normalize("NFC", text))
     words = filter(None, _OTHER_CHARACTERS.split(composed))
     name = "-".join([word for word in words if word != "-"])

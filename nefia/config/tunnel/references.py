@@ -1,4 +1,4 @@
-"""What a tunnel's file has to do with the rest of the machine: key files and competing routes."""
+"""Relates a tunnel's file to the rest of the machine: key files and competing routes."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ def tunnel_text(private_key: str, addresses: Sequence[Interface], port: int, *, 
 
 
 def _gateway(versions: Sequence[int]) -> Iterator[str]:
-    """Hooks that make the hub a NAT gateway, and undo that."""
+    """Yield the hooks that make the hub a NAT gateway, and those that undo it."""
     chain = "chain out { type nat hook postrouting priority srcnat;"
     yield "\n# Masquerade what peers send to other networks."
     yield f"""PostUp = nft 'table {_NAT_TABLE} {{ {chain} iifname "%i" oifname != "%i" masquerade; }}; }}'"""  # noqa: E501
@@ -42,7 +42,10 @@ def _gateway(versions: Sequence[int]) -> Iterator[str]:
 
 
 def _forwarding(version: int) -> Iterator[str]:
-    """A marker says that nefia has turned forwarding on, and lists what else it has changed."""
+    """Yield the hooks that turn forwarding on and off.
+
+    A marker file says that nefia has turned it on, and lists the other settings that it changed.
+    """
     switch, marker = _FORWARDING[version], f"/run/nefia-ipv{version}-forwarding"
     on, off = f": > {marker}; ", ""
     yield f"\n# Forward IPv{version}. If it was off, the last gateway to stop turns it off."

@@ -1,6 +1,7 @@
-"""A tunnel's file, in the format of wg-quick(8) and wg(8).
+"""Parses a tunnel's file, which has the format of wg-quick(8) and wg(8).
 
-Messages name a line by its number and never quote it, since it may hold a secret key.
+Messages name a line by its number and never quote it, since it may hold a secret key. Each message
+is a predicate, such as "has too many peers", that the caller puts after the file's path.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ MAX_PEERS = 10_000
 MAX_LINES = 500_000
 """Blank lines do not count."""
 MAX_HOOK_BYTES = 40 * 1024
-"""All hooks together. They are part of one message to the guard."""
+"""The limit for all hooks together, since they are part of one message to the guard."""
 MAX_PARSED_FILES = 4
-"""The last files parsed are kept, so that a new hub does not wait for its many peers."""
+"""This many parsed files are cached, so that a new hub need not parse thousands of peers."""
 
 Interface: TypeAlias = IPv4Interface | IPv6Interface
 
@@ -54,7 +55,7 @@ _FORMS = {
 }
 _ENDPOINT = re.compile(r".+:[A-Za-z0-9-]+")
 _WORD = re.compile("[a-z][a-z0-9]{0,19}")
-"""Anything else may be a secret key on a line of its own."""
+"""The name of a setting that is safe to quote. Anything else may be a secret key."""
 _LINE = re.compile(r"\S[^\n]*")
 _DISABLED = "#[disabled]"
 """PiVPN puts this before each line of a disabled peer."""
@@ -68,14 +69,17 @@ _END_OF_PEER = re.compile(
 
 @frozen(kw_only=True)
 class WireguardPeer:
-    """One [Peer]. Keys are base64; `endpoint` and `keepalive` as wg takes them. "" is none."""
+    """One [Peer] section. Keys are in base64, and "" means that a value is not set."""
 
     public_key: str
     name: str
+    """From a comment, or else made up from the address or the key."""
     allowed_ips: tuple[Interface, ...] = ()
     preshared_key: str = field(default="", repr=False)
     endpoint: str = ""
+    """"host:port", where the host may be a name."""
     keepalive: str = ""
+    """The interval in seconds."""
 
     @cached_property
     def networks(self) -> frozenset[str]:
@@ -84,7 +88,7 @@ class WireguardPeer:
 
     @property
     def error(self) -> str:
-        """For which wg would refuse it and all that come with it; "" if it has none."""
+        """The reason why wg would refuse this peer, and all others in the same call; or ""."""
         if not _KEY.fullmatch(self.public_key):
             return "no PublicKey of 44 characters of base64"
         if not re.fullmatch("[0-9]{0,5}", self.keepalive) or int(self.keepalive or 0) > 65535:
@@ -95,14 +99,14 @@ class WireguardPeer:
 
 
 def network_text(ip: Interface) -> str:
-    """By libc, which writes IPv4 within IPv6 otherwise than Python."""
+    """Format a network as wg and ip do. libc writes IPv4-mapped addresses unlike Python."""
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     return f"{socket.inet_ntop(family, ip.network.network_address.packed)}/{ip.network.prefixlen}"
 
 
 @frozen(kw_only=True)
 class TunnelFile:
-    """The file of a tunnel. Hooks are lines of bash in which `%i` is the interface."""
+    """The settings in a tunnel's file. Hooks are lines of bash in which `%i` is the interface."""
 
     private_key: str = field(default="", repr=False)
     listen_port: int | None = None
@@ -110,6 +114,7 @@ class TunnelFile:
     addresses: tuple[Interface, ...] = ()
     mtu: int | None = None
     table: str = "auto"
+    """The routing table for the peers' networks: "auto", "off", a name or a number."""
     dns: tuple[str, ...] = ()
     """Name servers and search domains."""
     saves_config: bool = False
@@ -126,12 +131,12 @@ class TunnelFile:
         return (*self.pre_up, *self.post_up, *self.pre_down, *self.post_down)
 
     def peer_errors(self) -> Iterator[str]:
-        """A sentence about the file for each."""
+        """Yield a message about the file for each faulty peer."""
         return (f"has a peer, {p.name}, with {p.error}" for p in self.peers if p.error)
 
 
 def read_tunnel_file(path: Path) -> TunnelFile:
-    """Raises OSError, and ValueError with a sentence."""
+    """Read and parse a tunnel's file. Raises OSError, and ValueError with a message."""
     with path.open("rb") as file:
         content = file.read(MAX_FILE_BYTES + 1)
     if len(content) > MAX_FILE_BYTES:
@@ -142,7 +147,7 @@ def read_tunnel_file(path: Path) -> TunnelFile:
 
 @lru_cache(maxsize=MAX_PARSED_FILES)
 def parse_tunnel_file(text: str) -> TunnelFile:
-    """Raises ValueError with a sentence."""
+    """Parse the text of a tunnel's file. Raises ValueError with a message."""
     reader = _Reader()
     for number, line, follows_blank in _lines(text):
         try:
@@ -172,7 +177,7 @@ def parse_tunnel_file(text: str) -> TunnelFile:
 
 
 def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
-    """Each line that is not blank: its number, its text, and whether a blank one is above it."""
+    """Yield the number and text of each non-blank line, and whether a blank line is above it."""
     number, position = 1, 0
     for count, found in enumerate(_LINE.finditer(text)):
         if count == MAX_LINES:
@@ -186,9 +191,9 @@ def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
 class _Section:
     values: defaultdict[str, list[str]] = field(factory=lambda: defaultdict(list))
     networks: list[Interface] = field(factory=list)
-    """Those of Address, or of AllowedIPs."""
+    """The values of Address, or of AllowedIPs."""
     comments_on_top: list[str] = field(factory=list)
-    """Behind the section's title, and below it."""
+    """The comments after the section's title and before its first setting."""
     comments_within: list[str] = field(factory=list)
     comments_above: list[str] = field(factory=list)
 
@@ -196,13 +201,16 @@ class _Section:
         (self.comments_within if self.values else self.comments_on_top).extend(comments)
 
     def last(self, name: str) -> str:
-        """As wg reads a value: the last one counts, and spaces do not."""
+        """Return a value as wg reads it: the last one counts, and spaces are ignored."""
         return "".join(next(reversed(self.values[name]), "").split())
 
 
 class _Reader:
-    """Takes a file line by line. Keys are case-insensitive, and `#` begins a comment anywhere but
-    in a hook, as in wireguard-tools since 2026."""
+    """Parses a file line by line.
+
+    Keys are case-insensitive. `#` begins a comment anywhere but in a hook, as in wireguard-tools
+    since 2026.
+    """
 
     def __init__(self) -> None:
         self.own = self._section = _Section()
@@ -210,12 +218,12 @@ class _Reader:
         self.reserved: list[Interface] = []
         self._title = ""
         self._comments: list[str] = []
-        """Those since the last setting. The next line decides which section they belong to."""
+        """The comments since the last setting. The next line decides their section."""
         self._is_trailing = False
         """True until a blank line follows the last setting."""
 
     def read(self, line: str, follows_blank: bool) -> None:
-        """Raises ValueError with a sentence."""
+        """Parse one line. Raises ValueError with a message."""
         if "\0" in line:
             raise ValueError("is not a text file: it has a zero byte")
         text, sign, comment = line.partition("#")
@@ -244,7 +252,7 @@ class _Reader:
                 networks = map(ip_interface, _words(old[1]))
                 self.reserved += [ip for ip in networks if ip.network.num_addresses == 1]
         if line.startswith(_DISABLED) or _END_OF_PEER.match(line):
-            if self._section.values:  # otherwise they stand right below a [Peer], and name it
+            if self._section.values:  # Comments right below [Peer] name that peer, so they stay.
                 self._comments = []
         else:
             self._comments.append(line)
@@ -304,7 +312,7 @@ def _require_port(value: str) -> None:
 
 
 def _shown(value: str) -> str:
-    """No more of a value than is safe, should it be a key in the wrong line."""
+    """Hide a value that might be a key on the wrong line."""
     return value if re.fullmatch(r"[0-9A-Fa-f:./]{1,43}|[ -~]{0,20}", value) else "..."
 
 
@@ -318,7 +326,7 @@ def without_keys(text: str) -> str:
 
 
 def name_for(public_key: str, allowed_ips: tuple[Interface, ...] = ()) -> str:
-    """Of a peer that nobody has named: by its first address, or else its key."""
+    """Make up a name for an unnamed peer, from its first address or else its key."""
     mark = str(allowed_ips[0].ip)[-32:] if allowed_ips else public_key[:8]
     return "peer-" + re.sub("[^A-Za-z0-9.]+", "-", mark)
 

@@ -4,10 +4,10 @@
     daemon            key, port, addresses, peers and routes (`services.tunnel.device`)
     guard    finish   DNS, PostUp
 
-The link and the hooks are a script that the daemon composes (`tunnel.hook_script`). The guard
-keeps it in a file that only root can read, so that no hook shows in a command line, and so that a
-later guard can run the right PostDown whatever has become of the tunnel's file. /run is in memory:
-the guard does not wait for a disk there.
+The daemon composes a script that creates the link and runs the hooks
+(`services.tunnel.hook_script`). The guard keeps it in a file that only root can read. So no hook
+shows in a command line, and a later guard can run the right PostDown even if the tunnel's file has
+changed. /run is in memory, so the guard never waits for a disk there.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-do
 """The stages of the script."""
 RECORDS = Path("/run/nefia-tunnels")
 THREAD_STACK_BYTES = 256 * 1024
-"""All of the guard's memory is locked, and so a stack of the usual 8 MiB would be."""
+"""The guard locks all of its memory, which would include a stack of the usual 8 MiB."""
 _AWAIT_DELETION = 'while ip link show dev "$0" >/dev/null 2>&1; do sleep 0.01; done'
 
 
 def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
-    """Raises OSError without a netlink socket."""
+    """Return the plan that runs a tunnel. Raises OSError without a netlink socket."""
     tunnel = _Tunnel(config, hub)
 
     def stage(name: str, *, may_fail: bool = False) -> tuple[Run, ...]:
@@ -53,7 +53,7 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
             Do(f"find the link {config.interface}", tunnel.find_link),
         ),
         finish=(*stage(POST_UP), Do("follow the port that PostUp set", tunnel.follow_port)),
-        # The fence deletes the link. By then, addresses have been removed without waiting for it.
+        # The fence deletes the link, so that removing addresses does not have to wait for it.
         stop=(*stage(PRE_DOWN, may_fail=True), Do("silence the tunnel", tunnel.silence)),
         fence=tunnel.fence,
         after=(
@@ -68,13 +68,13 @@ def plan_of(config: WireguardConfig, hub: HubFacts) -> Plan:
 
 
 def removal_of(config: WireguardConfig) -> Plan:
-    """Takes down what an earlier guard has left. Raises OSError without a netlink socket."""
+    """Return a plan that removes what an earlier guard left. Raises OSError without netlink."""
     link = _Link(config.interface)
     return Plan(leftovers=_Leftovers(config), fence=link.delete, is_present=link.is_present)
 
 
 def abandoned(services: Iterable[object]) -> Iterator[WireguardConfig]:
-    """The tunnels that a dead guard has left, and that are not among `services` any more."""
+    """Yield the tunnels that a dead guard left, and that are no longer among `services`."""
     known = {each.interface for each in services if isinstance(each, WireguardConfig)}
     with suppress(OSError):  # Without the right to read the directory there are none.
         for script in RECORDS.glob(f"{_prefix()}*.sh"):
@@ -91,12 +91,12 @@ def _is_locked(path: Path) -> bool:
 
 
 def _prefix() -> str:
-    """Nodes in several network namespaces may share /run."""
+    """Return this network namespace's prefix for file names, since several may share /run."""
     return f"{os.stat('/proc/self/ns/net').st_ino}-"
 
 
 class _Record:
-    """The files about a tunnel, from its start until its PostDown has run.
+    """A tunnel's files in /run, which exist from its start until its PostDown has run.
 
     The guard locks the script, so that another guard on this machine leaves the tunnel alone.
     """
@@ -106,7 +106,9 @@ class _Record:
         self._lock: int | None = None
         self.script = RECORDS / f"{_prefix()}{interface}.sh"
         self.index = Path(f"{self.script}.index")
+        """Holds the link's interface index."""
         self.port = Path(f"{self.script}.port")
+        """Holds the listen port after PostUp. The script writes it."""
 
     def write(self, script: str) -> None:
         RECORDS.mkdir(mode=0o700, exist_ok=True)
@@ -162,10 +164,10 @@ class _Link:
         return self.present_name() is not None
 
     def delete(self) -> None:
-        """Begin to delete it, and return at once.
+        """Start deleting the link, and return at once.
 
-        The link is silent and out of sight within moments. But the kernel then takes some 20 ms
-        to free each peer before the call returns, so a thread makes the call.
+        The link is silent and unlisted within moments. But the kernel then takes about 20 ms to
+        free each peer before the call returns, so a thread makes the call.
         """
         name = self.present_name()
         if name is None or (self._deletion and self._deletion.is_alive()):
@@ -191,8 +193,10 @@ def _fail(error: OSError) -> None:
 
 
 class _Leftovers:
-    """The steps that remove what is left of a tunnel. They depend on what is there when they are
-    due, which may be long after the plan was made."""
+    """The steps that remove the leftovers of a tunnel.
+
+    They are chosen when they are due, which may be long after the plan was made.
+    """
 
     def __init__(self, config: WireguardConfig) -> None:
         self._config = config
@@ -200,7 +204,7 @@ class _Leftovers:
     def __iter__(self) -> Iterator[Step]:
         try:
             return iter([*self._steps()])
-        except OSError as error:  # It fails this service, and not the guard.
+        except OSError as error:  # This fails the service, not the guard.
             return iter([Do(f"look for {self._config.interface}", partial(_fail, error))])
 
     def _steps(self) -> Iterator[Step]:
@@ -212,12 +216,12 @@ class _Leftovers:
         if name is not None:
             if has_record:
                 yield record.run(PRE_DOWN, may_fail=True)
-            else:  # somebody has run wg-quick up, and its PostDown is due
+            else:  # The link is from a manual `wg-quick up`, whose PostDown has to run.
                 yield Run(("wg-quick", "down", str(self._config.config)), may_fail=True)
             yield Do(f"remove the link {name}", link.delete)
             yield Run(("bash", "-c", _AWAIT_DELETION, name), what=f"wait until {name} is gone")
         if has_record:
-            # Under another name it is tried only once: one that hangs would block every start.
+            # The rename lets PostDown run only once: one that hangs would block every start.
             last_try = record.script.with_suffix(".last")
             yield Do(f"rename {record.script}", partial(os.rename, record.script, last_try))
             yield Run(("bash", str(last_try), POST_DOWN), may_fail=True)
@@ -232,7 +236,7 @@ class _Leftovers:
 
 
 class _Tunnel:
-    """What is held ready of one tunnel."""
+    """The link, files and lease of one tunnel, prepared so that fencing is quick."""
 
     def __init__(self, config: WireguardConfig, hub: HubFacts) -> None:
         self.link = _Link(config.interface)
@@ -272,7 +276,7 @@ class _Tunnel:
             self._lease.move_to(port)
 
     def remove_lease(self) -> None:
-        """Only once the link is gone: until then nothing else may keep it silent."""
+        """Remove the lease once the link is gone. Until then, only the lease keeps it silent."""
         if self._lease is not None and not self.link.is_present():
             self._lease.remove()
 

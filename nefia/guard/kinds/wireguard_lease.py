@@ -45,7 +45,7 @@ _SOURCE_NAT = 0
 
 
 def remove_lease(interface: str) -> None:
-    """Take away what an earlier guard has left. Raises OSError."""
+    """Delete the table that an earlier guard left. Raises OSError."""
     nft.delete_table(Table(table_name(interface)))
 
 
@@ -71,7 +71,7 @@ class KernelLease(Lease):
             self.lacks_nat = True
 
     def move_to(self, port: int) -> None:
-        """Hold another port instead. Raises OSError."""
+        """Move the lease to another port. Raises OSError."""
         self.port, self.messages = port, LeaseMessages(self._interface, port, self._source)
         self.make()
 
@@ -104,7 +104,9 @@ class LeaseMessages:
         self._timeout_at = len(self._renew) - len(nft.BATCH_END) - nft.TIMEOUT.size
 
     def renew(self, milliseconds: int) -> bytearray:
-        """Flush and add: an element that is there keeps its old timeout before Linux 6.12."""
+        """Flush the set and add the port: before Linux 6.12, an existing element keeps its
+        timeout.
+        """
         nft.TIMEOUT.pack_into(self._renew, self._timeout_at, milliseconds)
         return self._renew
 
@@ -119,7 +121,7 @@ def _is_port(at: int, port: int) -> tuple[bytes, ...]:
 
 
 def _layout(address: IPv4Address | IPv6Address) -> tuple[int, int]:
-    """The address family, and the offset of the source address in its header."""
+    """Return the address family, and the offset of the source address in its header."""
     return (socket.AF_INET, 12) if address.version == 4 else (socket.AF_INET6, 8)
 
 
@@ -138,7 +140,7 @@ def _set_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
 
 
 def _keep_source(address: IPv4Address | IPv6Address) -> tuple[bytes, ...]:
-    """The address is matched, since a forwarded packet may come from the same port."""
+    """Translate the source to itself. Match it too, since forwarded packets may use the port."""
     family, offset = _layout(address)
     load = nft.load_payload(nft.NETWORK_HEADER, offset, len(address.packed))
     snat = nft.expression("nat", number(1, _SOURCE_NAT), number(2, family), number(3, nft.REGISTER))

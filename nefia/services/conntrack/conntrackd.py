@@ -1,8 +1,8 @@
-"""conntrackd, as far as flows need it: its configuration, unit, firewall and control socket.
+"""Configures and controls conntrackd: its configuration, unit, firewall and control socket.
 
-It reads its configuration once, and SIGHUP ends it; so another configuration means a restart. All
-that is written for it lies in /run: what its package has put into /etc stays as it is, and nothing
-waits for a disk. Sources: conntrackd(8), conntrackd.conf(5).
+conntrackd reads its configuration once and exits on SIGHUP, so a change needs a restart. All
+generated files are in /run, so its package's files in /etc stay untouched and nothing waits for a
+disk. Sources: conntrackd(8), conntrackd.conf(5).
 """
 
 from __future__ import annotations
@@ -42,27 +42,31 @@ DROP_IN = RUNTIME_UNITS / "conntrackd.service.d/nefia.conf"
 
 PORT = 3780
 TABLE = "nefia-flows"
-"""Of nftables."""
+"""The name of the nftables table."""
 MAX_FLOWS = 1024 * 1024
-"""In each of its two caches: four times what the kernel tracks by default."""
+"""The size of each of the two caches: four times what the kernel tracks by default."""
 BUFFER_BYTES = 16 * 1024 * 1024
-"""Of its sockets. A whole table is sent in one go, and what finds no room is lost."""
+"""The size of the socket buffers. A whole table is sent at once, and any overflow is lost."""
 MAX_ANSWER_BYTES = 64 * 1024
 NEVER_FORWARDED = ("127.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::1", "fe80::/10", "ff00::/8")
 
 _HEADING = "# Written by nefia for `flows: true`, which undoes any change."
 _READABLE_NAME = re.compile(r"(?!ipv[46]_)[a-z][a-z._-]*[0-9][a-z0-9._-]*", re.IGNORECASE)
-"""Its parser has no quotes. It takes no name that begins with a digit, has other characters or is
-one of its keywords, and only those that begin with IPv4_ or IPv6_ have a digit."""
+"""The interface names that conntrackd can parse.
+
+Its parser has no quotes. It refuses a name that begins with a digit, has other characters or is a
+keyword. Only the keywords that begin with IPv4_ or IPv6_ contain a digit.
+"""
 _STATISTICS = re.compile(
     r"cache internal:\D+(\d+).*cache external:\D+(\d+).*\s(\d+) Pckts recv", re.DOTALL
 )
 
 
 class Control(IntEnum):
-    """What `conntrackd -c` and the like send to its socket (its include/conntrackd.h).
+    """The requests that `conntrackd -c` and the like send (its include/conntrackd.h).
 
-    The *internal* cache mirrors this kernel's table; the *external* one has what others have sent.
+    The *internal* cache mirrors this kernel's table. The *external* cache has the flows that other
+    nodes have sent.
     """
 
     FLUSH_KERNEL = 0  # -F, which spares what the configuration ignores
@@ -86,25 +90,29 @@ class CacheStats:
 
 @frozen
 class SyncLink:
-    """Where the nodes of a cluster tell each other of flows. `address` is this node's own there."""
+    """The interface over which the nodes exchange flows."""
 
     cluster_id: str
     interface: str
     index: int
     address: Interface
+    """This node's own address on that interface."""
 
     @property
     def group(self) -> IPv4Address | IPv6Address:
-        """Multicast, since by unicast conntrackd reaches one other node only. Each cluster has a
-        group of its own, of those for private use (RFC 2365, RFC 4291)."""
+        """The cluster's own multicast group, from a range for private use (RFC 2365, RFC 4291).
+
+        With unicast, conntrackd reaches only one other node.
+        """
         first = IPv4Address("239.193.0.0") if self.address.version == 4 else IPv6Address("ff15::")
         return first + int.from_bytes(sha256(self.cluster_id.encode()).digest()[:2])
 
 
 def configuration(link: SyncLink, ignored: Iterable[str]) -> str:
-    """`ignored`: IP addresses. Connections that begin or end at one of them are left alone.
+    """Return conntrackd.conf. Connections from or to an `ignored` IP address are not replicated.
 
-    NOTRACK, since the modes that acknowledge or expire lose connections among three nodes.
+    The mode is NOTRACK, since the modes that acknowledge or expire lose connections among three
+    nodes.
     """
     source = f"IPv4_interface {link.address.ip}" if link.address.version == 4 else ""
     addresses = "\n      ".join(
@@ -166,8 +174,11 @@ StandardError=journal
 
 
 def _firewall(link: SyncLink) -> str:
-    """It believes whoever reaches its port, and before 1.4.9 listens on all addresses: anybody
-    could plant a connection, translated to wherever they like. No router forwards to the group."""
+    """Return rules that admit only the multicast group, to which no router forwards.
+
+    conntrackd trusts every packet on its port, and before 1.4.9 it listens on all addresses. So
+    anybody could plant a connection that is translated to any destination.
+    """
     family = "ip" if link.group.version == 4 else "ip6"
     return f"""
 table inet {TABLE}
@@ -184,23 +195,28 @@ table inet {TABLE} {{
 
 @cache
 def _netfilter() -> Netlink:
-    """One for good: to close it would wait for whoever is changing the rules."""
+    """Return a socket that stays open, because closing it would wait for any change of the
+    rules.
+    """
     return Netlink(NETLINK_NETFILTER)
 
 
 def _has_firewall() -> bool:
-    """Without an exec, since it is asked often. Raises OSError."""
+    """Check for the table without running nft, since this is called often. Raises OSError."""
     return Table(TABLE).exists(_netfilter())
 
 
 async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:
-    """Have it run so; returns whether that took a restart. Raises ServiceFailed and OSError."""
+    """Make conntrackd run with this configuration, and return whether it had to restart.
+
+    Raises ServiceFailed and OSError.
+    """
     link = await _readably_named(link)
     text = configuration(link, ignored)
-    # Written last, so that a restart which was cut short is made up for.
+    # This file is written last, so that an interrupted restart is repeated.
     in_force = CONFIGURATION.with_suffix(".in-force")
     is_current = _has(in_force, text) and _has(CONFIGURATION, text)
-    if not (is_current and _has_firewall()):  # an operator's `flush ruleset` takes it away
+    if not (is_current and _has_firewall()):  # `flush ruleset` deletes the table.
         await _run(await _installed("nft"), _firewall(link))
     if is_current:
         return False
@@ -211,7 +227,7 @@ async def configure(link: SyncLink, ignored: Iterable[str]) -> bool:
         await _run("systemctl", "daemon-reload")
         await _run("systemctl", "restart", "--no-block", "conntrackd.service")
     else:
-        with suppress(ServiceFailed):  # whoever keeps it running has yet to start it
+        with suppress(ServiceFailed):  # Its supervisor may not have started it yet.
             await ask(Control.EXIT)
     _write(in_force, text)
     return True
@@ -235,7 +251,7 @@ async def _readably_named(link: SyncLink) -> SyncLink:
 
 
 def _has_systemd() -> bool:
-    """As sd_booted(3) finds out."""
+    """Detect systemd in the way of sd_booted(3)."""
     return RUNTIME_UNITS.is_dir()
 
 
@@ -244,16 +260,16 @@ def _has(path: Path, text: str) -> bool:
 
 
 def _write(path: Path, text: str) -> None:
-    """At one stroke: it may be read at any time."""
+    """Replace a file atomically, since it may be read at any time."""
     path.parent.mkdir(mode=0o700, exist_ok=True)
     beside = path.with_suffix(".new")
     beside.write_text(text)
-    beside.chmod(0o644)  # systemd complains of less
+    beside.chmod(0o644)  # systemd warns about a stricter mode.
     beside.replace(path)
 
 
 async def _installed(program: str) -> str:
-    """Its path. Raises ServiceFailed."""
+    """Return the program's path. Raises ServiceFailed."""
     if path := await trio.to_thread.run_sync(shutil.which, program, abandon_on_cancel=True):
         return path
     raise ServiceFailed(f"{program} is not installed", hint=f"apt install {FLOWS_NEED[program]}")
@@ -267,16 +283,16 @@ async def _run(*argv: str) -> None:
 
 
 def restart_hint() -> str:
-    """What to do about one that does not answer."""
+    """Return the hint for a conntrackd that does not answer."""
     if _has_systemd():
         return "see systemctl status conntrackd"
     return f"keep conntrackd -C {CONFIGURATION} running"
 
 
 async def ask(control: Control) -> str:
-    """Its answer, once it has done so; one that hangs is waited for. Raises ServiceFailed.
+    """Send a request and return the answer, without a timeout. Raises ServiceFailed.
 
-    Its own client does the same, but would put an exec, and so a disk, before every take-over.
+    conntrackd's own client does the same, but running it would make every failover wait for a disk.
     """
     answer = b""
     try:
@@ -292,7 +308,7 @@ async def ask(control: Control) -> str:
 
 
 async def stats() -> CacheStats:
-    """Raises ServiceFailed."""
+    """Return the sizes of the caches. Raises ServiceFailed."""
     found = _STATISTICS.search(await ask(Control.STATISTICS))
     if found is None:
         raise ServiceFailed("conntrackd gives no statistics", hint=restart_hint())

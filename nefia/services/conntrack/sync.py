@@ -1,8 +1,8 @@
-"""Connections through the gateway survive a failover (SPEC 9, "ConntrackSync"; docs/flows.md).
+"""Lets connections through the gateway survive a failover (docs/connection-tracking.md).
 
-The leader's conntrackd tells the others what its kernel tracks. They keep that in a cache, which
-the next leader commits to its own kernel before it starts any service. All of it is best effort:
-what fails is said, and costs connections, but never the addresses.
+The leader's conntrackd sends its kernel's flows to the other nodes. They cache them, and the next
+leader commits them to its own kernel before it starts any service. This is best effort: a failure
+is reported and costs connections, but it never keeps the virtual IPs down.
 """
 
 from __future__ import annotations
@@ -28,25 +28,28 @@ from nefia.services.conntrack import conntrackd
 from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink
 
 COMMIT_SECONDS = 2.0
-"""How long services wait for the commit, which goes on without them if it needs more."""
+"""How long services wait for the commit. If it takes longer, it continues in the background."""
 RESEND_SECONDS = 10.0
-"""The leader sends all flows so often: nothing else brings what a standby has missed."""
+"""How often the leader resends all flows. Nothing else makes up for lost packets."""
 POLL_SECONDS = 1.0
 RETRY_SECONDS = 10.0
-"""From one attempt at configuring conntrackd to the next."""
+"""The pause after conntrackd could not be configured."""
 TIMEOUT_SECONDS = 10.0
-"""For an answer of conntrackd, and for a packet of another node's, which sends one a second."""
+"""The timeout for conntrackd, and for a packet from another node. Each sends one a second."""
 PURGE_SECONDS = 30.0
-"""Once another node has served for so long, no packet comes this way any more."""
+"""Once another node has served for this long, no packets pass through this one any more."""
 
 HAS_SERVED = conntrackd.DIRECTORY / "has-served"
-"""There while the kernel has flows of a tenure. Like them it outlasts the daemon, but no boot."""
+"""Exists while the kernel has flows from a tenure. Like them, it lasts until a reboot."""
 
 _log = structlog.get_logger("nefia.services")
 
 
 class ConntrackSync:
-    """`run` it in a nursery, and `serve` in each tenure. Both rest while no address has `flows`."""
+    """Keeps conntrackd configured, and commits its flows when this node starts to lead.
+
+    Start `run` once and `serve` in each tenure. Both are idle while no address service has `flows`.
+    """
 
     def __init__(self, node: Node, clock: NodeClock, configs: Sequence[ServiceConfig]) -> None:
         self._node = node
@@ -59,13 +62,13 @@ class ConntrackSync:
         self._heard_at = self._needed_at = clock.now()
 
     def take(self, configs: Sequence[ServiceConfig]) -> None:
-        """Others than before."""
+        """Switch to a reloaded list of services."""
         self._configs = configs
         self._reconfigured.set()
         self._reconfigured = trio.Event()
 
     def status(self) -> dict[str, Any] | None:
-        """As of the last look; None without flows."""
+        """Return the result of the last poll, or None if no service has `flows`."""
         if not with_flows(self._configs):
             return None
         link, stats = self._link, self._stats
@@ -79,7 +82,7 @@ class ConntrackSync:
 
     @property
     def warning(self) -> str:
-        """For the status; empty if nothing is known to be wrong."""
+        """A warning for the status, or "" if no problem is known."""
         if self._error and with_flows(self._configs):
             return f"connections may not survive a failover, since {self._error}"
         return ""
@@ -87,23 +90,23 @@ class ConntrackSync:
     # On the leader.
 
     async def serve(self, task_status: trio.TaskStatus[None]) -> None:
-        """Take the flows over, and be started then; keep the standbys level until cancelled."""
+        """Commit the cached flows, report the start, and resend all flows until cancelled."""
         outcome = await self._commit_flows() if with_flows(self._configs) else ""
         task_status.started()
         if outcome:
             await self._node.history.record(SERVICE, self._node.replica.raft.node_id, outcome)
         while True:
             await self._until_enabled()
-            with suppress(ServiceFailed), self._timeout(TIMEOUT_SECONDS):  # `run` says so
+            with suppress(ServiceFailed), self._timeout(TIMEOUT_SECONDS):  # `run` reports failures.
                 HAS_SERVED.touch()
-                # Nobody tells this node of the end of what it has committed. And reading the
-                # kernel brings timeouts up to date, for which there are no events.
+                # No other node reports the end of the committed flows, so they are flushed. Reading
+                # the kernel refreshes the timeouts, for which there are no events.
                 for control in (Control.FLUSH_EXTERNAL, Control.READ_KERNEL, Control.SEND_ALL):
                     await conntrackd.ask(control)
             await sleep(self._clock, RESEND_SECONDS)
 
     async def _commit_flows(self) -> str:
-        """Returns how it went, for the history."""
+        """Commit the cached flows to the kernel, and return the outcome for the history."""
         began = self._clock.now()
         try:
             with self._timeout(COMMIT_SECONDS):
@@ -117,7 +120,7 @@ class ConntrackSync:
     # On every node.
 
     async def run(self) -> None:
-        """For ever: keep conntrackd configured, and know how it is."""
+        """Keep conntrackd configured and check its health, until cancelled."""
         while True:
             await self._until_enabled()
             pause = RETRY_SECONDS
@@ -134,18 +137,18 @@ class ConntrackSync:
             await sleep(self._clock, pause)
 
     async def _configure(self) -> SyncLink | None:
-        """None while there is nothing to examine: without a cluster, and right after a restart."""
+        """Return the link to check, or None if this node is no member or conntrackd restarts."""
         raft = self._node.replica.raft
         me = next((m for m in raft.log.configuration.members if m.id == raft.node_id), None)
         if me is None:
             return None
         virtual_ips = {ip for e in self._configs if isinstance(e, AddressConfig) for ip in e.ips}
         tunnels = {each.interface for each in self._configs if isinstance(each, WireguardConfig)}
-        # In a thread: older kernels answer only when nobody is changing an interface.
+        # Older kernels answer only while no interface is being changed, so this needs a thread.
         links = await trio.to_thread.run_sync(
             _local_links, self._node.cluster_id, abandon_on_cancel=True
         )
-        # Without what comes and goes with leadership, so that a failover restarts nothing.
+        # Tunnels and virtual IPs are left out, so that a failover does not restart conntrackd.
         own = [
             each
             for each in links
@@ -155,8 +158,8 @@ class ConntrackSync:
         if named and all(each.interface != named for each in own):
             named = await trio.to_thread.run_sync(_main_name, named, abandon_on_cancel=True)
         link = self._link = _link_on(named or await _interface_of(me.address, own), own)
-        # A stray answer to a floating address would else pass for a connection of its own, and
-        # take the port of the true one at the next commit.
+        # A stray reply to a virtual IP would otherwise count as a connection of its own, and take
+        # the real one's port at the next commit.
         ignored = virtual_ips | {str(e.address.ip) for e in own if not e.address.is_link_local}
         if not await conntrackd.configure(link, ignored):
             return link
@@ -164,7 +167,7 @@ class ConntrackSync:
         return None
 
     async def _check(self, link: SyncLink) -> None:
-        """Raises ServiceFailed with what would cost connections."""
+        """Raise ServiceFailed if a failover would lose connections."""
         before = self._stats
         stats = self._stats = await conntrackd.stats()
         is_alone = len(self._node.replica.raft.log.configuration.members) == 1
@@ -182,9 +185,10 @@ class ConntrackSync:
             )
 
     async def _purge(self) -> None:
-        """Forget the flows of a past tenure, which would else come back to life with the next.
+        """Flush the flows of a past tenure, which would otherwise be revived in the next.
 
-        Not by conntrackd's own timer: while nobody else serves, they are all that this node has.
+        conntrackd's own timer is not used: while no other node serves, these flows are the only
+        copy.
         """
         replica, now = self._node.replica, self._clock.now()
         succession = replica.applier.machine.succession
@@ -192,7 +196,8 @@ class ConntrackSync:
         if not (follows and succession.held and succession.term == replica.raft.term):
             self._needed_at = now
         elif HAS_SERVED.exists():
-            # At once: else it would tell others of them, and of their timing out here as their end.
+            # Flush this cache at once. Otherwise conntrackd would send its stale flows to the
+            # others, and report their timeouts here as the end of the connections.
             await conntrackd.ask(Control.FLUSH_INTERNAL)
             if now > self._needed_at + PURGE_SECONDS:
                 await conntrackd.ask(Control.FLUSH_KERNEL)
@@ -212,7 +217,7 @@ class ConntrackSync:
 
     @contextmanager
     def _timeout(self, seconds: float) -> Iterator[None]:
-        """Raises ServiceFailed after so long, and in place of OSError."""
+        """Turn a timeout or an OSError into ServiceFailed."""
         try:
             with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
                 yield
@@ -225,7 +230,7 @@ class ConntrackSync:
 
 
 def _local_links(cluster_id: str) -> list[SyncLink]:
-    """One for each address of this machine. Raises OSError."""
+    """Return a link for each address of this machine. Raises OSError."""
     names = dict(socket.if_nameindex())
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         found = netlink.addresses()
@@ -233,14 +238,14 @@ def _local_links(cluster_id: str) -> list[SyncLink]:
 
 
 def _main_name(name: str) -> str:
-    """Of the interface with that altname, or `name` itself if there is none. Raises OSError."""
+    """Return the main name of the interface with that altname, or else `name`. Raises OSError."""
     with closing(Netlink(NETLINK_ROUTE)) as netlink:
         index = netlink.find_link(name)
     return name if index is None else socket.if_indextoname(index)
 
 
 async def _interface_of(advertised: str, own: Sequence[SyncLink]) -> str:
-    """The one that has this node's address in the cluster. Raises ServiceFailed."""
+    """Return the interface that has this node's cluster address. Raises ServiceFailed."""
     with suppress(OSError, ValueError):
         found = await trio.socket.getaddrinfo(*parse_address(advertised))
         ips = {ip_address(each[4][0]) for each in found}
@@ -254,7 +259,7 @@ async def _interface_of(advertised: str, own: Sequence[SyncLink]) -> str:
 
 
 def _link_on(interface: str, own: Sequence[SyncLink]) -> SyncLink:
-    """By IPv4 if it has that. Raises ServiceFailed."""
+    """Return the link on that interface, preferring IPv4. Raises ServiceFailed."""
     if links := [each for each in own if each.interface == interface]:
         return min(links, key=lambda each: each.address.version)
     raise ServiceFailed(

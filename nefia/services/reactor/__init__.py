@@ -1,7 +1,15 @@
-"""The Reactor: events of managed hosts come in, tasks come of them (SPEC 10). On the leader only.
+"""The Reactor turns events into tasks, commands and alerts. It runs only on the leader.
 
-`events` and `rules` are pure: a message becomes an event, and an event the tasks that its rules
-want. `listener` takes the connections of beacons, `own_events` reads the cluster's own from its
-history. `outbox` has done, by `performing`, what is not for a user's queue. `service` is all of
-these in one tenure, as the supervisor starts and stops it; `sender` sends an event to who leads.
+A *beacon* is a program on a managed host that sends events. See docs/reactor.md.
+
+    service          the `Service` that joins these parts for one tenure
+    listener         accepts the WebSocket connections of beacons
+    auth             their TLS and tokens
+    rate_limit       limits the rate of their events and frames
+    events           parses events and formats the answers (pure)
+    cluster_events   turns the cluster's history into events
+    rules            matches an event against the rules, and builds its tasks (pure)
+    outbox           runs the tasks of `exec` and `alert` from a replicated queue
+    actions          runs one command, or sends one alert
+    sender           the client behind `nefia event send`
 """

@@ -1,6 +1,7 @@
-"""What `exec` and `alert` do: a command with the event on its input, a webhook, a line in the log.
+"""Performs the actions `exec` (a command) and `alert` (a webhook or a line in the log).
 
-Each is done at least once. A failure is an `ActionFailed`, whose message is kept with the task.
+Each is performed at least once. A failure raises `ActionFailed`, whose message is stored with the
+task.
 """
 
 from __future__ import annotations
@@ -45,9 +46,9 @@ MAX_OUTPUT_BYTES = 4096
 """Of a command's output: the end of it is kept."""
 OUTPUT_CHUNK_BYTES = 4096
 OUTPUT_SECONDS = 0.5
-"""How long we read on after a command has ended, if something that it started holds its output."""
+"""How long to keep reading after a command has exited, if a child still holds its output open."""
 REAP_SECONDS = 1.0
-"""What SIGKILL may take; a process that the kernel cannot kill is left behind."""
+"""How long to wait after SIGKILL. A process that the kernel cannot kill is left behind."""
 
 _LEVELS = {"debug": "debug", "info": "info", "warning": "warning"}
 _encode = msgspec.json.Encoder().encode
@@ -55,13 +56,13 @@ _log = structlog.get_logger()
 
 
 class ActionFailed(NefiaError):
-    """A command or webhook did not do its part. It is tried again."""
+    """A command or a webhook has failed. The action is retried."""
 
     code = "action_failed"
 
 
 class Commands:
-    """Runs commands, each in a process group of its own, which ends with it."""
+    """Runs each command in a process group of its own, which is killed when the command exits."""
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
@@ -69,7 +70,7 @@ class Commands:
         self._fenced = False
 
     def fence(self) -> None:
-        """Kill all that run, and what is just being started as soon as it has begun."""
+        """Kill all running commands, and each one that is still starting as soon as it runs."""
         self._fenced = True
         for group in self._groups:
             _kill(group)
@@ -77,9 +78,10 @@ class Commands:
     async def run(
         self, action: ExecConfig, event: HostEvent, text: bytes, environment: Mapping[str, str]
     ) -> dict[str, Any]:
-        """{"output"} of a command that has exited with 0.
+        """Run the command with the event's JSON as its input, and return {"output": ...}.
 
-        Raises ActionFailed for any other end, and InvalidArgument where the event lacks a value.
+        Raises ActionFailed unless it exits with 0, and InvalidArgument if the event lacks a value
+        for an argument.
         """
         argv = [rendered_argument(each, event) for each in action.run]
         try:
@@ -115,7 +117,7 @@ class Commands:
         return {"output": said}
 
     async def _attend(self, process: trio.Process, text: bytes, output: bytearray) -> None:
-        """Feed it, hear it, and return when it has ended."""
+        """Write the input and collect the output until the process exits."""
         assert process.stdin is not None
         assert process.stdout is not None
         ended = trio.Event()
@@ -132,7 +134,7 @@ class Commands:
 
 
 def _kill(group: int) -> None:
-    # Nothing may be left of it, or what is left has become another user's.
+    # The group may be empty, or its remaining processes may belong to another user.
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(group, signal.SIGKILL)
 
@@ -160,7 +162,7 @@ async def _drain(stdout: trio.abc.ReceiveStream, output: bytearray, ended: trio.
 
 @frozen
 class Secrets:
-    """What is in the files of one alert. It goes to its webhook and nowhere else."""
+    """The contents of an alert's secret files. They are sent to its webhook and nowhere else."""
 
     signing_key: bytes = field(default=b"", repr=False)
     headers: Mapping[str, str] = field(factory=dict, repr=False)
@@ -173,7 +175,9 @@ class Secrets:
         )
 
     def signature(self, content: bytes) -> dict[str, str]:
-        """Headers: HMAC-SHA256 of the time, a dot and the body. None without a key."""
+        """Return headers with the HMAC-SHA256 of the time, a dot and the body, if there is a
+        key.
+        """
         if not self.signing_key:
             return {}
         now = str(int(time.time()))
@@ -182,7 +186,7 @@ class Secrets:
 
 
 async def read_secrets(config: ReactorConfig) -> dict[AlertConfig, Secrets]:
-    """Of the alerts that have any. Raises InvalidConfiguration, which names the file."""
+    """Read the files of all alerts. Raises InvalidConfiguration, which names the file."""
     alerts = (each for rule in config.rules for each in rule.do if isinstance(each, AlertConfig))
     return {
         alert: await trio.to_thread.run_sync(Secrets.read, alert, abandon_on_cancel=True)
@@ -192,7 +196,7 @@ async def read_secrets(config: ReactorConfig) -> dict[AlertConfig, Secrets]:
 
 
 class AlertSender:
-    """Posts to webhooks, and writes to the log. `secrets` are to be set with the rules."""
+    """Sends alerts to webhooks or to the log. Replace `secrets` together with the rules."""
 
     def __init__(self, clock: NodeClock) -> None:
         self.secrets: Mapping[AlertConfig, Secrets] = {}
@@ -212,15 +216,15 @@ class AlertSender:
         if self._client is not None:
             client, self._client = self._client, None
             with trio.CancelScope() as closing:
-                closing.cancel()  # without a goodbye to each server
+                closing.cancel()  # Close the connections without waiting for each server.
                 await client.aclose()
 
     async def send(
         self, action: AlertConfig, event: HostEvent, text: bytes, rule: str, key: str
     ) -> dict[str, Any]:
-        """{"status"} of a webhook that took it, or {"logged": true}. Raises ActionFailed.
+        """Send an alert, and return {"status": ...} or {"logged": true}. Raises ActionFailed.
 
-        `key` is the same each time that this alert is tried, and no other's.
+        `key` is the idempotency key: unique to this alert, and the same at each attempt.
         """
         if action.payload:
             content = _encode(rendered_values(action.payload, event))
@@ -234,11 +238,12 @@ class AlertSender:
         return {"logged": True}
 
     async def _post(self, action: AlertConfig, content: bytes, key: str) -> int:
-        secrets = self.secrets.get(action, Secrets())  # before a reload can come between
+        # Read them before any await, when a reload could replace them.
+        secrets = self.secrets.get(action, Secrets())
         async with self._making_client:
             if self._client is None:
-                # It takes a quarter of a second, in which the loop would keep no lease; nor can a
-                # tenure that ends wait for it.
+                # Creating the client takes a quarter of a second, which would keep the event loop
+                # from renewing the lease. A tenure that ends cannot wait for it either.
                 self._client = await trio.to_thread.run_sync(_new_client, abandon_on_cancel=True)
         from httpx2 import Headers, HTTPError, InvalidURL
 
@@ -273,19 +278,19 @@ class AlertSender:
 
 
 def _describe_safely(error: Exception) -> str:
-    """Fit for the replicated state: once a request is made, an error may quote URL or headers."""
+    """Describe an error for the replicated state. Most errors may quote the URL or the headers."""
     from httpx2 import ConnectError
 
     return repr(error) if isinstance(error, ConnectError | OSError) else type(error).__name__
 
 
 def _new_client() -> AsyncClient:
-    """The whole of a request is bounded by its action's timeout, which its own would not do.
+    """Create the HTTP client. Raises ActionFailed.
 
-    Connections are bounded by the outbox, for each target: a common bound would let some that hang
-    hold up all. No cookie is kept: one that cannot be sent back would stop all alerts to its host.
-
-    Raises ActionFailed.
+    It has no timeout, since the action's timeout bounds the whole request. It has no limit on
+    connections, since the outbox limits them for each target, and a shared limit would let hanging
+    webhooks block all others. It keeps no cookies: one that cannot be sent back would stop all
+    alerts to its host.
     """
     from http.cookiejar import CookieJar, DefaultCookiePolicy
 
@@ -298,7 +303,8 @@ def _new_client() -> AsyncClient:
             limits=Limits(max_connections=None),
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
         )
-    except (ImportError, InvalidURL, OSError, ValueError) as error:  # ImportError: for SOCKS
+    # A SOCKS proxy needs a package that may be missing.
+    except (ImportError, InvalidURL, OSError, ValueError) as error:
         raise ActionFailed(
             "the daemon's environment names a proxy (*_PROXY) or authorities (SSL_CERT_*) that "
             f"cannot be used: {_describe_safely(error)}"

@@ -19,14 +19,15 @@ BEARER = b"Bearer "
 
 @frozen
 class Authenticator:
-    """Who may come in: TLS and tokens, as the files had them when they were last read.
-
-    Without tokens everybody may send; without a context there is no TLS. `tokens` are known by the
-    digest of their header, so that the time of a look-up tells nothing of any of them.
-    """
+    """The TLS context and the tokens, as their files were last read."""
 
     tokens: Mapping[bytes, Hosts] = field(factory=dict, repr=False)
+    """The hosts for which each token may send. If there are no tokens, anybody may send.
+
+    The key is the digest of the Authorization header, so a lookup's timing reveals no token.
+    """
     context: SSLContext | None = None
+    """None without TLS."""
 
     @classmethod
     def of(cls, tokens: Mapping[bytes, Hosts], context: SSLContext | None = None) -> Authenticator:
@@ -38,7 +39,9 @@ class Authenticator:
         return trio.SSLStream(stream, self.context, server_side=True, https_compatible=True)
 
     def hosts_of(self, headers: Iterable[tuple[bytes, bytes]]) -> Hosts:
-        """By the token among the headers of a handshake (RFC 6750, 2.1); none for a wrong one."""
+        """Return the hosts of the request's bearer token (RFC 6750, 2.1), or none if it is
+        wrong.
+        """
         if not self.tokens:
             return ALL_HOSTS
         given = next((value for name, value in headers if name.lower() == AUTHORIZATION), b"")
@@ -46,10 +49,10 @@ class Authenticator:
 
 
 async def load_authenticator(config: ReactorConfig) -> Authenticator:
-    """Reads the files. Raises InvalidConfiguration and TLSFailed, which name them."""
+    """Read the files. Raises InvalidConfiguration and TLSFailed, which name the file."""
     if config.token_file is None and config.tls_cert_file is None:
         return Authenticator()
-    # A disk that hangs must not stop the loop, and with it the lease.
+    # A disk that hangs must not block the event loop, which renews the lease.
     return await trio.to_thread.run_sync(_read, config, abandon_on_cancel=True)
 
 

@@ -1,8 +1,8 @@
-"""The cluster's own events (SPEC 10): lines of its history, put before the Reactor's rules.
+"""Turns the cluster's history into events for the Reactor's rules.
 
-The history is replicated, and so is the cursor that says how far it has met the rules. The cursor
-moves only after the tasks are committed: a leader that dies in between leaves the lines to the
-next, and the tasks' keys keep them from being there twice.
+The history is replicated, and so is the cursor that says how much of it has been processed. The
+cursor moves only after the tasks are committed. If the leader dies in between, the next one
+processes the same lines again, and the tasks' keys prevent duplicates.
 """
 
 from __future__ import annotations
@@ -40,22 +40,24 @@ TYPES = {
     leader_tasks.LOG_CORRUPTED: ("log_damaged", "error"),
     leader_tasks.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
 }
-"""Type and severity, by the kind of a line of the history. Other lines are no events."""
+"""The event's type and severity for each kind of history line. Other kinds are not events."""
 
 MEMORY, CURSOR = f"{OWN_PREFIX}reactor", "history"
-"""Where the number of the last line that has met the rules is remembered."""
+"""The place in the replicated state that holds the number of the last processed line."""
 RETRY_SECONDS = 0.5
 BATCH_SECONDS = 0.05
-"""Changes may come by the thousand a second, and few of them are history."""
+"""The pause between checks: a thousand changes a second may be applied, and few are history."""
 
 React = Callable[[HostEvent, bytes], Awaitable[None]]
-"""Commits what the rules make of an event and its JSON. Raises NefiaError."""
+"""Commits the tasks for an event, given also its JSON. Raises NefiaError."""
 
 _log = structlog.get_logger()
 
 
 def event_of(line: Event, cluster_id: str) -> HostEvent:
-    """The same on whichever node leads. The id has the term, since `recover` may reuse numbers."""
+    """Build a line's event, equal on every node. The id has the term: `recover` may reuse
+    numbers.
+    """
     name, severity = TYPES[line.kind]
     data = {
         "cluster_id": cluster_id,
@@ -73,7 +75,7 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
 
 
 class ClusterEvents:
-    """For one run of the Reactor."""
+    """Feeds the history to the rules, for one run of the Reactor."""
 
     def __init__(self, node: Node, clock: NodeClock, tenure: Tenure, react: React) -> None:
         self._replica = node.replica
@@ -83,7 +85,7 @@ class ClusterEvents:
         self._log_throttle = LogThrottle(clock)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Process new lines of the history until cancelled."""
         cursor = self._first_cursor()
         while True:
             while not (lines := self._machine.history_after(cursor)):
@@ -105,7 +107,7 @@ class ClusterEvents:
         return self._replica.applier.machine
 
     def _first_cursor(self) -> int:
-        """A cluster's first Reactor begins with the present term: what was before is no news."""
+        """Return the stored cursor. A cluster's first Reactor skips all earlier terms."""
         remembered = self._machine.succession.remembered(MEMORY).get(CURSOR, "")
         if remembered.isdecimal():
             return int(remembered)
@@ -118,9 +120,10 @@ class ClusterEvents:
                 event = event_of(line, self._tenure.cluster_id)
                 try:
                     await self._react(event, msgspec.json.encode(event))
-                except (InvalidArgument, TooLarge) as error:  # it must not hold up all behind it
+                # One bad event must not block the later ones.
+                except (InvalidArgument, TooLarge) as error:
                     _log.error("cluster_event_refused", type=event.type, reason=error.message)
                 await trio.lowlevel.checkpoint()
         outcome = await self._replica.change(Remember(MEMORY, CURSOR, str(lines[-1].number)))
-        if isinstance(outcome, Refusal):  # the next leader begins earlier, that is all
+        if isinstance(outcome, Refusal):  # The next leader only starts earlier.
             _log.warning("cluster_events_not_marked", reason=outcome.message)

@@ -1,10 +1,10 @@
-"""Messages between beacons and the Reactor: bytes to values and back, without I/O (SPEC 10).
+"""Parses and formats the messages between beacons and the Reactor, without I/O.
 
     beacon   {"id", "type", "host", "severity"?, "data"?}
     Reactor  {"ack": id}, or {"error": {"code", "message", "hint"?, "again"}, "id": id or null}
 
-An error is about one message, and the connection goes on. `again` says whether the same event may
-be acknowledged if it is sent once more, here or to the next leader.
+An error concerns one message, and the connection stays open. `again` says whether a retry of the
+same event, here or at the next leader, may succeed.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ MAX_ID_CHARACTERS = 128
 MAX_TYPE_CHARACTERS = 128
 MAX_HOST_CHARACTERS = 255
 MAX_NESTING = 64
-"""Levels of objects and arrays: what any reader of a task's payload can follow."""
+"""The most levels of objects and arrays, so that any worker can parse a task's payload."""
 OWN_TYPE_PREFIX = "nefia."
-"""Of the cluster's own events, and of no beacon's."""
+"""The prefix of the cluster's own event types. Beacons may not use it."""
 MAX_CLOSE_REASON_BYTES = 123
 """RFC 6455, 5.5: a control frame has 125 bytes, two of them for the code."""
 
 SERVICE_RESTART = 1012
-"""The code of a close at the end of leadership (IANA's registry of RFC 6455 close codes)."""
+"""The close code at the end of leadership (IANA's registry of RFC 6455 close codes)."""
 
 RETRYABLE_CODES = frozenset(
     {
@@ -44,13 +44,13 @@ RETRYABLE_CODES = frozenset(
         "disk_failed",
     }
 )
-"""Codes of errors that are about the cluster's condition and not about the event."""
+"""The codes of errors that are caused by the cluster's condition, not by the event."""
 
 SEND_AGAIN = "send it again under the same id: it cannot happen twice"
 
 
 class HostEvent(Struct, frozen=True, forbid_unknown_fields=True):
-    """What a beacon says. `id` is unique among those of its host for a day and more."""
+    """An event. Its `id` has to be unique among those of its host for more than a day."""
 
     id: Annotated[str, Meta(min_length=1, max_length=MAX_ID_CHARACTERS)]
     type: Annotated[str, Meta(min_length=1, max_length=MAX_TYPE_CHARACTERS)]
@@ -60,12 +60,12 @@ class HostEvent(Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def is_own(self) -> bool:
-        """Whether it is the cluster's. In any case of letters, which a reader may not heed."""
+        """True for the cluster's own types. Case is ignored, since a consumer may ignore it too."""
         return self.type.casefold().startswith(OWN_TYPE_PREFIX)
 
 
 class _WithId(Struct):
-    """As much as a wrong message needs to have to be answered by its id."""
+    """The one field that is needed to answer an invalid message."""
 
     id: str | None = None
 
@@ -77,7 +77,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
-    """The event, and its JSON as it was sent but on one line. Raises InvalidArgument, TooLarge."""
+    """Return the event, and its original JSON on one line. Raises InvalidArgument and TooLarge."""
     if not isinstance(message, str):
         raise InvalidArgument("an event is a text message, not a binary one")
     text = message.encode()
@@ -94,14 +94,14 @@ def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
             raise InvalidArgument(f'"{name}" must hold printable characters only')
     if nesting(text) > 1 + MAX_NESTING:
         raise InvalidArgument(f'"data" has more than {MAX_NESTING} levels of objects and arrays')
-    # Of two equal keys a reader may take the one that was not checked here (RFC 8259, 4).
+    # Drop duplicate keys: a consumer might use the one that was not checked (RFC 8259, 4).
     once = _encode(_decode_members(text))
-    # As payloads have to be, since answers of the admin API are lines.
+    # A payload has to fit on one line, since the admin API's responses are lines.
     return event, msgspec.json.format(once, indent=-1)
 
 
 def authorize(event: HostEvent, hosts: Hosts) -> None:
-    """Raises Permission unless a beacon that speaks for `hosts` may send it."""
+    """Raise Permission unless a beacon whose token is for `hosts` may send this event."""
     if event.is_own:
         raise Permission(
             f'types that begin with "{OWN_TYPE_PREFIX}" are the cluster\'s own',
@@ -115,7 +115,7 @@ def authorize(event: HostEvent, hosts: Hosts) -> None:
 
 
 def id_of(message: str | bytes) -> str | None:
-    """The `id` of a message that may be no event; None if it cannot be read."""
+    """Return the `id` of a message that may be invalid, or None if it has none."""
     if len(message) > MAX_EVENT_BYTES:
         return None
     try:
@@ -138,7 +138,10 @@ def refused(event_id: str | None, error: NefiaError) -> str:
 
 
 def close_reason(leader_id: str | None, url: str | None) -> str:
-    """{"leader_id", "url"} as JSON that fits a close frame; what does not is null, `url` first."""
+    """Return {"leader_id", "url"} as JSON for a close frame.
+
+    A value that does not fit becomes null, `url` first.
+    """
     given = ((leader_id, url), (leader_id, None), (None, None))
     texts = (_encode({"leader_id": leader, "url": at}) for leader, at in given)
     return str(next(text for text in texts if len(text) <= MAX_CLOSE_REASON_BYTES), "utf-8")

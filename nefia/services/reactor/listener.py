@@ -1,4 +1,4 @@
-"""Takes connections of beacons: how many, who may come in, and how all of them are sent away."""
+"""Accepts and serves the connections of beacons, within limits, and closes them at the end."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ from nefia.services.reactor.rate_limit import (
 
 HANDSHAKE_SECONDS = 10.0
 MAX_MESSAGE_CHARACTERS = 4 * MAX_EVENT_BYTES
-"""What is longer than an event may be gets an error; what is longer than this ends with 1009."""
+"""A message above the limit for events gets an error. Above this, the close code is 1009."""
 
 ROUND_BYTES = 32 << 10
-"""Of frames and events that are looked at in one round of the event loop, whoever has sent them."""
+"""The bytes of frames and events, from all beacons, that one round of the event loop handles."""
 MAX_IN_FLIGHT = 16
-"""Events of one connection that are being committed. Beyond it we do not read on."""
+"""The most uncommitted events of one connection. Reading pauses at this limit."""
 PING_SECONDS = 5.0
 PONG_SECONDS = 5.0
 """How long a beacon may take to answer a ping."""
 SEND_SECONDS = 5.0
-"""How long it may take to read an answer."""
+"""How long a beacon may take to read an answer."""
 DRAIN_SECONDS = 0.1
-"""At the end of leadership: how long events in flight have to be answered."""
+"""How long events in flight have to be answered when leadership ends."""
 CLOSE_SECONDS = 1.0
 """How long a beacon has to answer a close."""
 
@@ -56,17 +56,21 @@ CONNECTION_ERRORS = (
     trio.BusyResourceError,
     trio.ClosedResourceError,
 )
-"""All that the other end, or a fence, can do to a connection."""
+"""All exceptions that the other end, or fencing, can cause on a connection."""
 
 Answer = Callable[[str | bytes], Awaitable[str]]
+"""Returns the answer to a message."""
 AnswerFor = Callable[[Hosts, str | bytes], Awaitable[str]]
-"""The same, given the hosts that the beacon may speak for."""
+"""An `Answer` that is also given the hosts for which the beacon may send."""
 
 _log = structlog.get_logger()
 
 
 class Listener:
-    """Accepts the connections of beacons."""
+    """Serves beacons on the listening `sockets`.
+
+    A reload may replace `config` and `authenticator`, which affects only later connections.
+    """
 
     def __init__(
         self,
@@ -86,8 +90,9 @@ class Listener:
         self._budget = YieldBudget(ROUND_BYTES)
         self._beacons: set[Beacon] = set()
         self._connected: Counter[str] = Counter()
-        """By IP address."""
+        """The number of connections from each IP address."""
         self._close_reason: str | None = None
+        """Set once the listener is shutting down."""
         self._log_throttle = LogThrottle(clock)
 
     @property
@@ -95,19 +100,19 @@ class Listener:
         return len(self._beacons)
 
     async def run(self) -> None:
-        """Accept on its sockets, if any. Raises OSError or ClosedResourceError where that ends."""
+        """Accept connections. Raises OSError or ClosedResourceError if a listening socket fails."""
         if self._sockets:
             await trio.serve_listeners(self.handle, list(self._sockets))
 
     async def shut_down(self, reason: str) -> None:
-        """Close all connections with 1012, and from now on each that is made."""
+        """Close all connections with the code 1012, and any later ones too."""
         self._close_reason = reason
         async with trio.open_nursery() as nursery:
             for beacon in self._beacons:
                 nursery.start_soon(beacon.shut_down, reason)
 
     def fence(self) -> None:
-        """Close every socket now. What the kernel has taken already may still go out."""
+        """Close every socket now. Data that the kernel has buffered may still be sent."""
         for each in self._sockets:
             if isinstance(each, trio.SocketListener):
                 each.socket.close()
@@ -116,7 +121,7 @@ class Listener:
                 stream.socket.close()
 
     async def handle(self, stream: Stream) -> None:
-        """One connection from its beginning to its end. No fault of the other side escapes."""
+        """Serve one connection until it ends. No error that the other side causes escapes."""
         address = _address_of(stream)
         if why := self._limit_reached(address):
             self._report("beacon_turned_away", address, why)
@@ -136,7 +141,7 @@ class Listener:
             await trio.aclose_forcefully(stream)
 
     async def _answer_within_budget(self, hosts: Hosts, message: str | bytes) -> str:
-        """Many beacons may end their events at once; a large one takes some milliseconds."""
+        """Yield when needed: many events may arrive at once, and a large one takes milliseconds."""
         await self._budget.spend(FRAME_COST_BYTES + len(message))
         return await self._answer(hosts, message)
 
@@ -167,7 +172,7 @@ class Listener:
     async def _admit(
         self, nursery: trio.Nursery, stream: Stream, address: str
     ) -> tuple[WebSocketConnection, Hosts] | None:
-        """The connection after its handshake, and whom it may speak for; None if there is none."""
+        """Do the handshakes. Return the WebSocket and its token's hosts, or None on failure."""
         handshake = self._clock.deadline_scope(self._clock.now() + HANDSHAKE_SECONDS)
         with handshake, self._handshakes.entering(handshake):
             if isinstance(stream, trio.SSLStream):
@@ -194,7 +199,7 @@ class Listener:
 
 
 def _address_of(stream: Stream) -> str:
-    """The IP address at the other end; "" for what is no socket."""
+    """Return the IP address at the other end, or "" if the stream is not a connected socket."""
     if not isinstance(stream, trio.SocketStream):
         return ""
     try:
@@ -204,9 +209,9 @@ def _address_of(stream: Stream) -> str:
 
 
 class Beacon:
-    """A connected one: its messages in, an answer for each out, and whether it is still there.
+    """One beacon's connection: reads its messages, answers each, and pings it.
 
-    `answer` gives the answer to a message, and raises nothing.
+    `answer` must not raise.
     """
 
     def __init__(
@@ -218,24 +223,24 @@ class Beacon:
         self._answer = answer
         self._in_flight = trio.Semaphore(MAX_IN_FLIGHT)
         self._is_paused = False
-        """Whether we do not read, by our own choice: a pong may be waiting then."""
+        """True while reading is paused by a limit. A pong may be waiting unread then."""
         self._reading = trio.CancelScope()
         self._serving = trio.CancelScope()
 
     async def serve(self) -> None:
-        """Until either side ends the connection."""
+        """Serve the beacon until either side ends the connection."""
         with self._serving:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._ping)
                 try:
                     with self._reading:
                         await self._read(nursery)
-                    await trio.sleep_forever()  # `leave` ends it
+                    await trio.sleep_forever()  # `shut_down` cancels this.
                 except ConnectionClosed:
                     nursery.cancel_scope.cancel()
 
     async def shut_down(self, reason: str) -> None:
-        """Take no more events, answer those in flight if that is soon, and close with 1012."""
+        """Stop reading, briefly wait for the events in flight, and close with the code 1012."""
         self._reading.cancel()
         with self._until(DRAIN_SECONDS):
             for _ in range(MAX_IN_FLIGHT):
@@ -255,7 +260,7 @@ class Beacon:
 
     async def _reply(self, message: str | bytes) -> None:
         text = await self._answer(message)
-        # A beacon that has gone sends the event again, and gets its answer then.
+        # A beacon that has disconnected resends the event, and gets its answer then.
         with self._until(SEND_SECONDS) as sending, suppress(ConnectionClosed):
             await self._socket.send_message(text)
         if sending.cancelled_caught:
@@ -276,7 +281,7 @@ class Beacon:
                         break
 
     async def _await_pong(self, pong: trio.Event) -> None:
-        with suppress(ConnectionClosed):  # the reader learns it too
+        with suppress(ConnectionClosed):  # The reader notices it too.
             await self._socket.ping()
         pong.set()
 

@@ -1,8 +1,9 @@
-"""The outbox: what `exec` and `alert` want stands in a queue of nefia's own until it is done.
+"""The outbox: a replicated queue that holds each `exec` and `alert` until it has succeeded.
 
-Leases, attempts and dead letters are the queue's (SPEC 8). The leader claims for each target apart
-(`rules`), so that one that hangs or fails holds up no other. An action is done at least once: a
-leader that dies between the deed and its acknowledgement leaves the task to its successor.
+It is an ordinary task queue with leases, attempts and dead letters (docs/queue.md). The leader
+claims separately for each target (see `rules`), so one that hangs or fails blocks no other. An
+action is performed at least once: if the leader dies before it acknowledges the task, its successor
+repeats the action.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from nefia.state.limits import MAX_ERROR_BYTES, MAX_PAGE_RECORDS
 from nefia.state.records import Outcome, Refusal, Task, TasksOutcome, TaskState
 
 WORKERS = 4
-"""Actions of one target that are performed at a time."""
+"""How many actions of one target run at a time."""
 FIRST_RETRY_MS, MAX_RETRY_MS = 1_000, 60_000
 FAILURE_PAUSE_SECONDS = 0.1
-"""Of a worker after a failure: however much waits for a target that is down, it costs little."""
+"""A worker's pause after a failure, so that a backlog for a dead target costs little."""
 LEASE_SECONDS = 15.0
-"""How long a command waits for the next leader, at most, when its own has died."""
+"""The lease on a task, and so the longest that a dead leader's command waits for a retry."""
 EXTENSIONS_PER_LEASE = 3
 MARGIN_SECONDS = 1.0
-"""So long before its lease may be over an action is ended."""
+"""An action is cancelled this long before its lease may expire."""
 RETRY_SECONDS = 0.5
 RELEASE_SECONDS = 0.1
 MAX_ERROR_CHARACTERS = MAX_ERROR_BYTES // 4
@@ -44,17 +45,17 @@ MAX_LOGGED_CHARACTERS = 500
 _log = structlog.get_logger()
 
 Perform = Callable[[ActionRequest, Task], Awaitable[dict[str, Any]]]
-"""Does what an order wants; gives what is kept with the task. Raises NefiaError."""
+"""Performs an action, and returns the result to store with the task. Raises NefiaError."""
 
 
 def retry_after_ms(task: Task) -> int:
-    """Exponential, with jitter: what has failed together does not come back together."""
+    """Back off exponentially, with jitter, so that tasks that failed together retry apart."""
     most_ms = min(FIRST_RETRY_MS << (task.attempt - 1), MAX_RETRY_MS)
     return Random(task.token).randint(most_ms // 2, most_ms)
 
 
 class Outbox:
-    """`worker` is who the queue shows as the worker: this node's id."""
+    """Claims and performs the outbox's tasks. `worker` is this node's id, as the queue shows it."""
 
     def __init__(self, node: Node, clock: NodeClock, worker: str, perform: Perform) -> None:
         self._node = node
@@ -66,12 +67,12 @@ class Outbox:
         self._log_throttle = LogThrottle(clock)
 
     def add_targets(self, targets: Iterable[str]) -> None:
-        """These too, from now on. Those of before may still have tasks."""
+        """Also serve these targets. Earlier ones stay, since they may still have tasks."""
         self._targets.update(targets)
         self._targets_added.set()
 
     async def run(self) -> None:
-        """Until cancelled; what is not finished then is handed back."""
+        """Perform tasks until cancelled, and then release the unfinished ones."""
         inherited = [task for page in self._pages(TaskState.LEASED) for task in page]
         served: set[str] = set()
         async with trio.open_nursery() as nursery:
@@ -84,10 +85,10 @@ class Outbox:
                 await self._targets_added.wait()
 
     async def _resume_inherited(self, leased: list[Task]) -> None:
-        """What earlier tenures have left, also for targets that no rule has any more.
+        """Serve the tasks of earlier tenures, even for targets that are no longer in any rule.
 
-        An alert does not wait for the end of its lease: it may be the one that tells of a failover.
-        A command does, since it may have outlived its daemon.
+        A leased alert is requeued at once, since it may be the one that reports the failover. A
+        command waits for its lease to expire, since it may have outlived its daemon.
         """
         self.add_targets(task.host for task in leased)
         for task in leased:
@@ -119,7 +120,7 @@ class Outbox:
             nursery.start_soon(work, *await self._next(target))
 
     async def _next(self, target: str) -> tuple[Task, float]:
-        """A claimed task, and until when it is certainly ours."""
+        """Claim the next task. Return it, and the time until which its lease certainly lasts."""
         while True:
             await self._node.waiters.wait(OUTBOX_QUEUE, (target,), math.inf)
             held_until = self._clock.now() + LEASE_SECONDS
@@ -144,7 +145,7 @@ class Outbox:
         return outcome.tasks[0] if outcome.tasks else None
 
     async def _run_task(self, task: Task, held_until: float) -> None:
-        """Perform it while it is ours, and say how it went."""
+        """Perform a task while its lease lasts, and report the outcome."""
         answer: Command = _requeue_command(task)
         said = False
         held = self._clock.deadline_scope(held_until - MARGIN_SECONDS)
@@ -165,7 +166,7 @@ class Outbox:
             await sleep(self._clock, FAILURE_PAUSE_SECONDS)
 
     async def _outcome_of(self, task: Task) -> Command:
-        """The answer to a claim: done, or failed and why."""
+        """Perform the action, and return the command that acknowledges or fails its task."""
         try:
             request = _request_of(task)
             result = await self._perform(request, task)
@@ -174,7 +175,7 @@ class Outbox:
         return AckTask(task.id, task.token, msgspec.json.encode(result))
 
     async def _failure(self, task: Task, error: NefiaError) -> Command:
-        """What the event itself makes impossible is not tried for hours, but cancelled."""
+        """Return the command for a failure. An error in the event itself cancels the task."""
         about = {"target": task.host, "task": task.id, "attempt": task.attempt}
         reason = error.message[:MAX_ERROR_CHARACTERS]
         is_last, is_permanent = (
@@ -188,11 +189,11 @@ class Outbox:
         failure = FailTask(task.id, task.token, reason, retry_after_ms(task))
         if is_last or not is_permanent:
             return failure
-        await self._report(failure)  # so that the task says why
+        await self._report(failure)  # This stores the reason with the task.
         return CancelTask(task.id)
 
     async def _extend_lease(self, task: Task, held: trio.CancelScope) -> None:
-        """Extend the lease while the action lasts; end it when the task is another's."""
+        """Extend the lease while the action runs, and cancel the action if the lease is lost."""
         extend = ExtendTask(task.id, task.token, round(LEASE_SECONDS * 1000))
         while True:
             await sleep(self._clock, LEASE_SECONDS / EXTENSIONS_PER_LEASE)
@@ -207,7 +208,7 @@ class Outbox:
                 self._clock.move_deadline(held, end)
 
     async def _report(self, answer: Command) -> None:
-        """Until it is heard, or the task is not ours any more."""
+        """Commit an outcome, retrying until it succeeds or is refused."""
         while True:
             try:
                 await self._change(answer)
@@ -219,7 +220,7 @@ class Outbox:
             await sleep(self._clock, RETRY_SECONDS)
 
     async def _release(self, answer: Command) -> None:
-        """At the end of leadership: so that nobody need wait for the end of the lease."""
+        """Try once to report when leadership ends, so that no leader waits for the lease."""
         with self._clock.deadline_scope(self._clock.now() + RELEASE_SECONDS) as handing:
             handing.shield = True
             with suppress(NefiaError):

@@ -1,8 +1,8 @@
-"""What a beacon's frames cost, whatever is in them (RFC 6455, 5.2).
+"""Limits the rate of a beacon's events and WebSocket frames (RFC 6455, 5.2).
 
-A message may come in any number of frames, empty ones too, and each costs the event loop as much as
-an event does. trio-websocket counts only the bytes of messages, so the frames are counted here,
-between the connection and it.
+A message may come in any number of frames, even empty ones, and each costs the event loop as much
+as an event does. trio-websocket counts only the bytes of messages, so the frames are counted here,
+between it and the socket.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from nefia.base.clock import NodeClock
 from nefia.base.fairness import YieldBudget
 
 FRAMES_PER_EVENT = 8
-"""How many frames may come in place of one event, without being slowed down."""
+"""The rate limit for frames is this many times that for events."""
 MAX_FRAMES_PER_MESSAGE = 1024
 FRAME_COST_BYTES = 512
-"""What a frame, a read and an event each count in the allowance of all beacons."""
+"""What each frame, read and event costs in the `YieldBudget` that all beacons share."""
 BURST_SECONDS = 2.0
-"""So much of the rate may come at once."""
+"""A burst may use up this many seconds of the rate at once."""
 
 _END_OF_REQUEST = b"\r\n\r\n"
 _FINAL = 0x80
@@ -32,35 +32,33 @@ _MASK_BYTES = 4
 
 
 class TokenBucket:
-    """How fast a connection may send: a token bucket.
-
-    `per_second` events on average, `BURST_SECONDS` worth of them at once.
-    """
+    """Allows `per_second` items on average, and `BURST_SECONDS` worth of them at once."""
 
     def __init__(self, per_second: float, now: float) -> None:
         self._interval = 1 / per_second
         self._earliest = now - BURST_SECONDS
-        """When the next event would be due if all came at the rate; it lags behind by the burst."""
+        """When the last item was due at the steady rate. It lags by at most the burst."""
 
     def reserve(self, now: float, count: int = 1) -> float:
-        """From when on what has come may be looked at: an event, or `count` of them."""
+        """Take `count` tokens, and return the time from which the items may be processed."""
         self._earliest = max(self._earliest, now - BURST_SECONDS) + count * self._interval
         return max(self._earliest, now)
 
 
 class FrameCounter:
-    """How many frames begin in what a client sends behind the request that opens its connection."""
+    """Counts the frames in the bytes that a client sends after its HTTP request."""
 
     def __init__(self) -> None:
         self.parts = 0
-        """Frames of the message that has not ended yet."""
+        """The number of frames of the current, unfinished message."""
         self._begun = False
         self._rest = b""
-        """The beginning of a header, or the end of what may be the request's."""
+        """An incomplete frame header, or the bytes that may begin the end of the request."""
         self._payload_bytes = 0
-        """Of the last frame, still to come."""
+        """How much of the last frame's payload is still to come."""
 
     def feed(self, data: bytes | bytearray) -> int:
+        """Return the number of frames whose headers end in `data`."""
         data = self._rest + data
         if not self._begun:
             request, end, data = data.partition(_END_OF_REQUEST)
@@ -76,7 +74,7 @@ class FrameCounter:
         return count
 
     def _frame(self, data: bytes, start: int) -> int | None:
-        """Where the frame ends whose header is at `start`; None if that is not whole."""
+        """Return the end of the frame at `start`, or None if its header is incomplete."""
         if len(data) < start + 2:
             return None
         first, second = data[start], data[start + 1]
@@ -93,9 +91,9 @@ class FrameCounter:
 
 
 class RateLimitedStream(Stream):
-    """A beacon's connection, read no faster than its frames may come.
+    """A beacon's connection, read no faster than the rate limit for frames.
 
-    `budget` are those of all connections. A message in too many frames breaks the connection.
+    All connections share `budget`. A message in too many frames breaks the connection.
     """
 
     def __init__(

@@ -1,11 +1,12 @@
-"""Which rules an event passes, and the tasks that come of it: pure.
+"""Matches events against the rules and builds their tasks, without I/O.
 
-An event becomes one task for each action of each rule that it passes. A task's key is made of the
-event's host and id, the rule's name and the action's number, so that the same event pushed again
-adds nothing while that task lives and for 24 h after (SPEC 8). What `exec` and `alert` want goes to
-nefia's own queue; it names the action, whose command and URL stay in the leader's
-configuration and are not for an event, or for whoever may push a task, to choose. Such an
-action is a *target*, and its name stands where other tasks have their host.
+An event becomes one task for each action of each matching rule. A task's key consists of the
+event's host and id, the rule's name and the action's number. So a repeated event adds nothing while
+the task lives, and for 24 h after.
+
+`exec` and `alert` go to the outbox as an `ActionRequest`, which only names the action. Its command
+or URL stays in the leader's configuration, so neither an event nor a client that pushes tasks can
+choose it. Such an action is a *target*, and its name takes the place of the task's host.
 """
 
 from __future__ import annotations
@@ -53,15 +54,15 @@ _encode = msgspec.json.Encoder().encode
 
 
 class ActionRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """The payload of a task in the outbox: rule and number of an action, and the event as sent.
-
-    `do` is for people who look at the queue.
-    """
+    """The payload of a task in the outbox. Its fields are stored in the replicated state."""
 
     rule: str
     action: int
+    """The action's position in the rule, from 0."""
     do: str
+    """The kind of the action, so that people can read the queue."""
     event: Raw
+    """The event as it was sent."""
 
 
 decode_request = msgspec.json.Decoder(ActionRequest).decode
@@ -69,7 +70,7 @@ decode_request = msgspec.json.Decoder(ActionRequest).decode
 
 @frozen
 class _Rule:
-    """A rule with its tests made ready."""
+    """A rule with compiled conditions."""
 
     config: RuleConfig
     is_type: Test
@@ -95,7 +96,7 @@ class _Rule:
 
 
 class Rules:
-    """Those of one configuration; all that an event passes apply."""
+    """The rules of one configuration. All rules that match an event apply."""
 
     def __init__(self, configs: Iterable[RuleConfig]) -> None:
         self._rules = {config.name: _Rule.of(config) for config in configs}
@@ -105,7 +106,7 @@ class Rules:
 
     @property
     def targets(self) -> list[str]:
-        """All for which these rules can put something into the outbox."""
+        """The names of all targets for which these rules can add tasks to the outbox."""
         return [
             _target(name, number)
             for name, rule in self._rules.items()
@@ -114,11 +115,11 @@ class Rules:
         ]
 
     def tasks(self, event: HostEvent, text: bytes) -> tuple[NewTask, ...]:
-        """What comes of the event, whose JSON is `text`; empty if it passes no rule."""
+        """Return the tasks for an event whose JSON is `text`; none if no rule matches."""
         passed = [rule.config for rule in self._rules.values() if rule.passes(event)]
         if not passed:
             return ()
-        # Apart, or a beacon could silence the cluster's next event by using its id first.
+        # The prefixes differ, or a beacon could suppress a cluster event by using its id first.
         about = f"{'cluster' if event.is_own else 'event'}:{_digest(event)}"
         return tuple(
             [
@@ -129,7 +130,7 @@ class Rules:
         )
 
     def action(self, request: ActionRequest) -> ActionConfig:
-        """What an order means in the present configuration. Raises NotFound."""
+        """Look up the requested action in the current rules. Raises NotFound."""
         rule = self._rules.get(request.rule)
         if rule is not None and request.action < len(rule.config.do):
             action = rule.config.do[request.action]
@@ -146,7 +147,7 @@ def _target(rule: str, number: int) -> str:
 
 
 def _digest(event: HostEvent) -> str:
-    """Of host and id; what stands between them is in neither, since it is not printable."""
+    """Hash the host and the id. Both are printable, so neither contains the separator."""
     return blake2b(f"{event.host}\0{event.id}".encode(), digest_size=KEY_DIGEST_BYTES).hexdigest()
 
 
@@ -187,7 +188,7 @@ def _severities(match: MatchConfig) -> frozenset[str]:
 
 
 def _test(condition: Condition) -> Test:
-    """A comparison holds only between values of one type; a missing value passes none."""
+    """Compile a condition. A missing value never matches, and one of another type only `!=`."""
     if condition.operator == "glob":
         return _glob(str(condition.operand))
     compare, operand = _COMPARE[condition.operator], condition.operand
@@ -199,12 +200,12 @@ def _test(condition: Condition) -> Test:
 
 
 def _type(value: object) -> type:
-    """All numbers are of one type, and true and false are none."""
+    """Return the type for comparisons: all numbers share one, and booleans are not numbers."""
     return float if type(value) is int else type(value)
 
 
 def value_at(event: HostEvent, place: tuple[str, ...]) -> Any:
-    """The value at a place of the event; a mark of its own if there is none."""
+    """Return the value at a path in the event, or `_MISSING`."""
     value: Any = getattr(event, place[0])
     for name in place[1:]:
         if not isinstance(value, dict) or name not in value:
@@ -217,7 +218,7 @@ def value_at(event: HostEvent, place: tuple[str, ...]) -> Any:
 
 
 def rendered_values(values: Values, event: HostEvent) -> dict[str, Any]:
-    """A lone `${...}` becomes the value itself, null if the event has none."""
+    """Render a payload. A lone `${...}` becomes the value itself, or null if it is missing."""
     return {
         name: _rendered(value, event) if isinstance(value, Template) else value
         for name, value in values
@@ -233,12 +234,12 @@ def _rendered(template: Template, event: HostEvent) -> Any:
 
 
 def rendered_text(template: Template, event: HostEvent) -> str:
-    """A missing value is empty text; one that is no text is JSON."""
+    """Render a template. A missing value becomes "", and one that is not a string becomes JSON."""
     return "".join(_parts(template, event, missing=lambda place: ""))
 
 
 def rendered_argument(template: Template, event: HostEvent) -> str:
-    """As `rendered_text`, but a command gets no argument with a gap. Raises InvalidArgument."""
+    """Render a command's argument. Raises InvalidArgument if a value is missing."""
 
     def refuse(place: tuple[str, ...]) -> str:
         raise InvalidArgument(f"the event has no {'.'.join(place)}, which the command needs")

@@ -1,4 +1,4 @@
-"""Sends one event to the Reactor of whichever node leads: what `nefia event send` does."""
+"""Sends one event to the leader's Reactor, for `nefia event send`."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ PORTS = {"ws": 80, "wss": 443}
 async def open_beacon(
     url: str, clock: NodeClock, *, token: str = "", context: SSLContext | None = None
 ) -> AsyncIterator[WebSocketConnection]:
-    """A connection to the Reactor at `url`; its socket is closed at the end, in whatever state.
+    """Connect to the Reactor at `url`, and always close the socket at the end.
 
-    trio-websocket's own way to open one leaves the socket to the garbage collector when the other
-    side ends it, and says less of why. Raises OSError, trio.BrokenResourceError for TLS, and
-    ConnectionRejected; after that ConnectionClosed.
+    trio-websocket's own helper leaves the socket to the garbage collector when the other side
+    closes it, and gives less detail on errors. Connecting raises OSError, ConnectionRejected, or
+    trio.BrokenResourceError for TLS. Later use raises ConnectionClosed.
     """
     parts = urlsplit(url)
     port = parts.port or PORTS[parts.scheme]
@@ -78,25 +78,26 @@ async def open_beacon(
 
 
 class _TryNextNode(Exception):
-    """There is no acknowledgement to be had here, now; the text says why."""
+    """This node cannot acknowledge the event now. The message says why."""
 
 
 @define
 class Sender:
-    """Where the Reactors of all nodes are. `is_sent`: one may have got the event unheard."""
+    """Tries the Reactors at `urls` in turn until one acknowledges the event."""
 
     urls: Sequence[str]
     clock: NodeClock
     token: str = field(default="", repr=False)
     context: SSLContext | None = None
     is_sent: bool = False
+    """True once a Reactor may have received the event."""
     last_failure: str = "none was tried"
 
     async def send(self, event: bytes, timeout_seconds: float) -> str:
-        """The URL that has acknowledged the event.
+        """Send the event, and return the URL that acknowledged it.
 
-        Raises what a Reactor found wrong with it, Permission, and when the time is up NoLeader, or
-        OutcomeUnknown if one may have taken it.
+        Raises the Reactor's error for an invalid event, and Permission for a wrong token. At the
+        timeout it raises NoLeader, or OutcomeUnknown if a Reactor may have accepted the event.
         """
         with self.clock.deadline_scope(self.clock.now() + timeout_seconds):
             while True:
@@ -121,7 +122,7 @@ class Sender:
         )
 
     async def _send_to(self, url: str, event: str) -> None:
-        """Raises _Elsewhere, and NefiaError for what another node would find too."""
+        """Raises _TryNextNode, or NefiaError for an error that every node would report."""
         try:
             async with open_beacon(
                 url, self.clock, token=self.token, context=self.context
@@ -156,7 +157,7 @@ class Sender:
 
 
 def _cause(error: BaseException) -> str:
-    """trio's errors of broken streams say nothing themselves."""
+    """Return the underlying cause, since trio's errors for broken streams have no text."""
     cause = error.__cause__ if isinstance(error, trio.BrokenResourceError) else error
     return str(cause or error)
 

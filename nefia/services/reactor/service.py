@@ -1,4 +1,4 @@
-"""The Reactor as a service: what the supervisor starts with leadership and stops with it."""
+"""The `reactor` service, which the supervisor starts and stops with leadership."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _log = structlog.get_logger()
 
 
 class Reactor:
-    """A `Service`. Its tasks run in `nursery`; `network` is one that adds no TLS of its own."""
+    """The `Service`. Its tasks run in `nursery`. `network` must not add TLS of its own."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Reactor:
 
     async def start(self, tenure: Tenure) -> None:
         """Return once beacons can connect. Raises ServiceFailed."""
-        self.fence()  # what an attempt that was cut short has left
+        self.fence()  # Clean up after an interrupted start.
         config = self.config
         try:
             authenticator, secrets = await load_authenticator(config), await read_secrets(config)
@@ -112,9 +112,9 @@ class Reactor:
         self.config = config
 
     async def reload(self) -> None:
-        """Take the rules, tokens, secrets and certificates of `config`; connections go on.
+        """Apply the rules, tokens, secrets and certificates of `config`. Connections stay open.
 
-        Raises ServiceFailed, and all is as it was then.
+        Raises ServiceFailed, in which case nothing has changed.
         """
         running, config = self._running, self.config
         if running is None:
@@ -133,12 +133,12 @@ class Reactor:
         running.take(config, authenticator, secrets)
 
     def status(self) -> dict[str, Any]:
-        """The counts are of this daemon's life."""
+        """Return the connections, and the counts since the daemon started."""
         connections = self._running.listener.connections if self._running is not None else 0
         return {"listen": self.config.listen or None, "connections": connections, **self._counts}
 
     def _close_reason(self, tenure: Tenure) -> str:
-        """Who leads now, if that is known and not this node still."""
+        """Return the close reason, which names the new leader if it is known."""
         view = self._node.view()
         is_another = view.leader_id not in (None, tenure.node_id)
         if not (is_another and view.leader_addr and self.config.listen):
@@ -148,6 +148,7 @@ class Reactor:
 
 
 def _warn(config: ReactorConfig) -> None:
+    """Warn if other machines can reach the listener without a token or without TLS."""
     host = parse_address(config.listen)[0]
     if host in ("localhost", "::1") or host.startswith("127."):
         return
@@ -166,9 +167,9 @@ def _warn(config: ReactorConfig) -> None:
 
 
 class ReactorRun:
-    """From its start to its stop or fence: one listener, one outbox, one tenure.
+    """One run of the Reactor, from its start until it is stopped or fenced.
 
-    `counts` go on from one tenure to the next. `failure` is why it has ended by itself.
+    `counts` carry over from one run to the next.
     """
 
     def __init__(
@@ -187,6 +188,7 @@ class ReactorRun:
         self.listener = Listener(config, authenticator, clock, self._answer, sockets)
         self.ended = trio.Event()
         self.failure: ServiceFailed | None = None
+        """Set if the run has ended by itself."""
         self._name = config.name
         self._node = node
         self._counts = counts
@@ -205,7 +207,7 @@ class ReactorRun:
         authenticator: Authenticator,
         secrets: Mapping[AlertConfig, Secrets],
     ) -> None:
-        """A configuration with what is in its files, all in one step."""
+        """Switch to a configuration and the contents of its files in one step."""
         self.listener.config, self.listener.authenticator = config, authenticator
         self.rules = Rules(config.rules)
         self._env = dict(config.env)
@@ -234,14 +236,14 @@ class ReactorRun:
                 nursery.start_soon(self._cluster_events.run)
 
     async def shut_down(self, reason: str) -> None:
-        """Hand back what is being performed, send all beacons away, and end."""
+        """Release the running actions, close all connections, and wait for the end."""
         self._performing.cancel()
         await self.listener.shut_down(reason)
         self._everything.cancel()
         await self.ended.wait()
 
     def fence(self) -> None:
-        """End it without waiting: sockets are closed and commands killed when this returns."""
+        """End the run without waiting. Sockets are closed and commands killed on return."""
         self._fenced = True
         self.listener.fence()
         self._commands.fence()
@@ -250,13 +252,13 @@ class ReactorRun:
     # Events.
 
     async def _react(self, event: HostEvent, text: bytes) -> None:
-        """See `own_events.React`."""
+        """See `cluster_events.React`."""
         await self._push(self.rules.tasks(event, text))
 
     async def _answer(self, hosts: Hosts, message: str | bytes) -> str:
-        """An acknowledgement only once all that comes of the event is committed (SPEC 10).
+        """Answer a beacon's message. An event is acknowledged once all its tasks are committed.
 
-        Nothing comes of an event that no rule wants, so there is nothing to wait for.
+        An event that matches no rule has no tasks, and is acknowledged at once.
         """
         try:
             event_id, tasks = self._tasks_for(hosts, message)
@@ -267,14 +269,17 @@ class ReactorRun:
         return acknowledged(event_id)
 
     def _tasks_for(self, hosts: Hosts, message: str | bytes) -> tuple[str, tuple[NewTask, ...]]:
-        """The event's id and what the rules make of it. All else of it is freed here, since many
-        small objects that wait for their commit would each be looked at by Python's collector."""
+        """Return the event's id and its tasks.
+
+        The parsed event is freed here. Otherwise the garbage collector would scan its many small
+        objects while the commit is pending.
+        """
         event, text = parse_event(message)
         authorize(event, hosts)
         return event.id, self.rules.tasks(event, text)
 
     async def _push(self, tasks: tuple[NewTask, ...]) -> str:
-        """What has come of it, in a word of `status`."""
+        """Commit the tasks, and return the name of the count to increase."""
         if not tasks:
             return "unmatched"
         try:
@@ -288,7 +293,7 @@ class ReactorRun:
         assert isinstance(outcome, TasksOutcome), outcome
         return "accepted" if any(outcome.changed) else "repeated"
 
-    # Orders.
+    # Actions from the outbox.
 
     async def _perform(self, request: ActionRequest, task: Task) -> dict[str, Any]:
         """See `outbox.Perform`."""

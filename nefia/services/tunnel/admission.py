@@ -1,4 +1,4 @@
-"""Whom a hub lets in: the peers of its file, and over them those of the replicated state."""
+"""Decides which peers a hub admits: those of its file, overridden by the replicated state."""
 
 from __future__ import annotations
 
@@ -17,20 +17,25 @@ from nefia.state.tunnels.validation import MAX_LIVE_NETWORKS, is_endpoint, overl
 
 @frozen
 class PeerRegistry:
-    """What the replicated state says of all tunnels at `time_ms`; equal while that means the same.
+    """A snapshot of what the replicated state knows about the peers of all tunnels.
 
-    `peers` by service and public key. `members`: the id of each by its IP address, as a network.
-    `disabled` has the keys that no tunnel lets in for now.
+    Two snapshots are equal unless a record, an expiry or a member has changed, so comparing them is
+    cheap.
     """
 
     peers: Mapping[tuple[str, str], TunnelPeer] = field(eq=id)
+    """The records, by service and public key."""
     time_ms: int = field(eq=False)
+    """The time of the state, against which peers expire."""
     next_expiry_ms: int | None
+    """When the next peer expires. An expiry changes no record, but it changes this."""
     members: Mapping[str, str]
+    """Maps each member's IP address, written as a network, to its id."""
     disabled: Collection[str] = field(default=frozenset(), eq=id)
+    """The public keys that are disabled in all tunnels."""
 
     def blocked_keys(self, service: str) -> set[str]:
-        """The keys that no hook may let into a tunnel."""
+        """Return the removed, expired and disabled keys, which not even a hook may admit."""
         peers = self.peers.values()
         own = {p.public_key: p for p in peers if p.service == service and not p.is_undone}
         out = {key for key, p in own.items() if p.state(self.time_ms) is not PeerState.ACTIVE}
@@ -38,9 +43,10 @@ class PeerRegistry:
         return out.union(removed, self.disabled)
 
     def records_for(self, service: str, in_file: Container[str]) -> dict[str, TunnelPeer]:
-        """The records that count for a tunnel, by public key.
+        """Return the records that apply to a tunnel, by public key.
 
-        Against its file a removal counts under whatever name it was made: services are renamed.
+        A key that was removed under another service's name is also removed from this tunnel's file,
+        because services can be renamed.
         """
         peers = self.peers.values()
         removed = {p.public_key: p for p in peers if p.is_removed and p.public_key in in_file}
@@ -51,16 +57,17 @@ class PeerRegistry:
 
 @frozen
 class Admission:
+    """The result of `admit`."""
     peers: Mapping[str, WireguardPeer] = field(factory=dict)
-    """By public key."""
+    """The admitted peers, by public key."""
     locked_out_names: tuple[str, ...] = ()
-    """The peers of the file that are removed or have expired."""
+    """The names of the file's peers that are removed or have expired."""
     problems: tuple[str, ...] = ()
-    """A clause for each peer that does not get what it should."""
+    """A clause for the status about each peer that cannot be served fully."""
     left_out: frozenset[str] = frozenset()
-    """The keys of those that get nothing."""
+    """The keys of active peers that cannot be served at all."""
     unresolved: frozenset[str] = frozenset()
-    """The endpoints whose addresses are wanted."""
+    """The endpoints whose host names still have to be resolved."""
     routes: frozenset[str] = frozenset()
     """The networks to route into the tunnel."""
     known: frozenset[str] = frozenset()
@@ -74,9 +81,10 @@ def admit(
     addresses: Mapping[str, str],
     hooks: HookOverrides,
 ) -> Admission:
-    """No peer keeps the hub from serving the others. For a thread, since there may be thousands.
+    """Decide which peers the hub serves. A faulty peer is left out, and the others are served.
 
-    `addresses` are those of `named_endpoints`, as far as they are known.
+    Call it in a thread, since there may be thousands. `addresses` has the `named_endpoints` that
+    are resolved so far.
     """
     in_file = {peer.public_key: peer for peer in hub.peers}
     records = registry.records_for(service, in_file)
@@ -96,7 +104,7 @@ def admit(
     faulty = [peer for peer in own if peer.error]
     problems += [f"{peer.name} is left out, as it has {peer.error}" for peer in faulty]
     own = [peer for peer in own if not peer.error]
-    # A network is one peer's: as with wg, the last one's.
+    # A network belongs to one peer. As in wg, the last one that claims it wins.
     owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
     for peer in own:
         given = peer
@@ -123,13 +131,13 @@ def admit(
         unresolved=frozenset(unresolved),
         routes=frozenset(
             routed_networks(hub, peers.values())
-        ),  # wg-quick routes before PostUp, too
+        ),  # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
         known=frozenset({*in_file, *hooks.added, *records} - removed),
     )
 
 
 def named_endpoints(hub: TunnelFile) -> set[str]:
-    """Those of the file that have to be resolved."""
+    """Return the file's endpoints that have a host name instead of an IP address."""
     return {peer.endpoint for peer in hub.peers if _is_named(peer.endpoint)}
 
 
@@ -139,15 +147,20 @@ def _is_named(endpoint: str) -> bool:
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)
 def _overlapped_member(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
-    """One that has come since the peer, whose route would take Raft into the tunnel."""
+    """Return a member whose address lies in these networks, or "".
+
+    Such a member joined after the peer was added. The peer's route would send Raft traffic into the
+    tunnel.
+    """
     return next((member for at, member in members for ip in allowed_ips if overlap(ip, at)), "")
 
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)
 def _unsealed_peer(peer: TunnelPeer, hub_key: str) -> WireguardPeer | None:
+    """Convert a record for wg. Return None if its preshared key was sealed with another key."""
     preshared_key: str | None = ""
     if peer.sealed_key:
-        from nefia.tls.tunnel_keys import unseal  # it takes a while, and memory
+        from nefia.tls.tunnel_keys import unseal  # The import is slow and needs memory.
 
         preshared_key = unseal(peer.sealed_key, hub_key=hub_key, peer_key=peer.public_key)
     if preshared_key is None:

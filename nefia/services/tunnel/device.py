@@ -1,9 +1,9 @@
-"""A WireGuard link that the guard has created: its key, port, addresses and peers, by wg and ip.
+"""Configures the link that the guard has created: its key, port, addresses and peers.
 
-A peer is given together with its endpoint: a packet for a peer without one makes wireguard-go begin
-a handshake with nobody, and refuse another for 5 s.
+A peer is always added together with its endpoint. A packet for a peer without one makes
+wireguard-go start a handshake that goes nowhere, and it starts no other for 5 s.
 
-Nothing here needs the lease: where the guard has removed the link, there is nothing to change.
+Nothing here checks the lease: once the guard has deleted the link, there is nothing to change.
 """
 
 from __future__ import annotations
@@ -40,19 +40,20 @@ _IP_MTU, _IPV6_MTU = 14, 24  # ip(7), ipv6(7)
 
 @frozen(kw_only=True)
 class PeerStatus:
-    """One line of `wg show INTERFACE dump`. `endpoint` is "" if none is known.
-
-    `latest_handshake` in seconds of wall-clock time since 1970, 0 if there was none.
-    """
+    """One peer in the output of `wg show INTERFACE dump`."""
 
     public_key: str
     endpoint: str
+    """Empty if wg knows none."""
     latest_handshake: int
+    """Unix time in seconds, or 0 if there was no handshake."""
     received_bytes: int
     sent_bytes: int
     networks: frozenset[str] = frozenset()
+    """The peer's allowed IPs."""
     preshared_key: str = field(default="", repr=False)
     keepalive: str = ""
+    """The interval in seconds, or "" if it is off."""
 
     def to_json(self) -> dict[str, Any]:
         handshake = self.latest_handshake
@@ -66,9 +67,9 @@ class PeerStatus:
 
 
 def parse_dump(text: str) -> tuple[PeerStatus, ...]:
-    """The peers of `wg show INTERFACE dump`: the first line is the interface, with its key.
+    """Parse the peers of `wg show INTERFACE dump`, whose first line describes the interface.
 
-    A line of another form, which a later wg may write, is left out.
+    Lines in another format, which a later wg may write, are skipped.
     """
     lines = (line.split("\t") for line in text.splitlines()[1:])
     return tuple(
@@ -89,9 +90,10 @@ def parse_dump(text: str) -> tuple[PeerStatus, ...]:
 
 
 class Device:
-    """One link, for as long as it is up. One task uses it at a time. Methods raise OSError.
+    """One link, for as long as it is up. Only one task may use it at a time.
 
-    `keepalive`, in seconds, is for peers that are called. Secrets are in no command line.
+    `keepalive` is the interval in seconds for peers with which the hub starts a handshake. Methods
+    raise OSError. Secrets go through pipes, never into a command line.
     """
 
     def __init__(self, name: str, keepalive: int, run: Execute = execute) -> None:
@@ -99,8 +101,9 @@ class Device:
         self._keepalive = str(keepalive)
         self._run = run
         self._configured: Mapping[str, WireguardPeer] = {}
+        """What wg was last told, by public key."""
         self._staged: set[str] = set()
-        """Peers that `stage` has added. The next `set_peers` calls them."""
+        """Staged peers with an endpoint. The next `set_peers` starts their handshakes."""
         self._without_keepalive: set[str] = set()
         """Peers whose keepalive is held back until their endpoint is known."""
 
@@ -115,7 +118,10 @@ class Device:
         return mtu
 
     async def _outer_mtu(self, peers: Iterable[WireguardPeer]) -> int:
-        """As wg-quick finds it: the least towards any endpoint, or else the default route's."""
+        """Return the MTU of the underlying network, in the way of wg-quick.
+
+        That is the smallest MTU towards any endpoint, or else that of the default route.
+        """
         hosts = {parse_address(peer.endpoint)[0] for peer in peers if is_endpoint(peer.endpoint)}
         if towards_peers := [mtu for mtu in map(_path_mtu, hosts) if mtu]:
             return min(towards_peers)
@@ -129,12 +135,12 @@ class Device:
         return ETHERNET_MTU
 
     async def read_peers(self) -> dict[str, PeerStatus]:
-        """By public key."""
+        """Return the link's peers by public key."""
         text = await self._dump()
         return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
 
     async def identity(self) -> tuple[str, int]:
-        """The private key and the port that are in force."""
+        """Return the private key and the listen port that the link has now."""
         private_key, _, port, *_ = (await self._dump()).split("\t", 3)
         return "" if private_key == _NONE else private_key, int(port)
 
@@ -156,11 +162,12 @@ class Device:
         *,
         with_keepalives: bool,
     ) -> dict[str, WireguardPeer]:
-        """Add the peers for PostUp to see, and return them as they were given.
+        """Add the peers so that PostUp can see them, and return them as they were added.
 
-        None is called yet, since the hooks may still set a key or open the firewall. `dormant` are
-        the keys that are disabled or have expired. A hook that gives every peer a preshared key has
-        to find them too, so they are added with a random one and without networks.
+        Unless `with_keepalives` is set, no handshake starts yet, since the hooks may still set a
+        key or open the firewall. `dormant` are the disabled and expired keys. A hook that gives
+        every peer a preshared key has to find them too, so they are added with a random preshared
+        key and without networks.
         """
 
         def compose() -> tuple[dict[str, WireguardPeer], str]:
@@ -187,15 +194,16 @@ class Device:
         present: Mapping[str, PeerStatus],
         endpoints: Mapping[str, str],
     ) -> None:
-        """Add or correct these peers. A peer that is as it should be is not touched.
+        """Add or correct the `wanted` peers, and leave those alone that are already right.
 
-        All are by public key. Peers that are new to the link are called at their `endpoints`.
+        The hub starts a handshake with each new peer that is in `endpoints`. All three mappings are
+        by public key.
         """
 
         def compose() -> tuple[set[str], set[str], str]:
             due, held = dict(self._updates(wanted, present, endpoints)), set()
             for key, peer in due.items():
-                # A keepalive without an endpoint is a handshake with nobody, too.
+                # A keepalive without an endpoint would start a handshake that goes nowhere.
                 has_endpoint = peer.endpoint or (key in present and present[key].endpoint)
                 if peer.keepalive and not has_endpoint:
                     due[key] = evolve(peer, keepalive="")
@@ -204,7 +212,7 @@ class Device:
 
         due, held, sections = await _in_thread(compose)
         if due:
-            # Should wg end half-way, nobody knows what it has of these.
+            # If wg fails halfway, the state of these peers is unknown.
             self._configured = {
                 key: peer for key, peer in self._configured.items() if key not in due
             }
@@ -218,6 +226,7 @@ class Device:
         present: Mapping[str, PeerStatus],
         endpoints: Mapping[str, str],
     ) -> Iterator[tuple[str, WireguardPeer]]:
+        """Yield each peer that has to be written, as it should be written."""
         for key, peer in wanted.items():
             status = present.get(key)
             if status is None:
@@ -242,7 +251,7 @@ class Device:
             await self._run(("wg", "addconf", self._name, "/dev/stdin"), sections)
 
     def abandon_last_endpoints(self, present: Mapping[str, PeerStatus]) -> None:
-        """Who has not answered where it was last heard gets its own endpoint by `set_peers`."""
+        """Have `set_peers` restore the configured endpoint of peers that have not answered."""
         silent = {key: it.endpoint for key, it in present.items() if not it.latest_handshake}
         self._configured = {
             key: peer
@@ -251,20 +260,20 @@ class Device:
         }
 
     def _with_handshake(self, peer: WireguardPeer, endpoint: str) -> WireguardPeer:
-        """An endpoint alone starts no handshake, a keepalive does."""
+        """Give the peer this endpoint and a keepalive. An endpoint alone starts no handshake."""
         if not endpoint:
             return peer
         return evolve(peer, endpoint=endpoint, keepalive=peer.keepalive or self._keepalive)
 
 
 def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
-    """Only an IP address and a port will do: another node wrote it, and wg gets it."""
+    """Accept only an IP address and a port, since another node wrote the value and wg gets it."""
     endpoint = endpoints.get(key, "")
     return endpoint if is_endpoint(endpoint) else ""
 
 
 def _path_mtu(host: str) -> int | None:
-    """None without a route. Connecting a UDP socket looks the route up and sends nothing."""
+    """Return None without a route. Connecting a UDP socket looks up the route and sends nothing."""
     is_ipv6 = ":" in host
     family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
     option = (socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)
@@ -282,23 +291,23 @@ def _shown_preshared_key(peer: WireguardPeer) -> str:
 def _keeping_roamed_endpoint(
     peer: WireguardPeer, given: WireguardPeer | None, status: PeerStatus
 ) -> WireguardPeer:
-    """Unless it is its endpoint that was changed."""
+    """Leave a connected peer at its current endpoint, unless the configured one has changed."""
     has_moved = given is not None and given.endpoint not in ("", peer.endpoint)
     return evolve(peer, endpoint="") if status.latest_handshake and not has_moved else peer
 
 
 def _is_equivalent(given: WireguardPeer | None, peer: WireguardPeer) -> bool:
-    """To wg, which knows no names."""
+    """Compare two peers as wg sees them, without their names."""
     return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """In a thread: with 10,000 peers, the event loop would miss its heartbeats."""
+    """Keep the event loop free: with 10,000 peers, it would miss its heartbeats."""
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
 def _peer_sections(peers: Iterable[WireguardPeer], *, clears_key: bool) -> str:
-    # wireguard-go takes a second for a thousand, so those who wait for their call come first.
+    # wireguard-go takes a second for 1,000 peers, so those that await a handshake come first.
     in_order = sorted(peers, key=lambda peer: not peer.endpoint)
     return "".join([_peer_section(peer, clears_key) for peer in in_order])
 

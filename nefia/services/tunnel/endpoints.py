@@ -1,7 +1,7 @@
-"""Where and when a hub last heard its peers: kept in the replicated state for the next leader.
+"""Records in the replicated state where and when the hub last heard each peer.
 
-A peer goes on sending to a hub that is gone until it has heard nothing for 15 s (WireGuard paper,
-section 6.2), and a new hub that knows where it is calls first.
+A peer keeps sending to a dead hub until it has heard nothing for 15 s (WireGuard paper, section
+6.2). A new hub that knows the peer's endpoint starts the handshake at once.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ from nefia.state.records import PeerSighting
 from nefia.state.tunnels.validation import is_endpoint
 
 CONNECTED_SECONDS = 180
-"""A session ends so long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
+"""A session ends this long after its handshake (WireGuard paper, 6.1: Reject-After-Time)."""
 SIGHTINGS_PER_COMMAND = 250
 HANDSHAKE_SECONDS = 60.0
 """A handshake from a known endpoint is recorded within this time. A connected peer makes one every
 two minutes, and each alone is not worth a write to every disk."""
 MAX_ENDPOINTS = 1000
-"""Below feature level 3, only the endpoints of so many peers are kept: those heard last."""
+"""Below feature level 3, only this many endpoints are kept: those heard last."""
 MAX_CHANGES = 100
-"""Below feature level 3, each endpoint is a change of its own. So many are proposed at a time."""
+"""Below feature level 3, each endpoint needs a command. One update proposes at most this many."""
 
 
 class EndpointStore(Protocol):
-    """What the replicated state keeps for one service, by public key. Changes raise NefiaError."""
+    """The endpoints of one tunnel in the replicated state, by public key.
+
+    Methods that change the state raise NefiaError.
+    """
 
     @property
     def service(self) -> str: ...
@@ -49,25 +52,26 @@ class EndpointStore(Protocol):
     def remembered(self) -> Mapping[str, str]: ...
 
     async def remember(self, key: str, value: str) -> None:
-        """Return once it is committed; "" forgets."""
+        """Commit one endpoint in the older form. An empty `value` deletes it."""
 
 
 def last_endpoints(memory: EndpointStore) -> dict[str, str]:
+    """Return each peer's last known endpoint. A sighting wins over the older form."""
     sighted = {key: each.endpoint for key, each in memory.sightings().items()}
     return {**memory.remembered(), **sighted}
 
 
 class EndpointRecorder:
-    """Records what a hub hears. What cannot be committed now is left to the next time."""
+    """Records the peers' endpoints. A change that cannot be committed waits for the next update."""
 
     def __init__(self, memory: EndpointStore) -> None:
         self._memory = memory
         self._handshakes_due = -math.inf
         self.problem = ""
-        """A clause for the status if some endpoints cannot be kept."""
+        """A clause for the status if some endpoints cannot be stored."""
 
     async def update(self, peers: Collection[PeerStatus], kept: Container[str], now: float) -> None:
-        """`kept` are the keys that the tunnel still knows. All others are forgotten."""
+        """Record `peers`, and delete the endpoints of all keys that are not in `kept`."""
         # Only a handshake shows that a peer is where its endpoint says.
         heard = [peer for peer in peers if peer.latest_handshake and peer.public_key in kept]
         self.problem = ""
@@ -117,12 +121,12 @@ class EndpointRecorder:
 def _changes(
     known: Mapping[str, str], peers: Collection[PeerStatus], admitted: Container[str]
 ) -> list[tuple[str, str]]:
-    """By public key; "" for a peer that the tunnel has no more, or that has to make room."""
+    """Return the changes as (public key, endpoint). "" deletes an unknown or displaced peer."""
     heard = {peer.public_key: peer for peer in peers if peer.endpoint}
     lately = max([peer.latest_handshake for peer in heard.values()], default=0) - CONNECTED_SECONDS
 
     def rank(key: str) -> tuple[int, bool]:
-        """Those that are connected do not displace each other with every handshake."""
+        """Connected peers rank equally, so that they do not displace each other all the time."""
         return min(heard[key].latest_handshake, lately) if key in heard else 0, key in known
 
     kept = nlargest(MAX_ENDPOINTS, [key for key in {**known, **heard} if key in admitted], rank)

@@ -13,7 +13,10 @@ Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
 
 
 async def execute(argv: Sequence[str], text: str) -> str:
-    """The output of a program that is given `text`. Raises OSError with what it has said."""
+    """Run a program with `text` as its input, and return its output.
+
+    Raises OSError with the cause if it fails.
+    """
     done = await trio.run_process(
         argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
     )

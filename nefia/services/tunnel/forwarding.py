@@ -13,10 +13,11 @@ SYSCTLS = Path("/proc/sys/net")
 
 
 def forwarding_problem(interface: str, hub: TunnelFile, routes: Iterable[str]) -> str:
-    """A clause for the status, or "" if all is well.
+    """Return a clause for the status if forwarding is needed and off, or else "".
 
     A hub counts as a router if something beyond its own networks is routed to a peer, or if its
-    hooks set up NAT or forwarding for IPv4. Tools write such hooks for IPv6 even if it is unused.
+    hooks set up NAT or forwarding for IPv4. Hooks for IPv6 do not count, because tools write them
+    even if IPv6 is unused.
     """
     # Where Address has no prefix, even the peers' own addresses need routes.
     with_network = {each.version for each in hub.addresses if each.network.num_addresses > 1}

@@ -1,7 +1,7 @@
-"""What the hooks of a tunnel's file did to its peers with wg, such as setting a preshared key.
+"""The changes that a tunnel's hooks made to its peers with wg, such as setting a preshared key.
 
-Under wg-quick such a change lasts until the tunnel goes down. nefia keeps putting peers right, so
-it compares the link before and after the hooks, and from then on treats the difference as meant.
+Under wg-quick such a change lasts until the tunnel goes down. nefia keeps correcting the peers, so
+it compares the link before and after the hooks, and treats the difference as intended.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from nefia.services.tunnel.device import PeerStatus
 
 @frozen
 class HookOverrides:
-    """All are by public key."""
+    """The hooks' changes. Peers are identified by their public keys."""
 
     settings: Mapping[str, Mapping[str, Any]] = field(factory=dict, repr=False)
     """The fields of `WireguardPeer` that hooks have set."""
     added: frozenset[str] = frozenset()
+    """The peers that hooks have added."""
     deleted: frozenset[str] = frozenset()
+    """The peers of the file that hooks have deleted."""
 
     def after(
         self,
@@ -32,12 +34,12 @@ class HookOverrides:
         blocked: set[str],
         of_file: Iterable[WireguardPeer],
     ) -> HookOverrides:
-        """These, and what has happened to a link that was `given` peers and now has `found`.
+        """Return these overrides plus the differences between the `given` and the `found` peers.
 
-        The settings of a `blocked` key are kept too, since a disabled one may be let in again.
+        The settings of a `blocked` key are kept too, since a disabled peer may be enabled again.
         """
         settings = dict(self.settings)
-        # wg moves a network to the last peer that claims it. A barred one gives it back.
+        # wg moves a network to the last peer that claims it. A blocked peer has to give it back.
         stolen = {network for key in found.keys() & blocked for network in found[key].networks}
         for key, status in found.items():
             peer = given.get(key) or _blank(key)
@@ -58,18 +60,19 @@ class HookOverrides:
         return [evolve(peer, name=name_for(peer.public_key, peer.allowed_ips)) for peer in made]
 
     def of(self, peer: WireguardPeer) -> WireguardPeer:
+        """Return the peer with the hooks' settings."""
         changes = self.settings.get(peer.public_key)
         return evolve(peer, **changes) if changes else peer
 
     def apply(
         self, peers: Mapping[str, WireguardPeer], blocked: Container[str]
     ) -> Mapping[str, WireguardPeer]:
-        """`peers` as the hooks want them. No hook lets in a key that is `blocked`."""
+        """Return `peers` as the hooks want them. No hook admits a `blocked` key."""
         if self == HookOverrides():
             return peers
         added = {p.public_key: p for p in self.peers if p.public_key not in blocked}
         result = added | {k: self.of(peer) for k, peer in peers.items() if k not in self.deleted}
-        # A network is one peer's only. Two that both claimed it would take turns.
+        # A network belongs to one peer. If two claimed it, each sync would move it to the other.
         moved = {key for key in result if "allowed_ips" in self.settings.get(key, ())}
         taken = {network for key in moved for network in result[key].networks}
         for key, peer in result.items():
@@ -91,7 +94,7 @@ def _changes(given: WireguardPeer, found: PeerStatus) -> dict[str, Any]:
         changes["keepalive"] = found.keepalive
     if found.networks != given.networks:
         changes["allowed_ips"] = tuple(map(ip_interface, sorted(found.networks)))
-    # A peer that has been heard may have moved by itself.
+    # A peer that has sent something may have roamed, which is not the hook's doing.
     if found.endpoint and found.endpoint != given.endpoint and not found.received_bytes:
         changes["endpoint"] = found.endpoint
     return changes

@@ -42,7 +42,7 @@ dns_name() {
 
 
 def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
-    """What the guard needs of a tunnel's file."""
+    """Compose the script, and the other facts that the guard needs from a tunnel's file."""
     servers = [each for each in hub.dns if is_name_server(each)]
     domains = [each for each in hub.dns if each not in servers]
     variables = {
@@ -62,7 +62,7 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
         return [join([how, f"{name} {n} of {len(lines)}", line]) for n, line in numbered]
 
     set_dns, unset_dns = _dns_commands(servers, domains)
-    # PreDown may undo a rule of PostUp, so it runs late if force has prevented it.
+    # PreDown may undo a rule of PostUp. If fencing has skipped it, it runs before PostDown.
     pre_down = ["pre_down"] if hub.pre_down else []
     stages = {
         CREATE: ["create_link", *run("must_run", "PreUp", hub.pre_up)],
@@ -87,7 +87,7 @@ def build_hook_script(config: WireguardConfig, hub: TunnelFile) -> HubFacts:
 
 
 def _dns_commands(servers: list[str], domains: list[str]) -> tuple[list[str], list[str]]:
-    """The commands that set the name servers, and those that take them back."""
+    """Return the commands that set the name servers, and those that remove them."""
     if not servers:
         return [], []
     lines = [f"nameserver {each}" for each in servers]

@@ -1,8 +1,9 @@
-"""From what an operator asks of a tunnel's peers to a command, by what only the leader knows: the
-tunnel's file and the networks around it. The rest is settled when it is applied
-(`state.tunnels.peers`).
+"""Looks up a tunnel's peers, and turns admin requests about them into commands.
 
-For a thread: there may be thousands of peers, and names to look up.
+The checks here need what only the leader knows: the tunnel's file and the machine's networks. The
+state machine checks the rest when it applies the command (`state.tunnels.peers`).
+
+Call it in a thread: there may be thousands of peers, and host names to look up.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from nefia.state.tunnels.validation import (
 IP_SECONDS = 2.0
 FILE, CLUSTER = "file", "cluster"
 PEER_BYTES, NETWORK_BYTES = 640, 48
-"""Of one in an answer, at most."""
+"""Upper bounds on the size of a peer, and of each of its networks, in a response."""
 
 _BY_PRECEDENCE = (
     (PeerState.ACTIVE, PeerState.DISABLED),
@@ -53,15 +54,17 @@ _BY_PRECEDENCE = (
 
 @frozen
 class KnownPeer:
-    """One of the file or of the replicated state, as `source` says. No secret is in it."""
+    """A peer as it is listed, without its secrets."""
 
     name: str
     public_key: str
     allowed_ips: tuple[str, ...]
     source: str = FILE
+    """FILE, or CLUSTER for a peer in the replicated state."""
     state: PeerState = PeerState.ACTIVE
     has_preshared_key: bool = False
     expires_ms: int = 0
+    """In the time of the state; 0 if the peer does not expire."""
 
     @classmethod
     def of_file(cls, peer: WireguardPeer) -> KnownPeer:
@@ -70,12 +73,13 @@ class KnownPeer:
 
     @classmethod
     def of_record(cls, peer: TunnelPeer, now: int) -> KnownPeer:
+        """Describe a replicated peer, with the settings that hooks have changed."""
         who = peer.name, peer.public_key, peer.allowed_ips
         return cls(*who, CLUSTER, peer.state(now), bool(peer.sealed_key), peer.expires_ms)
 
     @property
     def cursor(self) -> str:
-        """Its place in a list."""
+        """The sort key, which is also the cursor for paging."""
         return f"{self.name},{self.public_key}"
 
     @property
@@ -92,7 +96,7 @@ class FilePeers:
 
     @cached_property
     def by_key(self) -> dict[str, WireguardPeer]:
-        """A key for which a hook only sets a preshared key, say, is no peer yet."""
+        """All peers by public key. A key to which a hook gave no networks is not a peer yet."""
         added = [peer for peer in self.hooks.peers if peer.allowed_ips]
         return {peer.public_key: peer for peer in (*added, *self.hub.peers)}
 
@@ -102,6 +106,7 @@ class FilePeers:
 
     @cached_property
     def by_name(self) -> dict[str, list[str]]:
+        """The public keys of the peers that have each name."""
         keys = defaultdict(list)
         for peer in self.known:
             keys[peer.name].append(peer.public_key)
@@ -109,7 +114,7 @@ class FilePeers:
 
     @cached_property
     def _by_span(self) -> dict[Span, list[tuple[str, KnownPeer]]]:
-        """A default route has only what nobody else has, so it is left out."""
+        """The owners of each network. A default route conflicts with nothing, and is left out."""
         owners = defaultdict(list)
         for peer in self.known:
             for ip in peer.allowed_ips:
@@ -126,7 +131,7 @@ class FilePeers:
         return sorted({last - first for first, last in self._spans})
 
     def overlapping(self, network: str) -> Iterator[tuple[str, KnownPeer]]:
-        """The networks around and within `network`, each with its peer."""
+        """Yield the networks that contain `network` or lie within it, each with its peer."""
         first, last = span_of(network)
         protected = [(first & ~mask, first | mask) for mask in self._host_masks]
         start, end = (bisect_left(self._spans, (at,)) for at in (first, last + 1))
@@ -135,13 +140,13 @@ class FilePeers:
 
     @cached_property
     def networks(self) -> tuple[str, ...]:
-        """The tunnel's own, in which there is room for peers."""
+        """The tunnel's own networks, from which addresses are assigned to peers."""
         own = [each.network for each in self.hub.addresses if each.network.num_addresses > 1]
         return tuple(filter(is_routable, dict.fromkeys(map(str, own))))
 
     @cached_property
     def reserved(self) -> tuple[str, ...]:
-        """What the file has given away of `networks`. Neighbours are joined to keep it short."""
+        """The parts of `networks` that the file uses. Adjacent ones are merged to save space."""
         taken = [ip_network(each.ip) for each in (*self.hub.addresses, *self.hub.reserved)]
         taken += [ip_network(ip) for own in self.networks for ip, _ in self.overlapping(own)]
         taken = [ip for ip in taken if any(overlap(str(ip), own) for own in self.networks)]
@@ -152,7 +157,7 @@ class FilePeers:
 
 @frozen
 class PeerDirectory:
-    """All peers of one tunnel, as of `registry`."""
+    """All peers of one tunnel: those of its file, overridden by those in `registry`."""
 
     service: str
     file: FilePeers
@@ -166,12 +171,12 @@ class PeerDirectory:
 
     @cached_property
     def records(self) -> Mapping[str, TunnelPeer]:
-        """By public key."""
+        """The replicated records that apply to this tunnel, by public key."""
         return self.registry.records_for(self.service, self.file.by_key)
 
     @cached_property
     def peers(self) -> list[KnownPeer]:
-        """In the order of their cursors."""
+        """All peers, sorted by cursor."""
         of_file = [self._shown(p) for p in self.file.known if p.public_key not in self.records]
         added = map(self.of_record, self.records.values())
         return sorted([*of_file, *added], key=attrgetter("cursor"))
@@ -192,7 +197,7 @@ class PeerDirectory:
         return peer
 
     def find(self, wanted: str) -> KnownPeer | None:
-        """The peer with this name or key. Raises Conflict if there are several."""
+        """Return the peer with this name or key. Raises Conflict if there are several."""
         names = (wanted,) if is_key(wanted) else (wanted, as_name(wanted))
         named = [each for each in self.peers if each.name in names or each.public_key == wanted]
         # A name is free again when its peer has expired or is removed.
@@ -206,7 +211,10 @@ class PeerDirectory:
         return None
 
     def removal(self, wanted: str, *, force: bool, level: int) -> RemoveTunnelPeer:
-        """Of the peer with this name or key. Raises NotFound and Conflict."""
+        """Build the command that removes the peer with this name or key.
+
+        Raises NotFound and Conflict.
+        """
         kind = RemoveTunnelPeerV3 if level >= RemoveTunnelPeerV3.level else RemoveTunnelPeer
         if peer := self.find(wanted):
             ips = tuple(filter(is_routable, peer.allowed_ips))[:MAX_ALLOWED_IPS]
@@ -223,7 +231,10 @@ class PeerDirectory:
     def addition(
         self, asked: AddTunnelPeer, preshared_key: str, protected: Mapping[str, str]
     ) -> AddTunnelPeer:
-        """Complete the command. Raises InvalidArgument and Conflict."""
+        """Check `asked` against the file, and add the sealed key and the pool of addresses.
+
+        `protected` is the result of `protected_networks`. Raises InvalidArgument and Conflict.
+        """
         asked.check()
         key = asked.public_key
         if key in (self.public_key, self.hub.private_key):
@@ -277,7 +288,7 @@ class PeerDirectory:
     def _overlapping(
         self, network: str, key: str, protected: Mapping[str, str]
     ) -> Iterator[tuple[str, str]]:
-        """What is not to be had of `network` for the peer with `key`, and whose each is."""
+        """Yield each network of another owner that overlaps `network`, with that owner."""
         others = (*self._own_addresses.items(), *protected.items())
         yield from ((ip, owner) for ip, owner in others if overlap(ip, network))
         for ip, peer in self.file.overlapping(network):
@@ -290,16 +301,17 @@ class PeerDirectory:
 
     @cached_property
     def public_key(self) -> str | None:
-        """The hub's; None if the file does not say, and no hook has set it yet."""
-        from nefia.tls.tunnel_keys import public_key_of  # it takes a while, and memory
+        """The hub's public key, or None if neither the file nor a hook has set a private key."""
+        from nefia.tls.tunnel_keys import public_key_of  # The import is slow and needs memory.
 
         return public_key_of(self.hub.private_key) if self.hub.private_key else None
 
     def only_in_file(self, public_key: str) -> WireguardPeer | None:
+        """Return the file's peer with this key, unless the cluster has a record of it."""
         return None if public_key in self.records else self.file.by_key.get(public_key)
 
     def _require_as_in_file(self, asked: AddTunnelPeer, preshared_key: str) -> None:
-        """Else a slip would take its addresses, or its preshared key, from a peer that works."""
+        """Refuse to change a peer of the file: a typo would take its addresses or its key away."""
         peer = self.only_in_file(asked.public_key)
         if peer is None:
             return
@@ -322,10 +334,13 @@ class PeerDirectory:
 
 
 def protected_networks(interface: str, members: Iterable[Member]) -> dict[str, str]:
-    """What must not be routed into the tunnel, and whose each is. Raises ServiceFailed."""
+    """Map the networks that must not be routed into the tunnel to their owners.
+
+    Raises ServiceFailed.
+    """
     found = {}
     for member in members:
-        with suppress(OSError, ValueError):  # what is not found now is not reached either
+        with suppress(OSError, ValueError):  # An unresolved member is unreachable anyway.
             for *_, address in socket.getaddrinfo(*parse_address(member.address)):
                 found[str(ip_network(address[0]))] = f"the member {member.id}"
     try:

@@ -23,7 +23,10 @@ _ESTABLISHED_OR_RELATED = 0b110
 
 
 def begin(interface: str) -> None:
-    """`iifname wg0 ct state ! established,related drop`. Raises OSError without nftables."""
+    """Add the rule `iifname wg0 ct state ! established,related drop`.
+
+    Raises OSError without nftables.
+    """
     table = Table(table_name(interface))
     name = interface.encode().ljust(_NAME_BYTES, b"\0")
     mask, zero = (_STATE.pack(each) for each in (_ESTABLISHED_OR_RELATED, 0))
@@ -43,11 +46,12 @@ def begin(interface: str) -> None:
 
 
 def end(interface: str) -> None:
-    """Raises OSError if the rule is there and stays. A firewall reload may have removed it."""
+    """Delete the rule, unless a firewall reload has done so. Raises OSError."""
     _socket().request_gone(batch(Table(table_name(interface)).delete_chain(_CHAIN)))
 
 
 @cache
 def _socket() -> Netlink:
-    """It stays open, because closing it would wait for the kernel to free the rule."""
+    """Return a socket that stays open, because closing it would wait for the kernel to free the
+    rule."""
     return Netlink(NETLINK_NETFILTER)

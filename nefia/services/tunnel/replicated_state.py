@@ -1,4 +1,4 @@
-"""The replicated state, as a tunnel needs it."""
+"""A tunnel's access to the replicated state."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from nefia.state.records import PeerSighting, Refusal
 
 
 class TunnelStore(EndpointStore, Protocol):
+    """All that a `Tunnel` needs from the replicated state."""
     def registry(self) -> PeerRegistry:
-        """As it is applied here now."""
+        """Return the peers of all tunnels, as this node has applied them."""
 
     async def applied(self) -> None:
-        """Return when more is."""
+        """Wait until this node applies more log entries."""
 
     def leads_in(self, term: int) -> bool: ...
 
@@ -33,7 +34,7 @@ class TunnelStore(EndpointStore, Protocol):
 
 @frozen
 class ReplicaTunnelStore:
-    """Implements `TunnelStore`."""
+    """The `TunnelStore` of one service on a real replica."""
 
     replica: Replica
     service: str
@@ -73,7 +74,7 @@ class ReplicaTunnelStore:
     def registry(self) -> PeerRegistry:
         machine, members = self.replica.applier.machine, {}
         for member in self.replica.raft.log.configuration.members:
-            with suppress(ValueError):  # a host name
+            with suppress(ValueError):  # The address is a host name.
                 host = parse_address(member.address)[0].partition("%")[0]
                 members[str(ip_network(host))] = member.id
         tunnels, now = machine.tunnels, machine.time_ms
@@ -84,4 +85,5 @@ class ReplicaTunnelStore:
         await self.replica.applier.applied.wait()
 
     def leads_in(self, term: int) -> bool:
+        """Tell whether this node is the leader, and in that term."""
         return self.replica.raft.leader is not None and self.replica.raft.term == term

@@ -1,6 +1,6 @@
-"""The addresses of endpoints that a tunnel's file gives by host name.
+"""Resolves the endpoints that a tunnel's file gives by host name.
 
-wg would look them up itself, one by one and for minutes, and set no peer at all if one is missing.
+wg would look them up one by one, retry for minutes, and set no peer at all if one is missing.
 """
 
 from __future__ import annotations
@@ -14,25 +14,31 @@ import trio
 from nefia.base.text import format_address
 
 MAX_LOOKUPS = 16
-"""Threads that may wait for a name server."""
+"""The most threads that wait for a name server at a time."""
 
 
 class Resolver:
-    """Names and addresses are both "host:port"."""
+    """Caches the lookups. Names and addresses both have the form "host:port"."""
 
     def __init__(self) -> None:
         self.addresses: Mapping[str, str] = {}
-        """By name. Replaced, and never changed."""
+        """The address of each name. The mapping is replaced, never changed, so threads may read
+        it.
+        """
         self.failed: set[str] = set()
+        """The names for which a lookup has failed."""
         self._threads = trio.CapacityLimiter(MAX_LOOKUPS)
 
     def keep(self, names: Collection[str]) -> None:
-        """And forget all others."""
+        """Forget all names except these."""
         self.addresses = {name: at for name, at in self.addresses.items() if name in names}
         self.failed.intersection_update(names)
 
     async def resolve(self, name: str) -> bool:
-        """Whether it is found; if not, it keeps the address it had. resolv.conf bounds the wait."""
+        """Look up a name, and return whether that worked. If not, it keeps its last address.
+
+        resolv.conf bounds the wait.
+        """
         with suppress(OSError, ValueError):
             found = await trio.to_thread.run_sync(
                 _address_of, name, abandon_on_cancel=True, limiter=self._threads
@@ -44,7 +50,7 @@ class Resolver:
 
 
 def _address_of(name: str) -> str:
-    """The first, as wg takes it."""
+    """Return the first address, as wg does."""
     host, _, port = name.rpartition(":")
     address = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[0][4]
     scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""

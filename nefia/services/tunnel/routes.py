@@ -15,7 +15,7 @@ from nefia.services.tunnel.execute import Execute
 from nefia.state.tunnels.validation import is_host, span_of
 
 _FAMILIES = {False: ("-4", "0.0.0.0/0", 32), True: ("-6", "::/0", 128)}
-"""By whether it is IPv6: the option of ip, the default route, and the length of an address."""
+"""For IPv4 (False) and IPv6 (True): ip's option, the default route, and an address's bits."""
 _UNICAST = re.compile(r"(default|[0-9a-f]*[.:][0-9a-f.:/]*) ")
 """The start of an ordinary route. Others begin with their type, such as "local"."""
 _TRANSIENT = re.compile(r" proto (?!boot |static )| expires ")
@@ -29,7 +29,11 @@ _log = structlog.get_logger("nefia.services")
 
 
 def routed_networks(hub: TunnelFile, peers: Iterable[WireguardPeer]) -> set[str]:
-    """What wg-quick would route into the interface, but for a default route of its own making."""
+    """Return the networks that wg-quick would route into the interface.
+
+    With `Table = auto`, default routes are left out: wg-quick would set up policy routing for
+    those.
+    """
     if hub.table == "off":
         return set()
     networks = {network for peer in peers for network in peer.networks}
@@ -41,7 +45,7 @@ def routed_networks(hub: TunnelFile, peers: Iterable[WireguardPeer]) -> set[str]
 
 
 class Routes:
-    """The routes of one link, for as long as it is up. One task uses it at a time."""
+    """The routes of one link, for as long as it is up. Only one task may use it at a time."""
 
     def __init__(self, interface: str, hub: TunnelFile, run: Execute) -> None:
         self._interface = interface
@@ -54,7 +58,7 @@ class Routes:
 
     @property
     def missing(self) -> set[str]:
-        """The networks whose routes ip has refused. They are tried again."""
+        """The networks whose routes ip has refused. `restore` retries them."""
         return self._of_peers.missing | self._of_addresses.missing | self._of_hooks.missing
 
     async def route(self, networks: Collection[str]) -> None:
@@ -62,13 +66,13 @@ class Routes:
         await self._of_peers.route(networks)
 
     async def accept_changes(self) -> None:
-        """A route that PostUp has deleted, or moved elsewhere, is meant to stay that way."""
+        """Adopt what the hooks did: routes that they deleted stay so, and new ones are kept."""
         for table in (self._of_peers, self._of_addresses):
             await table.accept_changes()
         await self._of_hooks.adopt(self._of_peers, self._of_addresses)
 
     async def restore(self) -> None:
-        """Put back what somebody has deleted. Raises OSError."""
+        """Put back the addresses and routes that were deleted. Raises OSError."""
         tables = (self._of_addresses, self._of_peers)
         if any([await table.has_lost_routes() for table in tables]):
             # Deleting an address takes routes with it.
@@ -125,7 +129,7 @@ class _HookRoutes:
 
 
 class _Table:
-    """Some routes into one link, in one routing table."""
+    """The routes that nefia keeps for one link in one routing table."""
 
     def __init__(self, interface: str, name: str, run: Execute) -> None:
         self._interface = interface
@@ -135,6 +139,7 @@ class _Table:
         self._wanted: set[str] = set()
         self._present: set[str] = set()
         self.left_to_hooks: set[str] = set()
+        """The networks whose routes a hook has deleted or moved. They are not put back."""
 
     @property
     def missing(self) -> set[str]:
@@ -146,11 +151,11 @@ class _Table:
         return network in self._wanted and (table == "main") == self._is_main
 
     def assume(self, networks: Iterable[str]) -> None:
-        """The kernel has added these by itself."""
+        """Take over routes that the kernel has added by itself."""
         self._wanted = self._present = {*networks}
 
     async def route(self, networks: Collection[str]) -> None:
-        """A route that is refused costs the other peers nothing."""
+        """Make these the table's routes. A refused route does not affect the others."""
         wanted, known_missing = {*networks} - self.left_to_hooks, self.missing
         lines = [
             f"route {verb} {network} {' '.join(self._where)}\n"
@@ -185,7 +190,7 @@ class _Table:
             await self.route(self._wanted)
 
     async def _in_kernel(self, networks: Collection[str]) -> set[str]:
-        """Those of `networks` that have a route."""
+        """Return those of `networks` that have a route."""
         found: set[str] = set()
         for is_ipv6 in {":" in network for network in networks}:
             show = ("ip", _FAMILIES[is_ipv6][0], "-oneline", "route", "show", *self._where)

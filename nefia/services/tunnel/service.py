@@ -1,4 +1,4 @@
-"""A tunnel, as its supervisor sees it: the guard brings its link up, and this gives it peers."""
+"""The `wireguard` service: the guard creates the link, and this module keeps its peers in sync."""
 
 from __future__ import annotations
 
@@ -33,21 +33,22 @@ from nefia.services.tunnel.resolver import Resolver
 from nefia.services.tunnel.routes import Routes, routed_networks
 
 POLL_SECONDS = 3.0
+"""How often the link's peers and routes are read and corrected."""
 STATE_POLL_SECONDS = 0.2
-"""Between looks at the replicated state, which may change a thousand times a second."""
+"""The pause between reads of the replicated state, which may change a thousand times a second."""
 RESOLVE_SECONDS = 2.0
 """How long a reload waits for host names."""
 COMMAND_TIMEOUT_SECONDS = 5.0
-"""With wg, and with the disk that has the tunnel's file."""
+"""The timeout for wg and ip, and for the disk that has the tunnel's file."""
 HUNG_SECONDS = 15.0
-"""An interface that has not answered wg for so long forwards nothing either: the service fails."""
+"""The service fails if wg hangs for this long, since such a link forwards nothing either."""
 LAST_ENDPOINT_SECONDS = 10.0
-"""For two handshakes where a peer was last heard; then the endpoint that it was given counts."""
+"""Time for two handshakes at a peer's last endpoint. Then its configured endpoint is used."""
 MAX_READS = 2
-"""Threads that may wait for that file."""
+"""The most threads that wait for the tunnel's file at a time."""
 MAX_SHOWN_PEERS = 100
 NEARLY_FULL = 0.8
-"""Status warns from this part of a limit on peers."""
+"""Status warns when this fraction of a limit on peers is used."""
 
 T = TypeVar("T")
 
@@ -55,13 +56,13 @@ _log = structlog.get_logger("nefia.services")
 
 
 class Tunnel:
-    """Implements `Service` around the guard's. Peers are watched while the tunnel runs."""
+    """A `Service` that wraps the guard's service `inner`, and manages the link's peers."""
 
-    # These are there from the first start on.
+    # These four are set by the first start.
     _file: TunnelFile
-    """What is in force of the file."""
+    """The settings of the file that are in force."""
     _hub: TunnelFile
-    """The same, with the key and the port that its hooks have set."""
+    """`_file`, with the key and the port that the hooks have set."""
     _device: Device
     _routes: Routes
 
@@ -72,28 +73,31 @@ class Tunnel:
         self.config: WireguardConfig = inner.config
         self._inner = inner
         self._first_endpoint = self.config.endpoint
+        """The guard keeps this `endpoint`, so that changing it restarts nothing."""
         self.store = store
         self._clock = clock
         self._run = run
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._device_lock, self._sync_lock = trio.Lock(), trio.Lock()
         self.peer_status: Mapping[str, PeerStatus] = {}
-        """By public key, as last read."""
+        """The link's peers by public key, as last read."""
         self._term = 0
-        """In which it was brought up; 0 once it has been stopped."""
+        """The term in which the tunnel was started, or 0 if it is stopped."""
         self._admission = Admission()
         self._last_inputs: (
             tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides] | None
         ) = None
+        """The inputs from which `_admission` was computed."""
         self.overrides = HookOverrides()
         self._forwarding_problem = ""
         self._recorder = EndpointRecorder(store)
         self.client_mtu: int | None = None
-        """What clients are told if the link's is less than usual and the file does not say."""
+        """The link's MTU if it is less than usual. Clients get it unless the file has an MTU."""
         self._resolver = Resolver()
         self._needs_restart = False
         self._unanswered_since = self._last_endpoints_deadline = math.inf
         self._error = ""
+        """A clause for the status while wg or ip fail."""
         self._has_warned = False
 
     async def start(self, tenure: Tenure) -> None:
@@ -117,7 +121,7 @@ class Tunnel:
             raise self._failure("did not start", error) from None
 
     async def _bring_up(self) -> Mapping[str, PeerStatus]:
-        """Configure the link and have PostUp run. Returns the peers that it has afterwards."""
+        """Configure the link and run PostUp. Return the peers that the link has afterwards."""
         file, device = self._file, self._device
         blocked = self.store.registry().blocked_keys(self.config.name)
         if file.pre_up:
@@ -132,7 +136,7 @@ class Tunnel:
         await self._admit(file)
         admitted = self._admission
         dormant = admitted.known - admitted.peers.keys() - admitted.left_out
-        # That a hook turns a keepalive off shows only if it was on.
+        # A hook that turns a keepalive off leaves a trace only if the keepalive was on.
         sets_keepalives = any("keepalive" in hook.lower() for hook in file.post_up)
         staged = await device.stage(
             admitted.peers, dormant, last_endpoints(self.store), with_keepalives=sets_keepalives
@@ -150,7 +154,7 @@ class Tunnel:
         return present
 
     async def _quarantine(self) -> bool:
-        """False without nftables, for which there is a warning already."""
+        """Return False without nftables, for which there is a warning already."""
         with suppress(OSError):
             await trio.to_thread.run_sync(quarantine.begin, self.config.interface)
             return True
@@ -159,12 +163,12 @@ class Tunnel:
     async def _adopt_hook_changes(
         self, staged: Mapping[str, WireguardPeer], blocked: set[str]
     ) -> dict[str, PeerStatus]:
-        """Keep what hooks have made of the `staged` peers, and return those that stay."""
+        """Record what the hooks changed in the `staged` peers, and return the peers that stay."""
         present = await self._device.read_peers()
         self.overrides = await trio.to_thread.run_sync(
             self.overrides.after, staged, present, blocked, self._file.peers
         )
-        # A handshake from before a hook set the preshared key has to be made again.
+        # A handshake from before a hook set the preshared key has to be repeated.
         rekeyed = {
             key
             for key, status in present.items()
@@ -177,6 +181,7 @@ class Tunnel:
         return {key: status for key, status in present.items() if key not in out}
 
     async def failed(self) -> ServiceFailed:
+        """Keep the peers in sync until the tunnel fails, and return the failure."""
         failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
 
@@ -191,21 +196,24 @@ class Tunnel:
         return failures[0]
 
     async def _monitor(self) -> ServiceFailed:
-        """Until the interface hangs. That also undoes what others do to the peers: a `wg syncconf`
-        of the file, out of habit, would let in those that were removed."""
+        """Correct the peers and record their endpoints, until the link hangs.
+
+        This also undoes changes from outside: a habitual `wg syncconf` of the file would admit
+        removed peers.
+        """
         while True:
             if await self._try(self._inspect):
                 heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
-                self.fence()  # it would not end by itself
+                self.fence()  # A link that hangs does not stop by itself.
                 name = self.config.name
                 return ServiceFailed(f"{name} hangs: wg has had no answer for {HUNG_SECONDS:g} s")
             await sleep(self._clock, POLL_SECONDS)
             self._warn_once()
 
     async def _follow_state(self) -> None:
-        """What nobody waits for: peers expire, and come by changes whose client has gone."""
+        """Apply changes for which no request waits: expiries, and those whose client has gone."""
         seen = self.store.registry()
         while True:
             while seen == (now := self.store.registry()):
@@ -215,6 +223,7 @@ class Tunnel:
             await self._sync_if_changed()
 
     async def _resolve(self) -> None:
+        """Retry the lookups of unresolved endpoints until cancelled."""
         async def call(name: str) -> None:
             if await self._resolver.resolve(name):
                 await self._sync_if_changed()
@@ -231,7 +240,7 @@ class Tunnel:
                 await self.sync_peers()
 
     def is_left_out(self, public_key: str) -> bool:
-        """Whether the hub cannot serve this active peer; `status` says why."""
+        """Tell whether the hub cannot serve this active peer. `status` says why."""
         return self.is_up and public_key in self._admission.left_out
 
     @property
@@ -239,7 +248,7 @@ class Tunnel:
         return self.store.leads_in(self._term)
 
     async def sync_peers(self) -> bool:
-        """Give the hub the peers that it should have now. False if it is not up, or wg fails."""
+        """Bring the link's peers up to date. Return False if the tunnel is down or wg fails."""
         return await self._try(self._sync_peers)
 
     async def _try(self, change: Callable[[], Awaitable[None]]) -> bool:
@@ -272,7 +281,10 @@ class Tunnel:
             await self._apply_peers(self._hub, self.peer_status)
 
     async def _read_peers(self) -> Mapping[str, PeerStatus]:
-        """An error is an answer too: that wg cannot be run is no reason to end the tunnel."""
+        """Read the peers, and note for how long wg hangs.
+
+        An error counts as an answer: if wg cannot be run, that is no reason to end the tunnel.
+        """
         self._unanswered_since = min(self._unanswered_since, self._clock.now())
         try:
             status = await self._device.read_peers()
@@ -283,14 +295,17 @@ class Tunnel:
         return status
 
     async def file(self) -> TunnelFile:
-        """As the hub has taken it up, or else as it is. Raises ServiceFailed."""
+        """Return the settings in force, or the file's if the tunnel is down.
+
+        Raises ServiceFailed.
+        """
         try:
             return self._hub if self.is_up else await self._with_timeout(self._read)
         except (OSError, ValueError) as error:
             raise self._failure("cannot use its file", error) from None
 
     def _warn_once(self) -> None:
-        # Absent until the guard has been asked.
+        # The key is absent until the guard has been asked.
         if self._inner.status().get("lease_in_kernel") is False and not self._has_warned:
             self._has_warned = True
             _log.warning(
@@ -311,11 +326,11 @@ class Tunnel:
     def set_config(self, config: ServiceConfig) -> None:
         assert isinstance(config, WireguardConfig)
         self.config = config
-        # What clients are told needs no restart.
+        # `endpoint` is only for clients' configurations, so a change needs no restart.
         self._inner.set_config(evolve(config, endpoint=self._first_endpoint))
 
     async def reload(self) -> None:
-        """Take up the file's peers and key. Where that fails, those of before count."""
+        """Apply the file's peers and private key. If that fails, the previous ones stay."""
         await self._inner.reload()
         try:
             await self._with_timeout(self._reload_file)
@@ -344,7 +359,9 @@ class Tunnel:
             self._resolver.keep(names)
 
     async def _apply_peers(self, hub: TunnelFile, present: Mapping[str, PeerStatus]) -> None:
-        """Peers that are new to the link are called where they were last heard."""
+        """Make the link's peers and routes match. New peers are contacted at their last
+        endpoint.
+        """
         await self._admit(hub)
         wanted = self._admission.peers
         await self._device.remove(present.keys() - wanted.keys())
@@ -354,7 +371,7 @@ class Tunnel:
     def _admission_inputs(
         self, hub: TunnelFile
     ) -> tuple[TunnelFile, PeerRegistry, Mapping[str, str], HookOverrides]:
-        """All that decides who is admitted."""
+        """Return everything that decides which peers are admitted."""
         return hub, self.store.registry(), self._resolver.addresses, self.overrides
 
     async def _admit(self, hub: TunnelFile) -> None:
@@ -366,13 +383,13 @@ class Tunnel:
             self._admission, self._last_inputs = admission, by
 
     async def _read(self) -> TunnelFile:
-        """Raises OSError and ValueError. In a thread, since a disk may hang."""
+        """Read the file in a thread, since a disk may hang. Raises OSError and ValueError."""
         hub = await trio.to_thread.run_sync(
             read_tunnel_file, self.config.config, abandon_on_cancel=True, limiter=self._reads
         )
         if (
             hub == TunnelFile()
-        ):  # as a full disk leaves it; wg-quick would make a tunnel for nobody of it
+        ):  # A full disk leaves an empty file. wg-quick would bring up a tunnel without peers.
             raise ValueError("is empty")
         return hub
 
@@ -405,7 +422,7 @@ class Tunnel:
             yield f"{network} cannot be routed into it, as when it has another route"
 
     def status(self) -> dict[str, Any]:
-        """Peers as last read, those with the newest handshake first."""
+        """Return the guard's status, and the peers as last read, newest handshake first."""
         admitted, name = self._admission, self.config.name
         peers = [each for key, each in self.peer_status.items() if key in admitted.peers]
         newest = nlargest(MAX_SHOWN_PEERS, peers, attrgetter("latest_handshake"))
@@ -426,7 +443,7 @@ class Tunnel:
 
 
 async def _hiding_keys(hooks: Awaitable[None]) -> None:
-    """The output of a hook that fails goes into status and history."""
+    """Hide keys in the output of a failed hook, which goes into status and history."""
     try:
         await hooks
     except ServiceFailed as error:

@@ -10,9 +10,7 @@ from nefia.state.validation import between, lasts, not_empty
 
 
 class AddTunnelPeer(Command, frozen=True, tag=30):
-    """See `TunnelPeer`; `lifetime_ms` 0 has no end. Without `allowed_ips` it gets an address of
-    each IP version in the tunnel's `networks` that is not `reserved`: the leader's file says both.
-    """
+    """Add or update a peer. `TunnelPeer` describes the fields that both have."""
 
     action = "tunnel_add"
     level = 2
@@ -22,12 +20,16 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
     name: str
     public_key: str
     allowed_ips: tuple[str, ...] = ()
+    """If empty, the peer gets a free address of each IP version in `networks`."""
     sealed_key: bytes = b""
     endpoint: str = ""
     keepalive_seconds: int = 0
     lifetime_ms: int = 0
+    """The time until the peer expires, or 0 if it does not."""
     networks: tuple[str, ...] = ()
+    """The tunnel's own networks, from the leader's file."""
     reserved: tuple[str, ...] = ()
+    """The parts of `networks` that the leader's file uses."""
 
     def check(self) -> None:
         validation.check_peer(self, self.level)
@@ -39,7 +41,7 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
 
 
 class RemoveTunnelPeer(Command, frozen=True, tag=31):
-    """Its key is out for good. `name` and `allowed_ips` count for one that only a file has."""
+    """Revoke a key permanently. `name` and `allowed_ips` are used if only a file has the peer."""
 
     action = "tunnel_remove"
     level = 2
@@ -55,7 +57,7 @@ class RemoveTunnelPeer(Command, frozen=True, tag=31):
 
 
 class RestoreTunnelPeers(Command, frozen=True, tag=32):
-    """A part of a restore, counted with those that are a `RestorePart`."""
+    """One part of a restore. It is numbered in the same sequence as `RestorePart`."""
 
     action = "restore_tunnel_peers"
     level = 2
@@ -74,19 +76,19 @@ class RestoreTunnelPeers(Command, frozen=True, tag=32):
 
 
 class AddTunnelPeerV3(AddTunnelPeer, frozen=True, tag=33):
-    """The same with the limits of feature level 3, and names in any script."""
+    """`AddTunnelPeer` with the limits of feature level 3, and with names in any script."""
 
     level = 3
 
 
 class RemoveTunnelPeerV3(RemoveTunnelPeer, frozen=True, tag=34):
-    """The same with the limits of feature level 3. The peer's networks are free again."""
+    """`RemoveTunnelPeer` with the limits of feature level 3. It frees the peer's networks."""
 
     level = 3
 
 
 class RestoreTunnelPeersV3(RestoreTunnelPeers, frozen=True, tag=35):
-    """The same with the limits of feature level 3, and with disabled keys."""
+    """`RestoreTunnelPeers` with the limits of feature level 3, and with disabled keys."""
 
     level = 3
     may_differ = frozenset({"peers", "disabled"})
@@ -101,7 +103,7 @@ class RestoreTunnelPeersV3(RestoreTunnelPeers, frozen=True, tag=35):
 
 
 class SetKeyDisabled(Command, frozen=True, tag=36):
-    """Keep a peer out of all tunnels for the time being, or let it in again."""
+    """Disable a key in all tunnels, or enable it again."""
 
     action = "tunnel_disable"
     level = 3
@@ -114,7 +116,7 @@ class SetKeyDisabled(Command, frozen=True, tag=36):
 
 
 class RecordSightings(Command, frozen=True, tag=37):
-    """A sighting without an endpoint forgets the peer."""
+    """Record where and when peers were heard. A sighting without an endpoint is a deletion."""
 
     action = "record_sightings"
     level = 3

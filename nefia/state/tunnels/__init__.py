@@ -1,1 +1,1 @@
-"""The replicated peers of the WireGuard tunnels."""
+"""The replicated peers of tunnels: `peers` is the state, and `validation` checks its values."""

@@ -1,7 +1,9 @@
-"""The peers of the tunnels: added, given addresses, disabled, removed for good, last seen.
+"""The replicated peers of all tunnels, with their addresses, disabled keys and last endpoints.
 
-No peer's record ever goes: that is how a key stays out which a file still names, and how no address
-is given twice. Among the active peers of one tunnel no two have the same name or any address.
+A peer's record is never deleted. That keeps out a removed key that a file still lists, and keeps an
+address from being assigned twice. No two active peers of a tunnel share a name or an address.
+
+The texts of refusals are replicated with request ids, so rewording one needs a new feature level.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from nefia.state.tunnels.validation import (
 
 
 class _Index:
-    """The public keys of one tunnel's records, whatever their state, by name and by network."""
+    """Finds the public keys of one tunnel's records, in any state, by name and by network."""
 
     def __init__(self) -> None:
         self.spans: SortedList[Span] = SortedList()
@@ -63,7 +65,7 @@ class _Index:
                 del self._keys[claim]
 
     def conflicting_keys(self, peer: TunnelPeer) -> set[str]:
-        """The others that have its name, or any of its addresses."""
+        """Return the other keys that have this peer's name or overlap its networks."""
         claims = _claims(peer)
         for first, last in map(span_of, peer.allowed_ips):
             claims.update(self.spans.irange((first, first), (last, last)), _networks_with(first))
@@ -75,21 +77,25 @@ def _claims(peer: TunnelPeer) -> set[str | Span]:
 
 
 def _networks_with(address: int) -> Iterator[Span]:
+    """Yield every network that contains the address."""
     for host_bits in range(address.bit_length() + 1):
         mask = (1 << host_bits) - 1
         yield address & ~mask, address | mask
 
 
 class Tunnels:
-    """The state is `table` and `sightings`, by service and public key, and `disabled`, by key.
+    """The tunnels' part of the state machine.
 
-    `now` is always the time of the state: to expire changes no record.
+    `now` is always the time of the state. An expiry changes no record.
     """
 
     def __init__(self, records: Iterable[TunnelRecord] = ()) -> None:
         self.table: Table[tuple[str, str], TunnelPeer] = Table()
+        """The peers, by service and public key."""
         self.disabled: Table[str, DisabledKey] = Table()
+        """The disabled keys, by public key."""
         self.sightings: Table[tuple[str, str], PeerSighting] = Table()
+        """Where and when each peer was last heard, by service and public key."""
         self._expiries: SortedList[int] = SortedList()
         self._indexes: defaultdict[str, _Index] = defaultdict(_Index)
         self._networks = self._live_networks = 0
@@ -106,7 +112,7 @@ class Tunnels:
         return self.table.digest() + self.disabled.digest() + self.sightings.digest()
 
     def records(self) -> Iterator[tuple[str, TunnelRecord]]:
-        """For a snapshot: as they are now, however they change while they are read."""
+        """Iterate over all records for a snapshot. Later changes do not affect the iterator."""
         kinds: dict[str, Mapping[Any, TunnelRecord]] = {
             "tunnel_peer": self.table.records,
             "disabled_key": self.disabled.records,
@@ -122,7 +128,7 @@ class Tunnels:
             return Refusal(error.code, error.message)
 
     def _add(self, command: AddTunnelPeer, now: int) -> Outcome:
-        """A key that is there already, under this name, keeps what is not given, but its expiry."""
+        """Add or update a peer. An update keeps the omitted values, except the expiry."""
         former = self.table.records.get((command.service, command.public_key))
         if former is not None:
             _require_same(former, command)
@@ -188,8 +194,11 @@ class Tunnels:
         return TimeOutcome()
 
     def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2) -> Tunnels:
-        """Those of a restored snapshot. But what was removed or disabled since stays so, and
-        addresses that were given since stay taken, as far as there is room."""
+        """Return the state that results from restoring a snapshot with these records.
+
+        Keys that were removed or disabled since then stay so. Addresses that were assigned since
+        then stay reserved, as far as the limits allow.
+        """
         present = self.table.records
         removed = [each for each in present.values() if each.is_removed]
         kept = (*removed, *self.disabled.records.values(), *self.sightings.records.values())
@@ -205,14 +214,14 @@ class Tunnels:
 
     @property
     def networks(self) -> int:
-        """Of all peers, removed ones too. A peer without any counts as one."""
+        """The networks of all peers, removed ones too. A peer without any counts as one."""
         return self._networks
 
     def next_expiry_ms(self, now: int) -> int | None:
         return next(self._expiries.irange(max(now, 0), inclusive=(False, True)), None)
 
     def usage(self, level: int) -> list[tuple[int, int, str]]:
-        """For each limit on additions at this feature level: the count, the limit, and of what."""
+        """Return (count, limit, description) for each limit on additions at this feature level."""
         if level < 3:
             return [(self._networks, MAX_NETWORKS, "networks, those of removed peers too")]
         return [
@@ -221,7 +230,7 @@ class Tunnels:
         ]
 
     def _require_room(self, peer: TunnelPeer, former: TunnelPeer | None, level: int) -> None:
-        """Raises TooLarge. There is room to remove a peer when there is none to add one."""
+        """Raise TooLarge at a limit. Removals have higher limits, so they work in a full state."""
         if level < 3:
             most = MAX_NETWORKS_TO_REMOVE if peer.is_removed else MAX_NETWORKS
             more = _counted(peer) - _counted(former)
@@ -249,7 +258,7 @@ class Tunnels:
 
 
 def _refusal(command: SetKeyDisabled | RecordSightings) -> Refusal | None:
-    """All of it comes to wg as root, so it is checked again whatever the leader has checked."""
+    """Check the command again, whatever the leader checked: its values reach wg, as root."""
     try:
         command.check()
     except (InvalidArgument, TooLarge) as error:
@@ -279,7 +288,10 @@ def _require_same(former: TunnelPeer, command: AddTunnelPeer) -> None:
 
 
 def find_conflict(peers: Iterable[TunnelPeer], now: int) -> str:
-    """Why they cannot be together, in words that do not depend on their order; "" if they can."""
+    """Return why these peers cannot be active together, or "".
+
+    The text does not depend on their order, so that it is the same on every node.
+    """
     active = [each for each in peers if each.state(now) is PeerState.ACTIVE]
     for (service, name), other in pairwise(sorted([(each.service, each.name) for each in active])):
         if (service, name) == other:
@@ -293,7 +305,7 @@ def find_conflict(peers: Iterable[TunnelPeer], now: int) -> str:
 
 
 def _free_addresses(command: AddTunnelPeer, index: _Index) -> tuple[str, ...]:
-    """Of each IP version the first that nobody has or had. Raises Conflict."""
+    """Return the first address of each IP version that was never assigned. Raises Conflict."""
     reserved = sorted(map(span_of, command.reserved))
     by_version: dict[bool, str] = {}
     for network in command.networks:
@@ -308,7 +320,10 @@ def _free_addresses(command: AddTunnelPeer, index: _Index) -> tuple[str, ...]:
 
 
 def _first_free(network: Span, taken: Iterable[Span]) -> str:
-    """Neither the network's own address nor its last; "" if there is none. `taken` in order."""
+    """Return the first free address, or "". `taken` has to be sorted.
+
+    The network's first and last addresses are never returned.
+    """
     number = network[0] + 1
     for first, last in taken:
         if first > number:

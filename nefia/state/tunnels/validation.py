@@ -1,7 +1,7 @@
-"""What a peer of a tunnel may consist of: of commands and records alike, as `limits` is for others.
+"""Checks and limits for the values of tunnel peers, in commands and in records.
 
-All of it comes to wg and ip as root, on every later leader. So each value has one way to be
-written, and none can be taken for an option or begin a line.
+These values reach wg and ip, as root, on every later leader. So each has a strict form, in which it
+cannot be taken for an option or begin a new line.
 """
 
 from __future__ import annotations
@@ -17,25 +17,25 @@ from nefia.state.validation import between, not_empty
 
 MAX_ALLOWED_IPS = 32
 MAX_RESERVED = 16_384
-"""Networks within a tunnel's own that its file gives away."""
+"""The most networks that a tunnel's file may reserve within the tunnel's own."""
 MAX_16_BITS = 65_535
-"""A port, or the seconds of a keepalive."""
+"""The largest port, and the longest keepalive in seconds."""
 SEALED_BYTES = 48
 MAX_NETWORKS = 10_000
-"""Below feature level 3: the networks of all peers of all tunnels, removed ones too."""
+"""Below feature level 3, the most networks of all peers of all tunnels, removed ones too."""
 MAX_NETWORKS_TO_REMOVE = 2 * MAX_NETWORKS
-"""Peers of a file can be removed when none can be added any more."""
+"""The same limit for removals, so that a file's peers can be removed from a full state."""
 MAX_LIVE_NETWORKS = 40_000
-"""From feature level 3 on: the networks of all peers that are not removed."""
+"""From feature level 3 on, the most networks of all peers that are not removed."""
 MAX_KEYS = 50_000
-"""From feature level 3 on: the peers of all tunnels, removed ones too."""
+"""From feature level 3 on, the most peers of all tunnels, removed ones too."""
 MAX_ALL_KEYS = 70_000
-"""So many keys can be removed, disabled or seen, since files have peers too."""
+"""The most keys that can be removed, disabled or seen. Files have peers too, so it is higher."""
 MAX_KEPT_ADDRESSES = 2
-"""A removed peer keeps so many single addresses from being given again, and no network."""
+"""A removed peer reserves at most this many single addresses, and no network."""
 
 Span: TypeAlias = tuple[int, int]
-"""The first and last address of a network, as numbers; all of IPv6 lie behind those of IPv4."""
+"""The first and last address of a network as numbers. IPv6 is offset to lie above IPv4."""
 
 _FIRST_OF_IPV6 = 1 << 128
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
@@ -51,7 +51,7 @@ _UNROUTABLE = (
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS + MAX_RESERVED)
 def span_of(text: str) -> Span:
-    """Raises InvalidArgument for what is no network."""
+    """Parse a network. Raises InvalidArgument."""
     try:
         network = ip_network(text if _NETWORK.fullmatch(text) else "")
     except ValueError:
@@ -61,7 +61,7 @@ def span_of(text: str) -> Span:
 
 
 def host_at(number: int) -> str:
-    """The network of the one address that has this number in a `Span`."""
+    """Return the single address that has this number in a `Span`, written as a network."""
     is_ipv4 = number < _FIRST_OF_IPV6
     return str(IPv4Network(number) if is_ipv4 else IPv6Network(number - _FIRST_OF_IPV6))
 
@@ -76,7 +76,7 @@ def is_key(text: str) -> bool:
 
 
 def is_endpoint(text: str) -> bool:
-    """An IP address with its port. A name that is not found would keep a hub from starting."""
+    """Accept an IP address with a port. An unknown host name would keep a hub from starting."""
     found = _ENDPOINT.fullmatch(text)
     if found is None:
         return False
@@ -129,7 +129,7 @@ def check_public_key(text: str) -> None:
 
 
 def check_peer(peer: PeerFields, level: int) -> None:
-    """Names are ASCII below feature level 3."""
+    """Check a peer's name, key and networks. Names are ASCII below feature level 3."""
     not_empty("service", peer.service)
     if not _NAME.fullmatch(peer.name) or (level < 3 and not peer.name.isascii()):
         raise InvalidArgument(
@@ -142,7 +142,7 @@ def check_peer(peer: PeerFields, level: int) -> None:
 
 
 def check_link(sealed_key: bytes, endpoint: str, keepalive_seconds: int, level: int) -> None:
-    """A keepalive needs an endpoint below feature level 3."""
+    """Check how a peer is reached. A keepalive needs an endpoint below feature level 3."""
     if len(sealed_key) not in (0, SEALED_BYTES):
         raise InvalidArgument("This is no sealed preshared key.")
     if endpoint and not is_endpoint(endpoint):
