@@ -55,10 +55,15 @@ EVERYTHING = ("0.0.0.0/0", "::/0")
 """A full tunnel has both IP versions, since IPv6 traffic would otherwise bypass an IPv4 tunnel."""
 COLUMNS = ("name", "allowed_ips", "state", "endpoint", "latest_handshake", "received", "sent")
 WIDE_COLUMNS = (*COLUMNS, "source", "expires_at", "public_key")
-NOT_IN_EFFECT = "This is not in effect on the hub: nefia cluster status on the leader says why."
+NOT_IN_EFFECT = (
+    "The hub has not applied this yet. Run nefia cluster status on the leader for the cause."
+)
 
 _SERVICE = click.option(
-    "--service", metavar="NAME", shell_complete=service_names, help="Which tunnel, of several."
+    "--service",
+    metavar="NAME",
+    shell_complete=service_names,
+    help="The tunnel, if there are several.",
 )
 
 
@@ -103,10 +108,10 @@ def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str |
 @tunnel.command()
 @click.argument("name")
 @_SERVICE
-@click.option("--public-key", metavar="KEY", help="Of a client that has made its own key.")
-@click.option("--preshared-key", is_flag=True, help="Make a preshared key too.")
-@_list_option("--allowed-ips", "NETWORKS", ip_network, "Its addresses and the networks behind it.")
-@_list_option("--route", "NETWORKS", ip_network, "What else the client sends through the hub.")
+@click.option("--public-key", metavar="KEY", help="Use the client's own key instead of a new one.")
+@click.option("--preshared-key", is_flag=True, help="Also generate a preshared key.")
+@_list_option("--allowed-ips", "NETWORKS", ip_network, "The peer's addresses and networks.")
+@_list_option("--route", "NETWORKS", ip_network, "More networks to reach through the hub.")
 @click.option("--full-tunnel", is_flag=True, help="The client sends all its traffic to the hub.")
 @_list_option("--dns", "LIST", _server_or_domain, "The client's name servers and search domains.")
 @click.option(
@@ -115,14 +120,19 @@ def _with_days(_: click.Context, __: click.Parameter, text: str | None) -> str |
     metavar="BYTES",
     help="The client's MTU, instead of the hub's.",
 )
-@click.option("--expires", metavar="DURATION", callback=_with_days, help="Such as 8h or 30d.")
+@click.option(
+    "--expires",
+    metavar="DURATION",
+    callback=_with_days,
+    help="Admit the peer for this long, such as 8h or 30d.",
+)
 @click.option(
     "--output",
     metavar="FILE",
     type=click.Path(path_type=Path),
     help="Write the configuration to this new file, with mode 0600.",
 )
-@click.option("--qr", is_flag=True, help="Show the configuration as a code to photograph.")
+@click.option("--qr", is_flag=True, help="Show the configuration as a QR code.")
 @timeout_option
 @pass_setup
 def add(
@@ -148,7 +158,7 @@ def add(
         private_key = tunnel_keys.new_private_key()
         asked["public_key"] = tunnel_keys.public_key_of(private_key)
     elif qr:
-        raise click.UsageError("An app takes no code without a private key: leave out one option.")
+        raise click.UsageError("--qr needs the private key, so it excludes --public-key.")
     asked["preshared_key"] = tunnel_keys.new_preshared_key() if asked["preshared_key"] else None
     hub = _describe_hub(setup, asked["service"], asked["timeout"])
     routes = (
@@ -161,7 +171,7 @@ def add(
     own = {"DNS": ", ".join(dns), "MTU": mtu or hub.get("mtu")}
     again = "run it again"
     if private_key:
-        again += f"; if {asked['name']} is there already, whose key nobody has, remove it first"
+        again += f"; if {asked['name']} exists already, its key is lost, so remove it first"
     with _destination(output, again) as file:
         result = _add(setup, **asked)
         peer = result["peer"]
@@ -174,9 +184,9 @@ def add(
     until = f" until {peer['expires_at']}" if peer["expires_at"] else ""
     note(f"{peer['name']} is a peer of {hub['service']}{until}: {', '.join(peer['allowed_ips'])}.")
     if private_key:
-        note(f"Its private key is in {output or 'what was printed'}, and nowhere else.")
+        note(f"Its private key is in {output or 'the output above'}. There is no other copy.")
     if full_tunnel and not dns:
-        note("Without --dns it asks the name server of its local network, outside the tunnel.")
+        note("Without --dns, the client uses its local name server, outside the tunnel.")
     if not any(ip_network(ip).num_addresses == 1 for ip in peer["allowed_ips"]):
         note("Its configuration has no Address, since --allowed-ips names no single address.")
     if not result["in_effect"]:
@@ -251,7 +261,7 @@ def _destination(path: Path | None, again: str) -> Iterator[TextIO]:
         what = f"the configuration could not be written: {error.strerror}"
         raise DiskFailed(what, changed=True, hint=again) from None
     except KeyboardInterrupt:
-        note(f"\nInterrupted. Whether it was done is not known: {again}.")
+        note(f"\nInterrupted. The peer may or may not have been added: {again}.")
         raise
 
 
@@ -261,7 +271,7 @@ def _new_file(path: Path) -> Iterator[TextIO]:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         hint = "name a new file in a directory that exists and that you may write to"
-        raise InvalidArgument(f"{path} cannot be made: {error.strerror}", hint=hint) from None
+        raise InvalidArgument(f"{path} cannot be created: {error.strerror}", hint=hint) from None
     try:
         with os.fdopen(descriptor, "w") as file:
             yield file
@@ -308,7 +318,7 @@ def _show_code(text: str) -> None:
     try:
         code = segno.make_qr(text, error="L")
     except ValueError:
-        note("It is too long for a code.")
+        note("The configuration is too long for a QR code.")
         line(text)
     else:
         code.terminal(compact=(sys.stdout.encoding or "").lower() == "utf-8")
@@ -317,7 +327,7 @@ def _show_code(text: str) -> None:
 @tunnel.command()
 @click.argument("name", shell_complete=peer_names)
 @_SERVICE
-@click.option("--force", is_flag=True, help="Even a public key that the leader does not know.")
+@click.option("--force", is_flag=True, help="Revoke even a key that the leader does not know.")
 @changing_state
 @pass_setup
 def remove(setup: Setup, /, form: str, **params: Any) -> None:
@@ -327,7 +337,7 @@ def remove(setup: Setup, /, form: str, **params: Any) -> None:
     """
     result = setup.change("tunnel_remove", **params)
     done = "is removed" if result["changed"] else "was removed already"
-    show_changed(result, form, f"{result['peer']['name']} {done}: no hub lets its key in again.")
+    show_changed(result, form, f"{result['peer']['name']} {done}. Its key is revoked permanently.")
     if not result["in_effect"]:
         note(NOT_IN_EFFECT)
 
@@ -352,7 +362,7 @@ def enable(setup: Setup, /, form: str, **params: Any) -> None:
     result = setup.change("tunnel_enable", **params)
     _show_switched(result, form, "enabled")
     if result["peer"]["state"] == "expired":
-        note("It has expired. To prolong it, add it again with its name and --public-key.")
+        note("The peer has expired. To renew it, add it again with its name and --public-key.")
 
 
 def _show_switched(result: dict[str, Any], form: str, state: str) -> None:
@@ -364,7 +374,7 @@ def _show_switched(result: dict[str, Any], form: str, state: str) -> None:
 
 @tunnel.command("list")
 @_SERVICE
-@click.option("--removed", is_flag=True, help="Those that were removed too.")
+@click.option("--removed", is_flag=True, help="Also list removed peers.")
 @reading_state
 @pass_setup
 def list_peers(setup: Setup, /, form: str, **params: Any) -> None:
@@ -375,7 +385,7 @@ def list_peers(setup: Setup, /, form: str, **params: Any) -> None:
         return
     show_objects(map(_row, result["peers"]), WIDE_COLUMNS if form == "wide" else COLUMNS)
     if not result["hub"]["up"]:
-        note("Traffic is not shown, since the node that has answered does not run the hub.")
+        note("Traffic is not shown, because the node that answered does not run the hub.")
 
 
 def _all_peers(setup: Setup, **params: Any) -> dict[str, Any]:

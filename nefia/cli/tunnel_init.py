@@ -35,7 +35,7 @@ def _with_prefix(text: str) -> Interface:
     with suppress(ValueError):
         if "/" in text and "%" not in text:
             return ip_interface(text)
-    raise click.BadParameter(f"{text!r} is no IP address with a prefix, such as 192.0.2.10/24")
+    raise click.BadParameter(f"{text!r} is not an IP address with a prefix, such as 192.0.2.10/24")
 
 
 def _hub_address(text: str) -> Interface:
@@ -70,7 +70,7 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     "--interface", metavar="NAME", help="The interface of the virtual IP, if not obvious."
 )
 @click.option(
-    "--endpoint", metavar="HOST:PORT", help="What clients dial, if that is not the virtual IP."
+    "--endpoint", metavar="HOST:PORT", help="Where clients connect, if not to the virtual IP."
 )
 @click.option(
     "--network",
@@ -81,7 +81,7 @@ def _parsed(parse: Callable[[str], Interface]) -> Callable[..., list[Interface]]
     help="The networks inside the tunnel. Default: 10.77.0.0/24, or the next one that is free.",
 )
 @click.option("--port", type=click.IntRange(1, 65535), help="The UDP port. Default: 51820.")
-@click.option("--nat", is_flag=True, help="Forward and masquerade what peers send elsewhere.")
+@click.option("--nat", is_flag=True, help="Make the hub a NAT gateway for its peers.")
 @click.option(
     "--directory",
     type=click.Path(path_type=Path),
@@ -156,15 +156,15 @@ def _free_addresses(
     taken = {ip: f"the tunnel {name}" for name, hub in hubs.items() for ip in hub.addresses}
     taken |= _own_addresses() | ({virtual_ip: "the virtual IP"} if virtual_ip else {})
 
-    def clash(address: Interface) -> str:
+    def conflict(address: Interface) -> str:
         found = (ip for ip in taken if ip.version == address.version)
         found = (ip for ip in found if ip.network.overlaps(address.network))
         return next((f"{address.network} overlaps {ip} of {taken[ip]}" for ip in found), "")
 
     defaults = [ip_interface(each) for each in DEFAULT_ADDRESSES]
-    chosen = wanted or [next((each for each in defaults if not clash(each)), defaults[0])]
+    chosen = wanted or [next((each for each in defaults if not conflict(each)), defaults[0])]
     for address in chosen:
-        if what := clash(address):
+        if what := conflict(address):
             raise Conflict(what, hint="choose another --network")
         taken[address] = "this tunnel"
     return chosen
@@ -198,7 +198,7 @@ def _services(
     source = str(virtual_ip.ip) if virtual_ip else known[0] if len(known) == 1 else None
     if source is None and endpoint is None:
         raise InvalidArgument(
-            "it is not known where clients will reach the hub",
+            "nefia has to know where clients will reach the hub",
             hint="give --virtual-ip, a free address in the nodes' network such as 192.0.2.10/24; "
             "where no address can move, give --endpoint",
         )

@@ -83,12 +83,15 @@ def test_a_peer_that_is_commented_out_keeps_its_addresses(mark):
         lambda text: text.encode("utf-16"),
         lambda text: text.replace("\n", "\r\n").encode(),
         lambda text: text.replace(" ", "\N{NO-BREAK SPACE}").encode(),
+        lambda text: text.replace("\n", "\r").encode(),
+        lambda text: text.replace(" ", "\N{NARROW NO-BREAK SPACE}\N{ZERO WIDTH SPACE}").encode(),
+        lambda text: text.replace("[Peer]", "\ufeff[Peer]").encode(),
         lambda text: text.replace("\n", " \n\t").rstrip().encode(),
         lambda text: text.replace("Listen", "MTU =\nPostUp = \nTable = auto\nListen").encode(),
     ],
 )
 def test_a_file_is_read_however_it_was_saved(tmp_path, saved):
-    text = f"{OWN}\n# Name = Jürgen\n{PEER}"
+    text = f"{OWN}PostUp = ip link show %i\n\n# Name = Jürgen\n{PEER}"
     (tmp_path / "wg0.conf").write_bytes(saved(text))
     assert read_tunnel_file(tmp_path / "wg0.conf") == parse_tunnel_file(text)
 
@@ -100,11 +103,12 @@ def test_a_file_is_read_however_it_was_saved(tmp_path, saved):
         ("AllowedIPs = 10.6.0.2", "outside [Peer]"),
         ("[Peers]", "neither [Interface] nor [Peer]"),
         ("MTU = 1420 bytes", "an MTU that is not a number"),
-        ("Table = a;b", "a Table that is no name"),
-        ("FwMark = red", "a FwMark that is no number"),
-        ("Address = 10.6.0.300/24", '"10.6.0.300/24", which is no IP address'),
-        (f"Address = {KEY}", '"...", which is no IP address'),
+        ("Table = a;b", "a Table that is not a name"),
+        ("FwMark = red", "a FwMark that is not a number"),
+        ("Address = 10.6.0.300/24", '"10.6.0.300/24", which is not an IP address'),
+        (f"Address = {KEY}", '"...", which is not an IP address'),
         ("ListenPort = \u0665", "for a ListenPort"),
+        ("MTU\ufffd= 1420", "is not UTF-8 text"),
         ("\0\0", "is not a text file"),
     ],
 )

@@ -8,7 +8,7 @@ from tests.hosts import TOOLS, Host, needs
 CONFIGURE = """
 import socket, subprocess, sys, trio
 from ipaddress import ip_interface
-from nefia.services import conntrackd
+from nefia.services.conntrack import conntrackd
 for name in sys.argv[2:]:
     subprocess.run(["ip", "link", "add", "name", name, "type", "bridge"], check=True)
     link = conntrackd.SyncLink("c", name, socket.if_nametoindex(name), ip_interface("10.0.0.1/8"))

@@ -415,7 +415,7 @@ async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: Inner) -> None:
     wire = Wire()
     tunnel = await started(inner, wire)
     tunnel.config.config.write_text("[Interface]\nPrivateKey = half a secret\n")
-    with pytest.raises(ServiceFailed, match="has a privatekey that is no key") as caught:
+    with pytest.raises(ServiceFailed, match="has a privatekey that is not a key") as caught:
         await tunnel.reload()
     assert "half" not in caught.value.message
     assert len(wire.told) == 1
@@ -491,7 +491,7 @@ async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_p
     assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in wire.told[-1]
     assert wire.told[-1].count("10.0.0.2/32") == 1
     assert "10.8.0.0" not in "".join(wire.told)
-    assert "site is left out, as it has the address of node-4" in status["warning"]
+    assert "site is not admitted: its networks include the member node-4" in status["warning"]
 
 
 def edit(tunnel: Tunnel, old: str, new: str) -> None:
@@ -512,7 +512,7 @@ async def test_no_host_name_comes_to_wg(inner: Inner, monkeypatch: pytest.Monkey
     edit(tunnel, "192.0.2.3", "branch.example")
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
     await watch(tunnel, 1)
-    assert "branch.example:7 is not found" in tunnel.status()["warning"]
+    assert "branch.example:7 cannot be resolved" in tunnel.status()["warning"]
     hosts["branch.example"] = "2001:db8::9"
     await watch(tunnel, 1)
     assert wire.told[-1].endswith("Endpoint=[2001:db8::9]:7 PersistentKeepalive=3")
@@ -528,7 +528,7 @@ async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> 
     add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
     wire.refused_routes.add("10.8.0.0/16")
     tunnel = await started(inner, wire, kept)
-    assert "wg0: 10.8.0.0/16 cannot be routed into it," in tunnel.status()["warning"]
+    assert "wg0: 10.8.0.0/16 cannot be routed into the tunnel" in tunnel.status()["warning"]
     wire.refused_routes.clear()
     await tunnel.sync_peers()
     assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
@@ -554,7 +554,7 @@ async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inne
     edit(tunnel, "10.77.0.11", "10.77.0.11, 10.77.0.13")
     await tunnel.reload()
     assert len(wire.told) == 1
-    assert "has the address of peer-10.77.0.13" in tunnel.status()["warning"]
+    assert "has the same address as peer-10.77.0.13" in tunnel.status()["warning"]
     assert not tunnel.is_left_out(A)
     edit(tunnel, "10.77.0.11, ", "")
     await tunnel.reload()
@@ -568,7 +568,7 @@ async def test_a_reload_claims_nothing_that_takes_a_restart(inner: Inner) -> Non
     edit(tunnel, "10.77.0.1/24", "10.78.0.1/24\nListenPort = 7")
     await tunnel.reload()
     assert await tunnel.file() == before
-    assert "waits for nefia service restart" in tunnel.status()["warning"]
+    assert "need nefia service restart" in tunnel.status()["warning"]
 
 
 @simulated

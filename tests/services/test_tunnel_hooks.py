@@ -199,7 +199,7 @@ async def test_a_route_that_somebody_deletes_returns(inner, link, lost):
     link.routes.remove(lost)
     link.refused_routes.add(lost)
     await watch(tunnel, 1)
-    assert f"{lost} cannot be routed into it" in tunnel.status()["warning"]
+    assert f"{lost} cannot be routed into the tunnel" in tunnel.status()["warning"]
     link.refused_routes.clear()
     await watch(tunnel, 1)
     assert lost in link.routes

@@ -65,7 +65,7 @@ IMPORTED_AT_ONCE = 100
 """The most peers in one log entry, which every node applies without a pause."""
 NEEDS_UPGRADE = "its name needs feature level 3: upgrade all members first"
 
-_UNHEARD = {"endpoint": None, "latest_handshake": None, "received_bytes": 0, "sent_bytes": 0}
+_NEVER_HEARD = {"endpoint": None, "latest_handshake": None, "received_bytes": 0, "sent_bytes": 0}
 
 T = TypeVar("T")
 
@@ -157,7 +157,7 @@ class TunnelActions:
         parameters that are left out keep their values, except for `expires`."""
         params, request_id = request.params, request.request_id
         if params.expires_ms == 0:
-            raise InvalidArgument('"expires" must be more than 0', hint="leave it out for no end")
+            raise InvalidArgument('"expires" must be more than 0', hint="omit it for no expiry")
         async with self._adding:
             tunnel, directory = await self._find_as_leader(params.service)
             members = self._node.replica.raft.log.configuration.members
@@ -321,7 +321,7 @@ class TunnelActions:
                 )
             if peer.state is PeerState.REMOVED:
                 hint = "add it again, with a new key"
-                raise Conflict(f"{peer.name} was removed for good", hint=hint)
+                raise Conflict(f"{peer.name} was removed permanently", hint=hint)
             key = peer.public_key
             await self._context.commit(SetKeyDisabled(key, is_disabled), request_id)
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
@@ -397,13 +397,14 @@ class TunnelActions:
         supervised = services.supervisor.all if isinstance(services, TenureManager) else []
         tunnels = {s.name: s.service for s in supervised if isinstance(s.service, Tunnel)}
         if not tunnels:
-            hint = "list a service of the kind wireguard in nefia.yaml, or run nefia tunnel init"
+            hint = "run nefia tunnel init, or add a wireguard service to nefia.yaml"
             raise NotFound(f"{node_id} has no tunnel", hint=hint)
         if not name and len(tunnels) == 1:
             [name] = tunnels
         if name not in tunnels:
-            hint = "name one of them, with --service"
-            raise InvalidArgument(f"the tunnels are {', '.join(tunnels)}", hint=hint)
+            cause = f"there is no tunnel {name}" if name else "no tunnel was named"
+            hint = "name one of them with --service"
+            raise InvalidArgument(f"{cause}; the tunnels are {', '.join(tunnels)}", hint=hint)
         tunnel, last = tunnels[name], self._directory
         file = FilePeers(await tunnel.file(), tunnel.overrides)
         if last is not None and last.file.hub is file.hub and last.file.hooks is file.hooks:
@@ -424,7 +425,10 @@ class TunnelActions:
             return await trio.to_thread.run_sync(
                 work, abandon_on_cancel=True, limiter=self._threads
             )
-        raise Overloaded("this machine is too busy, or the members' names are not found in time")
+        raise Overloaded(
+            f"looking up the peers and the members' addresses took more than {THREAD_SECONDS:g} s",
+            hint="check the machine's load and its name servers",
+        )
 
     def _view(self, tunnel: Tunnel, peer: KnownPeer) -> dict[str, Any]:
         expires_ms = peer.expires_ms and peer.expires_ms + self._node.wall_offset_ms()
@@ -442,7 +446,7 @@ class TunnelActions:
     def _heard(self, tunnel: Tunnel, key: str) -> Mapping[str, Any]:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""
         status = tunnel.peer_status.get(key) if tunnel.is_up else None
-        heard = status.to_json() if status else _UNHEARD
+        heard = status.to_json() if status else _NEVER_HEARD
         sightings = self._node.replica.applier.machine.tunnels.sightings.records
         last = sightings.get((tunnel.config.name, key))
         if heard["latest_handshake"] or last is None:
@@ -466,11 +470,11 @@ def _trial_refusals(commands: Sequence[AddTunnelPeer], directory: PeerDirectory)
 def _hub(tunnel: Tunnel, directory: PeerDirectory) -> dict[str, Any]:
     """Return what a client's configuration needs to know about the hub."""
     source, port = tunnel.config.source, directory.hub.listen_port
-    floating = format_address(source, port) if source and port else None
+    virtual = format_address(source, port) if source and port else None
     return {
         "service": directory.service,
         "public_key": directory.public_key,
-        "endpoint": tunnel.config.endpoint or floating,
+        "endpoint": tunnel.config.endpoint or virtual,
         "networks": [*dict.fromkeys(str(each.network) for each in directory.hub.addresses)],
         "mtu": directory.hub.mtu or tunnel.client_mtu,
     }

@@ -42,21 +42,24 @@ _KNOWN = {"[interface]": (*_OWN, *_HOOKS), "[peer]": _PEER}
 _AMNEZIA = re.compile(r"jc|jmin|jmax|[shi][1-5]")
 _KEY = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
 """Base64 of 32 bytes."""
-_NO_KEY = "has a {name} that is no key of 44 characters of base64"
+_NO_KEY = "has a {name} that is not a key of 44 characters of base64"
 _FORMS = {
     "privatekey": (_KEY, _NO_KEY),
     "presharedkey": (_KEY, _NO_KEY),
     "mtu": (re.compile(r"[0-9]{0,5}"), "has an MTU that is not a number"),
-    "table": (re.compile(r"[\w.-]{0,64}", re.ASCII), "has a Table that is no name or number"),
+    "table": (re.compile(r"[\w.-]{0,64}", re.ASCII), "has a Table that is not a name or a number"),
     "fwmark": (
         re.compile(r"(?i)|off|[0-9]{1,10}|0x[0-9a-f]{1,8}"),
-        "has a FwMark that is no number",
+        "has a FwMark that is not a number",
     ),
 }
 _ENDPOINT = re.compile(r".+:[A-Za-z0-9-]+")
 _WORD = re.compile("[a-z][a-z0-9]{0,19}")
 """The name of a setting that is safe to quote. Anything else may be a secret key."""
 _LINE = re.compile(r"\S[^\n]*")
+_ODD_SPACE = re.compile("[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
+_ZERO_WIDTH = re.compile("[\u00ad\u200b-\u200f\u2060\ufeff]")
+"""Text from a web page has these, and joined files have a byte order mark in the middle."""
 _DISABLED = "#[disabled]"
 """PiVPN puts this before each line of a disabled peer."""
 _OLD_ADDRESSES = re.compile(
@@ -149,11 +152,13 @@ def read_tunnel_file(path: Path) -> TunnelFile:
 def parse_tunnel_file(text: str) -> TunnelFile:
     """Parse the text of a tunnel's file. Raises ValueError with a message."""
     reader = _Reader()
-    for number, line, follows_blank in _lines(text):
+    for number, line, follows_blank in _lines(_normalized(text)):
         try:
             reader.read(line, follows_blank)
         except ValueError as error:
-            raise ValueError(f"{error} (line {number})") from None
+            is_garbled = "\N{REPLACEMENT CHARACTER}" in line.partition("#")[0]
+            cause = "is not UTF-8 text" if is_garbled else error
+            raise ValueError(f"{cause} (line {number})") from None
     own = reader.own
     hooks = {name: tuple(filter(None, own.values[name])) for name in _HOOKS}
     if sum([len(hook.encode()) for each in hooks.values() for hook in each]) > MAX_HOOK_BYTES:
@@ -174,6 +179,13 @@ def parse_tunnel_file(text: str) -> TunnelFile:
         peers=tuple(map(_peer, reader.peers)),
         reserved=tuple(reader.reserved),
     )
+
+
+def _normalized(text: str) -> str:
+    """Undo what editors do invisibly. bash would take a non-breaking space for part of a word."""
+    if "\n" not in text:
+        text = text.replace("\r", "\n")
+    return text if text.isascii() else _ZERO_WIDTH.sub("", _ODD_SPACE.sub(" ", text))
 
 
 def _lines(text: str) -> Iterator[tuple[int, str, bool]]:
@@ -264,7 +276,7 @@ class _Reader:
         self._section = self.own if title == "[interface]" else _Section()
         if self._section is not self.own:
             if len(self.peers) == MAX_PEERS:
-                raise ValueError(f"has too many peers; {MAX_PEERS} are the most")
+                raise ValueError(f"has too many peers; the limit is {MAX_PEERS}")
             self.peers.append(self._section)
         self._section.comments_above, self._comments = self._comments, []
 
@@ -303,7 +315,7 @@ def _network(word: str) -> Interface:
     with suppress(ValueError):
         if "%" not in word:
             return ip_interface(word)
-    raise ValueError(f'has "{_shown(word)}", which is no IP address or network')
+    raise ValueError(f'has "{_shown(word)}", which is not an IP address or network')
 
 
 def _require_port(value: str) -> None:

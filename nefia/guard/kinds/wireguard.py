@@ -247,7 +247,7 @@ class _Tunnel:
     def find_link(self) -> None:
         self.link.index = self.link.find()
         if self.link.index is None:
-            raise OSError("it is not there")
+            raise OSError("the link does not exist")
         self.record.index.write_text(str(self.link.index))
 
     def silence(self) -> None:

@@ -23,6 +23,7 @@ import trio
 from attrs import evolve, frozen
 
 from nefia.base.errors import ServiceFailed
+from nefia.base.program_output import cause_of_failure
 from nefia.config.schema.services import FLOWS_NEED
 from nefia.guard.linux.netlink import (
     NETLINK_NETFILTER,
@@ -278,8 +279,8 @@ async def _installed(program: str) -> str:
 async def _run(*argv: str) -> None:
     done = await trio.run_process(argv, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
     if done.returncode:
-        said = done.stdout.decode(errors="replace").partition("\n")[0].rstrip(".")
-        raise ServiceFailed(f"{argv[0]} has failed: {said}", hint="mend that; nefia tries again")
+        cause = cause_of_failure(done.stdout).rstrip(".")
+        raise ServiceFailed(f"{argv[0]} failed: {cause}", hint="fix that, and nefia will retry")
 
 
 def restart_hint() -> str:
@@ -302,7 +303,7 @@ async def ask(control: Control) -> str:
                 answer += chunk
     except (OSError, trio.BrokenResourceError) as error:
         is_gone = isinstance(error, FileNotFoundError | ConnectionRefusedError)
-        why = "does not run" if is_gone else f"cannot be asked: {error}"
+        why = "does not run" if is_gone else f"cannot be reached: {error}"
         raise ServiceFailed(f"conntrackd {why}", hint=restart_hint()) from None
     return answer.decode(errors="replace")
 

@@ -181,7 +181,7 @@ class ConntrackSync:
         if max(stats.internal, stats.external) >= conntrackd.MAX_FLOWS:
             raise ServiceFailed(
                 f"conntrackd is full, with {conntrackd.MAX_FLOWS} flows",
-                hint="restart it, so that it forgets those that have ended",
+                hint="restart it, so that it drops the flows that have ended",
             )
 
     async def _purge(self) -> None:
@@ -222,7 +222,7 @@ class ConntrackSync:
             with self._clock.deadline_scope(self._clock.now() + seconds) as scope:
                 yield
         except OSError as error:
-            hint = "the daemon has to run as root, and to write in /run"
+            hint = "run the daemon as root, with write access to /run"
             raise ServiceFailed(f"conntrackd cannot be configured: {error}", hint=hint) from None
         if scope.cancelled_caught:
             why = f"conntrackd has not answered within {seconds:g} s"
@@ -254,7 +254,7 @@ async def _interface_of(advertised: str, own: Sequence[SyncLink]) -> str:
                 return each.interface
     raise ServiceFailed(
         f"no interface has this node's address, {advertised}",
-        hint="name one that all nodes share as flows_interface",
+        hint="set flows_interface to an interface that all nodes share",
     )
 
 
@@ -264,5 +264,5 @@ def _link_on(interface: str, own: Sequence[SyncLink]) -> SyncLink:
         return min(links, key=lambda each: each.address.version)
     raise ServiceFailed(
         f"this node has no address of its own on {interface}",
-        hint="give it one, or write another flows_interface",
+        hint="add an address there, or set another flows_interface",
     )

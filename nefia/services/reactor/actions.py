@@ -24,7 +24,7 @@ from attrs import field, frozen
 from nefia import __version__
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
-from nefia.base.system import signal_name
+from nefia.base.program_output import cause_of_failure
 from nefia.base.text import format_duration
 from nefia.config.parsing.reactor_files import read_headers, read_secret
 from nefia.config.schema.reactor import (
@@ -35,15 +35,13 @@ from nefia.config.schema.reactor import (
     ExecConfig,
     ReactorConfig,
 )
-from nefia.guard.commands import environment_for
+from nefia.guard.commands import MAX_OUTPUT_BYTES, describe_exit, environment_for
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
 if TYPE_CHECKING:
     from httpx2 import AsyncClient
 
-MAX_OUTPUT_BYTES = 4096
-"""Of a command's output: the end of it is kept."""
 OUTPUT_CHUNK_BYTES = 4096
 OUTPUT_SECONDS = 0.5
 """How long to keep reading after a command has exited, if a child still holds its output open."""
@@ -101,22 +99,22 @@ class Commands:
         output = bytearray()
         try:
             with self._until(action.timeout) as running:
-                await self._attend(process, text, output)
+                await self._communicate(process, text, output)
         finally:
             _kill(process.pid)
             self._groups.discard(process.pid)
             with self._until(REAP_SECONDS) as reaping:
                 reaping.shield = True
                 await process.wait()
-        said = output.decode(errors="replace")
         if running.cancelled_caught:
-            lasted = format_duration(action.timeout)
-            raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {said}")
+            lasted, cause = format_duration(action.timeout), cause_of_failure(output)
+            raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
+        assert process.returncode is not None
         if process.returncode != 0:
-            raise ActionFailed(f"{argv[0]} ended with {_end_of(process)}: {said}")
-        return {"output": said}
+            raise ActionFailed(f"{argv[0]} failed: {describe_exit(process.returncode, output)}")
+        return {"output": output.decode(errors="replace")}
 
-    async def _attend(self, process: trio.Process, text: bytes, output: bytearray) -> None:
+    async def _communicate(self, process: trio.Process, text: bytes, output: bytearray) -> None:
         """Write the input and collect the output until the process exits."""
         assert process.stdin is not None
         assert process.stdout is not None
@@ -137,12 +135,6 @@ def _kill(group: int) -> None:
     # The group may be empty, or its remaining processes may belong to another user.
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(group, signal.SIGKILL)
-
-
-def _end_of(process: trio.Process) -> str:
-    code = process.returncode
-    assert code is not None
-    return f"exit code {code}" if code >= 0 else signal_name(-code)
 
 
 async def _feed(stdin: trio.abc.SendStream, text: bytes) -> None:
@@ -232,9 +224,9 @@ class AlertSender:
             content = _encode({"rule": rule, "event": msgspec.Raw(text)})
         if action.webhook:
             return {"status": await self._post(action, content, key)}
-        told = msgspec.json.decode(content)
+        decoded = msgspec.json.decode(content)
         level = _LEVELS.get(event.severity, "error")
-        getattr(_log, level)("alert", rule=rule, host=event.host, type=event.type, content=told)
+        getattr(_log, level)("alert", rule=rule, host=event.host, type=event.type, content=decoded)
         return {"logged": True}
 
     async def _post(self, action: AlertConfig, content: bytes, key: str) -> int:
@@ -306,6 +298,6 @@ def _new_client() -> AsyncClient:
     # A SOCKS proxy needs a package that may be missing.
     except (ImportError, InvalidURL, OSError, ValueError) as error:
         raise ActionFailed(
-            "the daemon's environment names a proxy (*_PROXY) or authorities (SSL_CERT_*) that "
+            "the daemon's environment names a proxy (*_PROXY) or CAs (SSL_CERT_*) that "
             f"cannot be used: {_describe_safely(error)}"
         ) from error

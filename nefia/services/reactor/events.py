@@ -46,7 +46,7 @@ RETRYABLE_CODES = frozenset(
 )
 """The codes of errors that are caused by the cluster's condition, not by the event."""
 
-SEND_AGAIN = "send it again under the same id: it cannot happen twice"
+SEND_AGAIN = "resend it with the same id; a duplicate is ignored"
 
 
 class HostEvent(Struct, frozen=True, forbid_unknown_fields=True):
@@ -86,7 +86,7 @@ def parse_event(message: str | bytes) -> tuple[HostEvent, bytes]:
     try:
         event = _decode_event(text)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise InvalidArgument(f"this is no event: {error}") from None
+        raise InvalidArgument(f"invalid event: {error}") from None
     if event.severity not in SEVERITIES:
         raise InvalidArgument(f'"severity" must be one of {", ".join(SEVERITIES)}')
     for name in ("id", "type", "host"):
@@ -109,8 +109,8 @@ def authorize(event: HostEvent, hosts: Hosts) -> None:
         )
     if not is_among(event.host, hosts):
         raise Permission(
-            f'this token may not speak for the host "{event.host}"',
-            hint="use that host's token, or add the host to this one's line in token_file",
+            f'this token may not send events for the host "{event.host}"',
+            hint="use that host's token, or add the host to this token's line in token_file",
         )
 
 

@@ -147,9 +147,9 @@ class Listener:
 
     def _limit_reached(self, address: str) -> str | None:
         if self._connected.total() >= self.config.max_connections:
-            return "max_connections are connected"
+            return "max_connections is reached"
         if self._connected[address] >= self.config.max_connections_per_address:
-            return "max_connections_per_address are connected from there"
+            return "max_connections_per_address is reached"
         return None
 
     async def _serve(self, stream: Stream, address: str) -> None:
@@ -186,11 +186,11 @@ class Listener:
             )
             if hosts := self.authenticator.hosts_of(request.headers):
                 return await request.accept(), hosts
-            self._report("beacon_refused", address, "it has not the right token")
-            error = Permission("the token is missing or not the right one")
+            self._report("beacon_refused", address, "the token is missing or wrong")
+            error = Permission("the token is missing or wrong")
             await request.reject(401, body=refused(None, error).encode())
             return None
-        self._report("beacon_lost", address, "it did not finish the handshake in time")
+        self._report("beacon_lost", address, "the handshake timed out")
         return None
 
     def _report(self, event: str, address: str, reason: str) -> None:

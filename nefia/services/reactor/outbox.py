@@ -241,4 +241,4 @@ def _request_of(task: Task) -> ActionRequest:
     try:
         return decode_request(task.payload)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise InvalidArgument(f"this is no order of a Reactor: {error}") from None
+        raise InvalidArgument(f"the task is not an action of the Reactor: {error}") from None

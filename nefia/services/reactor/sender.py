@@ -65,7 +65,7 @@ async def open_beacon(
                     max_message_size=MAX_ANSWER_CHARACTERS,
                 )
             if connecting.cancelled_caught:
-                raise TimeoutError(f"it has not answered within {CONNECT_SECONDS:g} s")
+                raise TimeoutError(f"no answer within {CONNECT_SECONDS:g} s")
             yield socket
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
@@ -117,8 +117,8 @@ class Sender:
                 hint=SEND_AGAIN,
             )
         return NoLeader(
-            f"no Reactor takes events ({self.last_failure})",
-            hint="see `nefia cluster status` for who leads, and whether its Reactor runs",
+            f"no Reactor accepts events ({self.last_failure})",
+            hint="run `nefia cluster status` to see the leader, and whether its Reactor runs",
         )
 
     async def _send_to(self, url: str, event: str) -> None:
@@ -134,7 +134,7 @@ class Sender:
             if rejected.status_code == UNAUTHORIZED:
                 raise Permission(
                     f"the Reactor at {url} does not accept the token",
-                    hint="name the file with the right one by --token-file",
+                    hint="give the file with the right token as --token-file",
                 ) from None
             raise _TryNextNode(f"it answers with the status {rejected.status_code}") from None
         except (OSError, trio.BrokenResourceError) as error:
@@ -142,7 +142,7 @@ class Sender:
         except ConnectionClosed as closed:
             raise _TryNextNode(_why_closed(closed)) from None
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise _TryNextNode("its answer is no JSON") from None
+            raise _TryNextNode("its answer is not JSON") from None
         self._check_answer(answer)
 
     def _check_answer(self, answer: Any) -> None:
@@ -153,7 +153,7 @@ class Sender:
                 if again:
                     raise _TryNextNode(why)
                 raise NefiaError.from_json(answer["error"] | {"changed": False})
-        raise _TryNextNode("its answer is not one of a Reactor")
+        raise _TryNextNode("its answer is not from a Reactor")
 
 
 def _cause(error: BaseException) -> str:
@@ -165,5 +165,5 @@ def _cause(error: BaseException) -> str:
 def _why_closed(closed: ConnectionClosed) -> str:
     reason = closed.reason
     if reason is not None and reason.code == SERVICE_RESTART:
-        return f"it does not lead any more: {reason.reason}"
+        return f"it is no longer the leader: {reason.reason}"
     return "the connection has ended"

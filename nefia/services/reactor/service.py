@@ -128,9 +128,9 @@ class Reactor:
             authenticator, secrets = await load_authenticator(config), await read_secrets(config)
         except NefiaError as error:
             raise ServiceFailed(
-                f"the Reactor {config.name} goes on as it was: {error.message}"
+                f"the Reactor {config.name} keeps its previous configuration: {error.message}"
             ) from error
-        running.take(config, authenticator, secrets)
+        running.configure(config, authenticator, secrets)
 
     def status(self) -> dict[str, Any]:
         """Return the connections, and the counts since the daemon started."""
@@ -156,13 +156,13 @@ def _warn(config: ReactorConfig) -> None:
         _log.warning(
             "reactor_without_token",
             listen=config.listen,
-            meaning="whoever can reach this address can send events",
+            meaning="anybody who can reach this address can send events",
         )
     if config.tls_cert_file is None:
         _log.warning(
             "reactor_without_tls",
             listen=config.listen,
-            meaning="events and tokens can be read and changed on their way",
+            meaning="events and tokens can be read and changed in transit",
         )
 
 
@@ -199,9 +199,9 @@ class ReactorRun:
         self._everything = trio.CancelScope()
         self._performing = trio.CancelScope()
         self._fenced = False
-        self.take(config, authenticator, secrets)
+        self.configure(config, authenticator, secrets)
 
-    def take(
+    def configure(
         self,
         config: ReactorConfig,
         authenticator: Authenticator,
@@ -224,7 +224,7 @@ class ReactorRun:
         except* (OSError, trio.ClosedResourceError) as group:
             if not self._fenced:
                 self.failure = ServiceFailed(
-                    f"the Reactor {self._name} takes no connections any more: {group.exceptions[0]}"
+                    f"the Reactor {self._name} no longer accepts connections: {group.exceptions[0]}"
                 )
         finally:
             self.ended.set()
@@ -286,7 +286,7 @@ class ReactorRun:
             outcome = await self._node.replica.change(PushTasks(tasks), client=self)
         except (InvalidArgument, TooLarge) as error:
             raise type(error)(
-                f"a rule makes a task of it that cannot be: {error.message}"
+                f"a rule turns the event into an invalid task: {error.message}"
             ) from None
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
@@ -313,7 +313,7 @@ class ReactorRun:
                 return await self._commands.run(action, event, text, environment)
             case AlertConfig() as action:
                 return await self._alerts.send(action, event, text, request.rule, task.key)
-        raise InvalidArgument(f'the action "{request.do}" is none for the outbox')
+        raise InvalidArgument(f'the action "{request.do}" does not belong in the outbox')
 
     def _environment(self, request: ActionRequest, task: Task, event: HostEvent) -> dict[str, str]:
         return {

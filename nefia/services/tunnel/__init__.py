@@ -1,14 +1,14 @@
 """The daemon's part of a WireGuard hub. The guard creates the link; the daemon configures it.
 
-    service            the `Service` that starts the tunnel and keeps its peers in sync
-    admission          decides which peers are admitted, from the file and the replicated state
-    device, routes     apply that with wg and ip, which `execute` runs
-    endpoints          records where peers were last seen, so that the next hub can reach them
-    replicated_state   the tunnel's access to the replicated state
-    resolver           looks up the host names in `Endpoint`
-    peer_directory     turns admin requests about peers into commands
-    hook_script        the bash script with which the guard creates the link and runs the hooks
-    hook_overrides     keeps what the hooks have changed with wg
-    quarantine         blocks new connections from peers while the hooks run
-    forwarding         warns if IP forwarding is needed and off
+service            the `Service` that starts the tunnel and keeps its peers in sync
+admission          decides which peers are admitted, from the file and the replicated state
+device, routes     apply that with wg and ip, which `execute` runs
+endpoints          records where peers were last seen, so that the next hub can reach them
+replicated_state   the tunnel's access to the replicated state
+resolver           looks up the host names in `Endpoint`
+peer_directory     turns admin requests about peers into commands
+hook_script        the bash script with which the guard creates the link and runs the hooks
+hook_overrides     keeps what the hooks have changed with wg
+quarantine         blocks new connections from peers while the hooks run
+forwarding         warns if IP forwarding is needed and off
 """

@@ -58,6 +58,7 @@ class PeerRegistry:
 @frozen
 class Admission:
     """The result of `admit`."""
+
     peers: Mapping[str, WireguardPeer] = field(factory=dict)
     """The admitted peers, by public key."""
     locked_out_names: tuple[str, ...] = ()
@@ -94,15 +95,19 @@ def admit(
     problems, unresolved, members = [], set(), tuple(registry.members.items())
     for key, record in active.items():
         if member := _overlapped_member(record.allowed_ips, members):
-            problems.append(f"{record.name} is left out, as it has the address of {member}")
+            problems.append(
+                f"{record.name} is not admitted: its networks include the member {member}"
+            )
         elif opened := _unsealed_peer(record, hub.private_key):
             peers[key] = opened
         else:
-            problems.append(f"{record.name} is left out, as another PrivateKey sealed its key")
+            problems.append(
+                f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
+            )
     own = [peer for key, peer in in_file.items() if key not in records]
     own = [peer for peer in own if peer.public_key not in registry.disabled]
     faulty = [peer for peer in own if peer.error]
-    problems += [f"{peer.name} is left out, as it has {peer.error}" for peer in faulty]
+    problems += [f"{peer.name} is not admitted: it has {peer.error}" for peer in faulty]
     own = [peer for peer in own if not peer.error]
     # A network belongs to one peer. As in wg, the last one that claims it wins.
     owners = {network: peer for peer in (*own, *peers.values()) for network in peer.networks}
@@ -113,7 +118,9 @@ def admit(
             given = evolve(given, allowed_ips=tuple(kept))
             if not kept:
                 faulty.append(peer)
-            problems.append(f"{peer.name} of the file has the address of {owners[min(lost)].name}")
+            problems.append(
+                f"{peer.name} in the file has the same address as {owners[min(lost)].name}"
+            )
         if peer.endpoint in addresses:
             given = evolve(given, endpoint=addresses[peer.endpoint])
         elif _is_named(peer.endpoint):

@@ -42,14 +42,17 @@ class EndpointStore(Protocol):
     def has_sightings(self) -> bool:
         """False below feature level 3, where only endpoints are remembered."""
 
-    def sightings(self) -> Mapping[str, PeerSighting]: ...
+    def sightings(self) -> Mapping[str, PeerSighting]:
+        """Return the endpoints and handshakes that were recorded at feature level 3."""
 
     def orphaned_sightings(self) -> Sequence[PeerSighting]:
         """Return the sightings of tunnels that were renamed, or removed from the configuration."""
 
-    async def record(self, sightings: Sequence[PeerSighting]) -> None: ...
+    async def record(self, sightings: Sequence[PeerSighting]) -> None:
+        """Commit the sightings. One without an endpoint deletes the peer's sighting."""
 
-    def remembered(self) -> Mapping[str, str]: ...
+    def remembered(self) -> Mapping[str, str]:
+        """Return the endpoints that were stored below feature level 3."""
 
     async def remember(self, key: str, value: str) -> None:
         """Commit one endpoint in the older form. An empty `value` deletes it."""
@@ -104,7 +107,7 @@ class EndpointRecorder:
             for first in range(0, len(changes), SIGHTINGS_PER_COMMAND):
                 await memory.record(changes[first : first + SIGHTINGS_PER_COMMAND])
         except TooLarge as error:
-            self.problem = f"endpoints are lost at a failover: {error.message.rstrip('.')}"
+            self.problem = f"some endpoints will be lost at a failover: {error.message.rstrip('.')}"
         if are_due:
             self._handshakes_due = now + HANDSHAKE_SECONDS
         superseded = [key for key in memory.remembered() if key in known or key not in kept]

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 import trio
 
-MAX_ERROR_CHARACTERS = 300
+from nefia.base.program_output import cause_of_failure
 
 Execute: TypeAlias = Callable[[Sequence[str], str], Awaitable[str]]
 
@@ -21,6 +21,5 @@ async def execute(argv: Sequence[str], text: str) -> str:
         argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
     )
     if done.returncode:
-        said = " ".join(done.stderr.decode("ascii", "replace").split())
-        raise OSError(f"{argv[0]}: {said[:MAX_ERROR_CHARACTERS]}")
+        raise OSError(f"{argv[0]}: {cause_of_failure(done.stderr)}")
     return done.stdout.decode("ascii", "replace")

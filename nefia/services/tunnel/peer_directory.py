@@ -225,7 +225,7 @@ class PeerDirectory:
             return kind(self.service, name_for(wanted), wanted)
         raise NotFound(
             f"{self.service} has no such peer",
-            hint="see nefia tunnel list; --force locks out a public key that is not in it",
+            hint="see nefia tunnel list; --force revokes a public key that is not listed",
         )
 
     def addition(
@@ -256,7 +256,7 @@ class PeerDirectory:
             return replace(asked, sealed_key=sealed)
         if not self.file.networks and key not in self.records:
             raise Conflict(
-                f"the Address of {self.service} names no network from which to give an address",
+                f"the Address of {self.service} names no network from which to assign an address",
                 hint="write it with its prefix, such as 10.8.0.1/24, or give --allowed-ips",
             )
         file = self.file
@@ -317,17 +317,19 @@ class PeerDirectory:
             return
         has = set(KnownPeer.of_file(peer).allowed_ips), peer.preshared_key
         if has != (set(asked.allowed_ips), preshared_key):
-            hint = "nefia tunnel import takes it over as it is"
+            hint = "run nefia tunnel import to add it to the cluster unchanged"
             raise Conflict(f"this is the key of {peer.name} in the tunnel's file", hint=hint)
 
     def _sealed(self, preshared_key: str, public_key: str) -> bytes:
         from nefia.tls.tunnel_keys import seal
 
         if not is_key(preshared_key):
-            raise InvalidArgument("a preshared key is 44 characters of base64, as of wg genpsk")
+            raise InvalidArgument(
+                "a preshared key is 44 characters of base64, as wg genpsk prints it"
+            )
         if not self.hub.private_key:
             raise InvalidArgument(
-                "a preshared key is sealed with the tunnel's private key, which is not known",
+                "a preshared key is encrypted with the tunnel's private key, which is not known",
                 hint="write the PrivateKey into its file; if a hook sets it, start the tunnel",
             )
         return seal(preshared_key, hub_key=self.hub.private_key, peer_key=public_key)
@@ -346,7 +348,7 @@ def protected_networks(interface: str, members: Iterable[Member]) -> dict[str, s
     try:
         return found | dict(_own_networks(interface))
     except (OSError, ValueError, subprocess.SubprocessError) as error:
-        raise ServiceFailed(f"the leader cannot tell its own networks: {error}") from None
+        raise ServiceFailed(f"the leader cannot list its own networks: {error}") from None
 
 
 def _own_networks(but: str) -> Iterator[tuple[str, str]]:

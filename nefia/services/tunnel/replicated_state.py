@@ -20,13 +20,15 @@ from nefia.state.records import PeerSighting, Refusal
 
 class TunnelStore(EndpointStore, Protocol):
     """All that a `Tunnel` needs from the replicated state."""
+
     def registry(self) -> PeerRegistry:
         """Return the peers of all tunnels, as this node has applied them."""
 
     async def applied(self) -> None:
         """Wait until this node applies more log entries."""
 
-    def leads_in(self, term: int) -> bool: ...
+    def leads_in(self, term: int) -> bool:
+        """Tell whether this node is the leader in that term."""
 
     def usage(self) -> list[tuple[int, int, str]]:
         """See `Tunnels.usage`."""

@@ -208,7 +208,7 @@ class Tunnel:
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
                 self.fence()  # A link that hangs does not stop by itself.
                 name = self.config.name
-                return ServiceFailed(f"{name} hangs: wg has had no answer for {HUNG_SECONDS:g} s")
+                return ServiceFailed(f"{name} hangs: wg has not answered for {HUNG_SECONDS:g} s")
             await sleep(self._clock, POLL_SECONDS)
             self._warn_once()
 
@@ -224,6 +224,7 @@ class Tunnel:
 
     async def _resolve(self) -> None:
         """Retry the lookups of unresolved endpoints until cancelled."""
+
         async def call(name: str) -> None:
             if await self._resolver.resolve(name):
                 await self._sync_if_changed()
@@ -311,8 +312,8 @@ class Tunnel:
             _log.warning(
                 "no_lease_in_kernel",
                 service=self.config.name,
-                hint="with the daemon and its guard frozen together, the tunnel would speak on; "
-                "have the kernel module nf_tables loaded",
+                hint="if the daemon and its guard froze together, the tunnel would keep sending; "
+                "load the kernel module nf_tables",
             )
 
     async def stop(self, reason: str) -> None:
@@ -409,17 +410,17 @@ class Tunnel:
         if not self.is_up:
             return
         if self._inner.status().get("lacks_nat"):
-            yield "a masquerade rule would defeat source; load the kernel module nft_nat"
+            yield "a masquerade rule would override `source`; load the kernel module nft_nat"
         if self._needs_restart:
-            yield "what has changed in [Interface] waits for nefia service restart"
+            yield "the changes in [Interface] need nefia service restart"
         yield from filter(None, (self._forwarding_problem, self._recorder.problem))
         for count, most, what in self.store.usage():
             if count >= NEARLY_FULL * most:
                 yield f"the tunnels have {count} of at most {most} {what}"
         for name in sorted(self._admission.unresolved & self._resolver.failed):
-            yield f"the endpoint {name} is not found"
+            yield f"the endpoint {name} cannot be resolved"
         for network in sorted(self._routes.missing):
-            yield f"{network} cannot be routed into it, as when it has another route"
+            yield f"{network} cannot be routed into the tunnel (look for another route to it)"
 
     def status(self) -> dict[str, Any]:
         """Return the guard's status, and the peers as last read, newest handshake first."""
@@ -437,7 +438,7 @@ class Tunnel:
         if admitted.locked_out_names:
             shown["note"] = (
                 f"{self.config.config} still names {listed(admitted.locked_out_names)}: "
-                "removed or expired, and let in by no hub"
+                "they are removed or expired, so no hub admits them"
             )
         return shown
 

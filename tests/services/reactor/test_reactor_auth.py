@@ -209,7 +209,7 @@ class TestReload:
         config = reactor_config(token_file=written(tmp_path, TOKEN))
         async with started(config) as stage:
             written(tmp_path, "short")
-            with pytest.raises(ServiceFailed, match="goes on as it was"):
+            with pytest.raises(ServiceFailed, match="keeps its previous configuration"):
                 await stage.reload(rules=(rule(ENQUEUE, type="none"),))
             async with connected(stage.url, token=TOKEN) as beacon:
                 await asked(beacon, EVENT)

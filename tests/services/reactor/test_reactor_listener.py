@@ -384,7 +384,7 @@ class TestFailures:
             listener.socket.close()
             with trio.fail_after(LIMIT_SECONDS):
                 failure = await stage.reactor.failed()
-            assert "takes no connections" in failure.message
+            assert "no longer accepts connections" in failure.message
 
     async def test_a_stop_is_no_failure(self) -> None:
         async with started() as stage, trio.open_nursery() as nursery:

@@ -267,7 +267,7 @@ async def test_what_is_no_order_is_no_disaster(autojump_clock: MockClock) -> Non
         await eventually(lambda: only(node).state is TaskState.DEAD)
         nursery.cancel_scope.cancel()
     assert perform.done == []
-    assert "no order" in only(node).error
+    assert "not an action" in only(node).error
 
 
 async def test_a_target_that_hangs_holds_up_no_other(autojump_clock: MockClock) -> None:
