@@ -158,7 +158,7 @@ def test_a_unit_of_systemd_would_start_it_too(place: Place) -> None:
         ("saveconfig=true # no", "has SaveConfig = true"),
         ("ListenPort = 0", 'has "0" for a ListenPort'),
         ("ListenPort = many", 'has "many" for a ListenPort'),
-        ("Address = 10.77.0.1/33", '"10.77.0.1/33", which is no IP address or network (line 5)'),
+        ("Address = 10.77.0.1/33", '"10.77.0.1/33", which is not an IP address or network (line 5)'),
     ],
 )
 def test_what_a_hub_may_not_say_of_itself(place: Place, interface: str, part: str) -> None:
@@ -310,7 +310,7 @@ def test_a_hub_is_read_as_wg_quick_reads_it() -> None:
     ("write", "part"),
     [
         (lambda path: path.write_bytes(bytes(MAX_FILE_BYTES + 1)), "is longer than"),
-        (lambda path: path.write_text("[Peer]\n" * (MAX_PEERS + 1)), "are the most"),
+        (lambda path: path.write_text("[Peer]\n" * (MAX_PEERS + 1)), "the limit is"),
     ],
 )
 def test_a_hub_is_bounded(tmp_path: Path, write: Callable[[Path], int], part: str) -> None:
@@ -341,8 +341,8 @@ def test_a_command_has_something_to_run(place: Place) -> None:
         (f"[Peer]\nPrivateKey = {SECRET}", 'has "privatekey" outside [Interface]'),
         (f"[Interface]\n{SECRET}", "has a line in [interface], which neither"),
         (f"PrivateKey = {SECRET}", 'has "privatekey" outside [Interface]'),
-        (f"[Interface]\nPrivateKey = {SECRET[1:]}", "has a privatekey that is no key"),
-        (f"[Peer]\nPresharedKey = {SECRET}{SECRET}", "has a presharedkey that is no key"),
+        (f"[Interface]\nPrivateKey = {SECRET[1:]}", "has a privatekey that is not a key"),
+        (f"[Peer]\nPresharedKey = {SECRET}{SECRET}", "has a presharedkey that is not a key"),
     ],
 )
 def test_what_wg_would_show_with_its_secret_never_comes_to_it(text: str, part: str) -> None:
