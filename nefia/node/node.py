@@ -58,6 +58,7 @@ from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.proposals import Applier
 from nefia.node.replication.replica import Replica
 from nefia.node.replication.state_rebuild import StateRebuilder
+from nefia.node.replication.tail_check import TailCheck
 from nefia.node.settings import Settings
 from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.repair import SnapshotRepair
@@ -198,6 +199,7 @@ class Node:
             self.replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
         )
         self._log_repair = LogRepair(self.replica, store, clock, self._mesh.ask, self._mesh.status)
+        self._tail_check = TailCheck(self.replica, store, clock, self._mesh)
         self._repair = self._wire_snapshots()
         self.fence_proofs = FenceProofs(self.replica, clock)
         self.history = EventRecorder(self.replica, clock, _utc_ms)
@@ -271,6 +273,7 @@ class Node:
             nursery.start_soon(self.watchers.run)
             nursery.start_soon(self.snapshotter.run)
             nursery.start_soon(self._log_repair.run)
+            nursery.start_soon(self._tail_check.run)
             nursery.start_soon(self._repair.run)
             nursery.start_soon(self._digest_checker.run)
             nursery.start_soon(self.drift_monitor.run)
@@ -513,6 +516,8 @@ class Node:
             return await self._digest_checker.answer(peer, request)
         if LogRepair.handles(request):
             return await self._log_repair.answer(request)
+        if TailCheck.handles(request):
+            return await self._tail_check.answer(request)
         if SnapshotRepair.handles(request):
             return self._repair.answer(peer, request)
         if MemberHealth.handles(request):

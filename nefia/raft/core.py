@@ -338,6 +338,26 @@ class Raft:
         if self.log.term_at(index) == term:
             self.advance_commit(index)
 
+    def extend(self, now: float, end: tuple[int, int], entries: Sequence[Entry]) -> bool:
+        """Append entries that follow `end`, an index and its term, in another member's log.
+
+        Returns False if the log does not end there, or if its end has been checked meanwhile.
+        """
+        is_due = self._advance_clock(now) and self.repair.tail_unchecked
+        if not is_due or end != (self.log.last_index, self.log.last_term):
+            return False
+        self.log.append(entries)
+        self.durability.log_changed(entries[0].index)
+        return True
+
+    def tail_checked(self, now: float) -> None:
+        """The reachable voters have no entries that continue the log: take part in elections."""
+        if self._advance_clock(now) and self.repair.tail_unchecked:
+            self.repair.tail_unchecked = False
+            if self.election.due <= now:  # Nodes that started together would campaign together.
+                self.election.due = math.inf
+                self.election.campaign_by_rank()
+
     def connected(self, now: float, node_id: str) -> None:
         """A way to `node_id` has opened: do not wait for the next timer to use it."""
         if not self._advance_clock(now):
@@ -622,6 +642,7 @@ class Raft:
         if self.role is not Role.FOLLOWER or self.leader_id is None:
             self.become_follower(self.term, leader_id, f"{leader_id} leads")
         self.heard_at = self.contact_at = self.now
+        self.repair.tail_unchecked = False
         if type(message) is AppendEntries and message.clear:
             self.update_hard_state(tenure_ms=message.tenure_ms)
         else:

@@ -107,6 +107,9 @@ class SelfRepair:
         self._raft = raft
         self._random = random
         self.lacks_snapshot = lacks_snapshot
+        self.tail_unchecked = False
+        """Set by the driver while it compares the end of the log with the other voters after a
+        start (`node.replication.tail_check`). The node neither campaigns nor grants a vote."""
         self._snapshot_generation = self._generation() if lacks_snapshot else 0
         self._log_conflict, self._term_too_high = _Suspicion(), _Suspicion()
 
@@ -118,10 +121,14 @@ class SelfRepair:
 
     @property
     def may_campaign(self) -> bool:
+        if self.tail_unchecked:
+            return False
         return self._raft.hard_state.repair is None and not self.lacks_snapshot
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """As `Log.is_up_to_date`, with what the log once had (paper 5.4.1)."""
+        if self.tail_unchecked:
+            return False
         repair = self._raft.hard_state.repair
         had = repair is None or (last_term, last_index) >= repair.place
         return had and self._raft.log.is_up_to_date(last_index, last_term)

@@ -78,6 +78,7 @@ async def test_without_a_leader_a_member_fills_the_gap_of_who_has_to_lead(
     cluster.crash("n1")
     cluster.disks["n1"].spoil(8, 9)
     await cluster.start("n2")
+    await trio.sleep(2)  # Otherwise n2 would copy the last entry at its start, and could lead.
     await cluster.start("n1")
     await cluster.until(lambda: "n1" in cluster.failures)
     assert isinstance(cluster.failures["n1"], DataDamaged), "it reads its log anew"

@@ -1,0 +1,141 @@
+"""After a start, a node compares the end of its log with the other voters before it votes.
+
+A disk can lose the newest write without a trace: zeros look like a write that never happened. The
+node may have acknowledged that write, and it could now help to elect a leader without the entries.
+So it first copies the entries that continue its log from each voter that it can reach. That may
+include voters that cannot lead themselves because their own files are corrupt.
+
+The copy is safe whether or not the entries were committed. It only extends the log, and leaves it
+a prefix of some leader's log (log matching, paper 5.3), like an AppendEntries that arrived late.
+
+A voter that stays unreachable for a heartbeat timeout is passed over, because a majority has to be
+able to start without it. docs/guarantees.md states that limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import takewhile
+
+import structlog
+import trio
+from attrs import frozen
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import DataDamaged, DiskFailed, NefiaError
+from nefia.net.mesh import Mesh
+from nefia.node.replication.replica import FETCH_BYTES, Replica
+from nefia.raft.entries import Entry
+from nefia.raft.validation import why_unsupported
+from nefia.state.codec import Codec, Malformed, decode_entries, encode_entries
+from nefia.storage.interface import LogStore
+
+FEATURE_LEVEL = 3
+"""Members of a lower level do not know the request, and are not asked."""
+POLL_SECONDS = 0.01
+MAX_CHECK_SECONDS = 10.0
+"""The check ends after this long, even if a reachable voter has not sent all its entries."""
+MAX_REQUEST_BYTES = 64
+
+_log = structlog.get_logger("nefia.node")
+
+
+@frozen
+class EntriesAfter:
+    """Asks for the entries that follow the entry with this index and term."""
+
+    index: int
+    term: int
+
+
+_REQUESTS: Codec[EntriesAfter] = Codec({5: EntriesAfter}, MAX_REQUEST_BYTES)
+
+
+class TailCheck:
+    """Keeps this node out of elections until the check has ended, and answers other members."""
+
+    def __init__(self, replica: Replica, store: LogStore, clock: NodeClock, mesh: Mesh) -> None:
+        self._replica = replica
+        self._raft = raft = replica.raft
+        self._store = store
+        self._clock = clock
+        self._mesh = mesh
+        self._voters = sorted(raft.log.configuration.voters - {raft.node_id})
+        raft.repair.tail_unchecked = bool(self._voters) and not raft.repair.has_amnesia
+
+    async def run(self) -> None:
+        """Check the end of the log once. Hearing from a leader ends the check early."""
+        now = self._clock.now()
+        reach_by = now + self._raft.options.heartbeat_timeout
+        with self._clock.deadline_scope(max(reach_by, now + MAX_CHECK_SECONDS)):
+            async with trio.open_nursery() as nursery:
+                for voter in self._voters:
+                    nursery.start_soon(self._copy_from, voter, reach_by)
+        self._replica.post(self._raft.tail_checked)
+
+    async def _copy_from(self, voter: str, reach_by: float) -> None:
+        raft = self._raft
+        while raft.repair.tail_unchecked:
+            repair, log = raft.hard_state.repair, raft.log
+            end = (repair.index, repair.term) if repair else (log.last_index, log.last_term)
+            entries = None if raft.write_in_flight else await self._ask(voter, end)
+            if entries is None:
+                if self._clock.now() >= reach_by and not raft.write_in_flight:
+                    return
+                await sleep(self._clock, POLL_SECONDS)
+            elif not entries:
+                return
+            elif repair is not None:
+                # A log with a gap cannot be extended. Its repair restarts the node and this check.
+                await sleep(self._clock, raft.options.heartbeat_timeout)
+            elif await self._replica.ask(partial(raft.extend, end=end, entries=entries)):
+                first, last = entries[0].index, entries[-1].index
+                _log.info("entries_copied", peer=voter, first=first, last=last)
+
+    async def _ask(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
+        """Return the voter's entries after `end`, or None if it is unreachable."""
+        welcome = self._mesh.met(voter)
+        if welcome is None:
+            return None
+        if welcome.features < FEATURE_LEVEL:
+            return ()
+        request = _REQUESTS.encode(EntriesAfter(*end))
+        try:
+            entries = decode_entries(await self._mesh.ask(voter, request, MAX_CHECK_SECONDS))
+        except NefiaError:
+            return None
+        except Malformed:  # The voter does not know this node as a member.
+            return ()
+        if not entries or entries[0].index != end[0] + 1 or entries[0].term < end[1]:
+            return ()
+        # A term is durable before its entries are written, so no entry of a later term was lost.
+        entries = tuple(takewhile(lambda entry: entry.term <= self._raft.term, entries))
+        return () if why_unsupported(entries, self._raft) else entries
+
+    @staticmethod
+    def handles(request: bytes) -> bool:
+        return request[:1] == b"\x05"
+
+    async def answer(self, request: bytes) -> bytes:
+        """Return the first entries after the requested one, if there are any. Raises Malformed."""
+        after = _REQUESTS.decode(request)
+        entries: tuple[Entry, ...] = ()
+        try:
+            entries = await self._read_after(after.index, after.term)
+        except KeyError:
+            pass  # They are compacted, or not written yet.
+        except (DiskFailed, DataDamaged) as error:
+            self._replica.fail(error)
+        return encode_entries(entries)
+
+    async def _read_after(self, index: int, term: int) -> tuple[Entry, ...]:
+        log = self._raft.log
+        if log.term_at(index) == term and index < log.last_index:
+            entries = await self._store.read(index + 1, log.last_index, FETCH_BYTES)
+            # The disk may still hold entries that have just been replaced.
+            places = [(index, term), *[(entry.index, entry.term) for entry in entries]]
+            return entries if all(log.term_at(at) == its for at, its in places) else ()
+        if self._raft.hard_state.repair is None:
+            return ()
+        return await self._store.set_aside_after((index, term), FETCH_BYTES)
