@@ -11,7 +11,7 @@ FILES = {
     "report.service": "tests/trials/workers.py",
     "report.timer": "tests/trials/workers.py",
     "beacon.py": "tests/end_to_end/test_reactor.py",
-    "signature.py": "tests/services/reactor/test_reactor_performing.py",
+    "signature.py": "tests/services/reactor/test_reactor_actions.py",
     "counter.py": "tests/end_to_end/test_embedding.py",
     "upgrade.sh": "tests/trials/machines.py",
     "docs/systemd-units.md": "tests/manual/test_systemd_unit.py",
