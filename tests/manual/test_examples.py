@@ -130,6 +130,7 @@ SCENARIOS: dict[str, Callable[[Reader, Site], None]] = {}
 
 
 def scenario(function):
+    """Register a function that starts the page of its name. The remaining blocks run after it."""
     SCENARIOS[f"docs/{function.__name__.replace('_', '-')}.md"] = function
     return function
 
@@ -260,22 +261,26 @@ def connection_tracking(reader: Reader, site: Site) -> None:
     site.serve(IDLE)
 
 
-@scenario
-def wireguard(reader: Reader, site: Site) -> None:
-    site.spare.config.write_text("")
-    reader.follow(on=site.spare)
-    assert "kind: wireguard" in site.spare.config.read_text()
-    reader.replacements = {
+def new_keys() -> dict[str, str]:
+    return {
         "PrivateKey = ...": f"PrivateKey = {new_private_key()}",
         "PublicKey = ...": f"PublicKey = {public_key_of(new_private_key())}",
     }
 
 
 @scenario
+def wireguard(reader: Reader, site: Site) -> None:
+    site.spare.config.write_text("")
+    reader.follow(on=site.spare)
+    assert "kind: wireguard" in site.spare.config.read_text()
+    reader.replacements = new_keys()
+
+
+@scenario
 def tunnel_peers(reader: Reader, site: Site) -> None:
     hub = Reader(site, "docs/wireguard.md")
     hub.take()
-    hub.replacements = {"= ...": f"= {new_private_key()}"}
+    hub.replacements = new_keys()
     hub.finish()
     # The README has added a laptop already.
     reader.replacements = {" KEY ": f" {public_key_of(new_private_key())} ", "laptop": "notebook"}
