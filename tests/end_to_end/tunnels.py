@@ -1,11 +1,11 @@
 """Three hubs, three remote hosts, one of them behind MASQUERADE: WireGuard as operators have it.
 
-    hub 1..3  10.231.8.1-3, floating 10.231.8.10 ──┐
+    hub 1..3  10.231.8.1-3, virtual IP 10.231.8.10 ┐
     remote 1, 2  10.231.8.21-22 ───────────────────┼─ switch
     NAT 10.231.8.30 ── 10.231.9.1 ── remote 3 ─────┘
 
 In the tunnel the hub is 10.77.0.1 and the remote hosts are 10.77.0.11-13. All that the remote hosts
-know is the floating address and the hub's public key.
+know is the virtual IP and the hub's public key.
 """
 
 from __future__ import annotations

@@ -170,7 +170,7 @@ def test_a_lease_from_before_the_table_is_applied(host: Host) -> None:
 
 
 @needs_hosts
-def test_a_flushed_ruleset_is_mended_with_the_next_renewal(host: Host) -> None:
+def test_a_flushed_ruleset_is_restored_by_the_next_renewal(host: Host) -> None:
     """Reloading a firewall begins with that."""
     flush = "import subprocess\nsubprocess.run(['nft', 'flush', 'ruleset'], check=True)\n"
     perform(host, f"lease.renew(now() + 5)\n{flush}lease.renew(now() + 5)\nassert lease.is_held")

@@ -1,4 +1,4 @@
-"""Tunnels of real WireGuard: what a host at the other end notices of starts, stops and force."""
+"""Real WireGuard tunnels: what a host at the other end sees of starts, stops and fencing."""
 
 from __future__ import annotations
 
@@ -373,7 +373,7 @@ def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) 
     [("10.231.8.10/24", "10.231.8.1", "10.231.8.21"), ("fd08::10/64", "fd08::1", "fd08::21")],
 )
 @pytest.mark.parametrize("is_pinned", [True, False])
-def test_packets_leave_from_the_floating_address(
+def test_packets_leave_from_the_virtual_ip(
     network: Network, floating: str, own: str, of_host: str, is_pinned: bool
 ) -> None:
     """Otherwise from whichever the kernel prefers, which a NAT before the peer would not let in."""

@@ -1,4 +1,4 @@
-"""Where peers are heard, and what of it is worth a change of the replicated state."""
+"""The tunnel service against a fake wg and ip: its peers, routes and recorded endpoints."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def peer(key: str, endpoint: str = "192.0.2.7:1", handshake: int = 1) -> PeerSta
     )
 
 
-class Kept:
+class FakeStore:
     """The replicated state's part, as a dict. `refuses`: nobody leads here any more."""
 
     def __init__(self, **known: str) -> None:
@@ -122,11 +122,11 @@ class Kept:
             del self.known[key]
 
 
-async def remember(kept: Kept, peers: list[PeerStatus]) -> None:
-    await endpoints.EndpointRecorder(kept).update(peers, {each.public_key for each in peers}, 0)
+async def remember(store: FakeStore, peers: list[PeerStatus]) -> None:
+    await endpoints.EndpointRecorder(store).update(peers, {each.public_key for each in peers}, 0)
 
 
-class Wire:
+class FakeTools:
     """wg and ip. `dump` is what wg shows, `asked` when it did, `told` what was changed later."""
 
     def __init__(self, dump: str = DUMP) -> None:
@@ -200,62 +200,62 @@ async def test_of_no_interface_wg_says_so() -> None:
 
 
 async def test_what_is_new_is_remembered_once() -> None:
-    kept, other = Kept(), peer(B, "192.0.2.8:1")
+    store, other = FakeStore(), peer(B, "192.0.2.8:1")
     for _ in range(2):
-        await remember(kept, [peer(A), other])
-    assert sorted(kept.changes) == [(A, "192.0.2.7:1"), (B, "192.0.2.8:1")]
-    await remember(kept, [peer(A, "192.0.2.7:2"), other])
-    assert kept.changes[2:] == [(A, "192.0.2.7:2")]
+        await remember(store, [peer(A), other])
+    assert sorted(store.changes) == [(A, "192.0.2.7:1"), (B, "192.0.2.8:1")]
+    await remember(store, [peer(A, "192.0.2.7:2"), other])
+    assert store.changes[2:] == [(A, "192.0.2.7:2")]
 
 
 async def test_only_a_handshake_shows_where_a_peer_is() -> None:
     """What this leader was told itself, and tries, is no news."""
-    kept = Kept(**{A: "192.0.2.1:1"})
-    await remember(kept, [peer(A, "192.0.2.9:9", handshake=0), peer(B, "")])
-    assert kept.changes == []
+    store = FakeStore(**{A: "192.0.2.1:1"})
+    await remember(store, [peer(A, "192.0.2.9:9", handshake=0), peer(B, "")])
+    assert store.changes == []
 
 
 async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
-    kept = Kept(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
-    await endpoints.EndpointRecorder(kept).update([], {A}, 0)
-    await remember(kept, [peer(A)])
-    assert kept.changes == [("gone=", "")]
+    store = FakeStore(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
+    await endpoints.EndpointRecorder(store).update([], {A}, 0)
+    await remember(store, [peer(A)])
+    assert store.changes == [("gone=", "")]
 
 
 async def test_what_is_refused_is_left_to_the_next_time() -> None:
-    kept = Kept()
-    for kept.refuses in (True, False):
-        await remember(kept, [peer(A)])
-    assert kept.changes == [(A, "192.0.2.7:1")]
+    store = FakeStore()
+    for store.refuses in (True, False):
+        await remember(store, [peer(A)])
+    assert store.changes == [(A, "192.0.2.7:1")]
 
 
 async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> None:
-    kept, peers = Kept(), [peer(f"{n}=", handshake=1 + n) for n in range(MAX_ENDPOINTS + 50)]
-    await remember(kept, peers)
-    assert len(kept.changes) == MAX_CHANGES
+    store, peers = FakeStore(), [peer(f"{n}=", handshake=1 + n) for n in range(MAX_ENDPOINTS + 50)]
+    await remember(store, peers)
+    assert len(store.changes) == MAX_CHANGES
     for _ in range(2 * MAX_ENDPOINTS // MAX_CHANGES):
-        await remember(kept, peers)
-    assert len(kept.known) == MAX_ENDPOINTS
-    assert "49=" not in kept.known
-    assert "50=" in kept.known
+        await remember(store, peers)
+    assert len(store.known) == MAX_ENDPOINTS
+    assert "49=" not in store.known
+    assert "50=" in store.known
     for newest in (0, 500):
-        kept.changes.clear()
+        store.changes.clear()
         await remember(
-            kept, [peer(p.public_key, handshake=9000 + (p is peers[newest])) for p in peers]
+            store, [peer(p.public_key, handshake=9000 + (p is peers[newest])) for p in peers]
         )
-        assert kept.changes == [], "all are connected, and none displaces another"
-    await remember(kept, [peer("new=", handshake=9000), *peers])
-    assert kept.changes == [("50=", ""), ("new=", "192.0.2.7:1")]
+        assert store.changes == [], "all are connected, and none displaces another"
+    await remember(store, [peer("new=", handshake=9000), *peers])
+    assert store.changes == [("50=", ""), ("new=", "192.0.2.7:1")]
 
 
 @pytest.mark.parametrize(
     "said", ["1.2.3.4:5\nAllowedIPs=::/0", "example.org:1", "1.2.3:4", "1.2.3.4:70000", "[::1%x]:1"]
 )
 @simulated
-async def test_what_is_no_endpoint_does_not_come_to_wg(inner: Inner, said: str) -> None:
-    wire = Wire()
-    await started(inner, wire, Kept(**{A: "192.0.2.1:7", B: said}))
-    assert re.findall(r"Endpoint=(\S+)", wire.told[0]) == ["192.0.2.1:7", "192.0.2.3:7"]
+async def test_what_is_no_endpoint_does_not_come_to_wg(inner: FakeGuardService, said: str) -> None:
+    tools = FakeTools()
+    await started(inner, tools, FakeStore(**{A: "192.0.2.1:7", B: said}))
+    assert re.findall(r"Endpoint=(\S+)", tools.told[0]) == ["192.0.2.1:7", "192.0.2.3:7"]
 
 
 @pytest.mark.parametrize(
@@ -268,7 +268,7 @@ def test_routes_are_those_of_wg_quick(table: str, routes: set[str]) -> None:
     assert routed_networks(hub, hub.peers) == routes
 
 
-class Inner:
+class FakeGuardService:
     """A service that a guard would run."""
 
     def __init__(self, path: Path) -> None:
@@ -305,7 +305,7 @@ class Inner:
 
 
 @pytest.fixture
-def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
+def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeGuardService:
     """Of a file with the peers of `DUMP`. Simulated time would not wait for a thread."""
 
     async def at_once(function: Any, *arguments: object, **_: object) -> Any:
@@ -316,13 +316,17 @@ def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Inner:
     monkeypatch.setattr(forwarding, "SYSCTLS", tmp_path)
     own = {"PublicKey": C, "Endpoint": "192.0.2.3:7", "PersistentKeepalive": "3"}
     first, own["AllowedIPs"] = {"PublicKey": A, "AllowedIPs": "10.77.0.11"}, "10.77.0.13"
-    return Inner(write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": B}, own))
+    return FakeGuardService(
+        write_tunnel(tmp_path, {"Address": "10.77.0.1/24"}, first, {"PublicKey": B}, own)
+    )
 
 
-async def started(inner: Inner, wire: Wire, kept: Kept | None = None) -> Tunnel:
-    kept = kept or Kept()
-    tunnel = Tunnel(inner, kept, TrioNodeClock(), wire.run)
-    await tunnel.start(Tenure("n1", "c", 1, "it was elected", kept.known))
+async def started(
+    inner: FakeGuardService, tools: FakeTools, store: FakeStore | None = None
+) -> Tunnel:
+    store = store or FakeStore()
+    tunnel = Tunnel(inner, store, TrioNodeClock(), tools.run)
+    await tunnel.start(Tenure("n1", "c", 1, "it was elected", store.known))
     return tunnel
 
 
@@ -332,11 +336,11 @@ async def watch(tunnel: Tunnel, seconds: float) -> None:
 
 
 @simulated
-async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> None:
-    wire = Wire()
+async def test_peers_come_with_their_endpoints_and_keepalives(inner: FakeGuardService) -> None:
+    tools = FakeTools()
     known = {B: "[2001:db8::1]:7", C: "192.0.2.3:8", "gone=": "192.0.2.1:7"}
-    await started(inner, wire, Kept(**known))
-    [told] = wire.told
+    await started(inner, tools, FakeStore(**known))
+    [told] = tools.told
     assert told.replace(f" PresharedKey={'A' * 43}=", "").split(" [Peer] PublicKey=") == [
         "wg addconf wg0 /dev/stdin",
         f"{B} Endpoint=[2001:db8::1]:7 PersistentKeepalive=8",
@@ -346,16 +350,16 @@ async def test_peers_come_with_their_endpoints_and_keepalives(inner: Inner) -> N
 
 
 @simulated
-async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
-    kept, wire = Kept(), Wire()
-    tunnel = await started(inner, wire, kept)
+async def test_a_tunnel_is_watched_while_it_runs(inner: FakeGuardService) -> None:
+    store, tools = FakeStore(), FakeTools()
+    tunnel = await started(inner, tools, store)
     await watch(tunnel, 2.5 * POLL_SECONDS)
-    assert len(wire.asked) == 3
-    assert kept.known == {A: "192.0.2.7:4711"}
+    assert len(tools.asked) == 3
+    assert store.known == {A: "192.0.2.7:4711"}
     assert tunnel.status()["lease_in_kernel"] is True
     assert tunnel.status()["peer_count"] == 3
     await tunnel.reload()
-    assert len(wire.told) == 1, "nobody is touched again"
+    assert len(tools.told) == 1, "nobody is touched again"
     inner.ends.set()
     assert (await tunnel.failed()).message == "it has ended"
     await tunnel.stop("so it is wanted")
@@ -364,11 +368,13 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: Inner) -> None:
 
 
 @simulated
-async def test_status_has_those_heard_last(inner: Inner, tmp_path: Path) -> None:
+async def test_status_has_those_heard_last(inner: FakeGuardService, tmp_path: Path) -> None:
     count = MAX_SHOWN_PEERS + 50
     write_tunnel(tmp_path, {}, *({"PublicKey": key(str(n))} for n in range(count)))
-    wire = Wire("".join(f"\n{key(str(n))}\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count)))
-    tunnel = await started(inner, wire)
+    tools = FakeTools(
+        "".join(f"\n{key(str(n))}\t-\t(none)\t-\t{n}\t0\t0\toff" for n in range(count))
+    )
+    tunnel = await started(inner, tools)
     await watch(tunnel, 1)
     status = tunnel.status()
     assert (status["peer_count"], len(status["peers"])) == (count, MAX_SHOWN_PEERS)
@@ -377,14 +383,14 @@ async def test_status_has_those_heard_last(inner: Inner, tmp_path: Path) -> None
 
 @simulated
 @pytest.mark.parametrize("how", ["hangs", "fails"])
-async def test_a_wg_that_does_not_answer_is_asked_again(inner: Inner, how: str) -> None:
-    kept, wire = Kept(), Wire()
-    tunnel = await started(inner, wire, kept)
-    setattr(wire, how, True)
+async def test_a_wg_that_does_not_answer_is_asked_again(inner: FakeGuardService, how: str) -> None:
+    store, tools = FakeStore(), FakeTools()
+    tunnel = await started(inner, tools, store)
+    setattr(tools, how, True)
     await watch(tunnel, COMMAND_TIMEOUT_SECONDS + POLL_SECONDS + 0.1)
     again = POLL_SECONDS + (COMMAND_TIMEOUT_SECONDS if how == "hangs" else 0.0)
-    assert wire.asked[1] - wire.asked[0] == pytest.approx(again)
-    assert kept.changes == []
+    assert tools.asked[1] - tools.asked[0] == pytest.approx(again)
+    assert store.changes == []
 
 
 @simulated
@@ -392,33 +398,35 @@ async def test_a_wg_that_does_not_answer_is_asked_again(inner: Inner, how: str) 
     ("is_asked", "has_lease", "warnings"), [(True, True, 0), (True, False, 1), (False, False, 0)]
 )
 async def test_without_a_lease_in_the_kernel_there_is_one_warning(
-    inner: Inner, is_asked: bool, has_lease: bool, warnings: int
+    inner: FakeGuardService, is_asked: bool, has_lease: bool, warnings: int
 ) -> None:
     inner.is_asked, inner.has_lease = is_asked, has_lease
     with capture_logs() as logs:
-        await watch(await started(inner, Wire()), 3.5 * POLL_SECONDS)
+        await watch(await started(inner, FakeTools()), 3.5 * POLL_SECONDS)
     assert [log["event"] for log in logs] == ["no_lease_in_kernel"] * warnings
 
 
 @simulated
-async def test_a_tunnel_that_is_started_anew_may_have_another_interface(inner: Inner) -> None:
-    wire = Wire()
-    tunnel = await started(inner, wire)
+async def test_a_tunnel_that_is_restarted_may_have_another_interface(
+    inner: FakeGuardService,
+) -> None:
+    tools = FakeTools()
+    tunnel = await started(inner, tools)
     path = tunnel.config.config
     tunnel.set_config(WireguardConfig(name="hub", config=path.rename(path.with_stem("wg1"))))
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
-    assert wire.told[-1].startswith("wg addconf wg1 ")
+    assert tools.told[-1].startswith("wg addconf wg1 ")
 
 
 @simulated
-async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: Inner) -> None:
-    wire = Wire()
-    tunnel = await started(inner, wire)
+async def test_a_file_with_a_mistake_does_not_come_to_wg(inner: FakeGuardService) -> None:
+    tools = FakeTools()
+    tunnel = await started(inner, tools)
     tunnel.config.config.write_text("[Interface]\nPrivateKey = half a secret\n")
     with pytest.raises(ServiceFailed, match="has a privatekey that is not a key") as caught:
         await tunnel.reload()
     assert "half" not in caught.value.message
-    assert len(wire.told) == 1
+    assert len(tools.told) == 1
 
 
 def dump_line(name: str) -> str:
@@ -429,33 +437,35 @@ def dump_line(name: str) -> str:
 @pytest.mark.parametrize("is_removed", [True, False])
 @pytest.mark.parametrize("service", ["wg0", "renamed"])
 async def test_a_removed_key_never_comes_to_wg(
-    inner: Inner, tmp_path: Path, is_removed: bool, service: str
+    inner: FakeGuardService, tmp_path: Path, is_removed: bool, service: str
 ) -> None:
     """However the file writes it."""
     inner.config = WireguardConfig(name=service, config=tmp_path / "wg0.conf")
     write_tunnel(tmp_path, {}, {"PublicKey": A, "publickey": " ".join(key("stolen"))})
-    kept, wire = Kept(**{key("stolen"): "192.0.2.1:7"}), Wire("\n")
+    store, tools = FakeStore(**{key("stolen"): "192.0.2.1:7"}), FakeTools("\n")
     if is_removed:
-        remove(kept.driver, "stolen")
-    tunnel = await started(inner, wire, kept)
+        remove(store.driver, "stolen")
+    tunnel = await started(inner, tools, store)
     await tunnel.reload()
-    assert (key("stolen") in "".join(wire.told)) != is_removed
+    assert (key("stolen") in "".join(tools.told)) != is_removed
     assert ("still names stolen" in tunnel.status().get("note", "")) == is_removed
 
 
 @simulated
-async def test_peers_come_and_expire_at_once_and_nobody_else_is_touched(inner: Inner) -> None:
-    kept, wire = Kept(), Wire()
-    tunnel = await started(inner, wire, kept)
+async def test_peers_come_and_expire_at_once_and_nobody_else_is_touched(
+    inner: FakeGuardService,
+) -> None:
+    store, tools = FakeStore(), FakeTools()
+    tunnel = await started(inner, tools, store)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch, tunnel, POLL_SECONDS / 2)
         await trio.sleep(0.1)
-        add(kept.driver, "guest", allowed_ips=("10.8.0.0/16",), lifetime_ms=5)
+        add(store.driver, "guest", allowed_ips=("10.8.0.0/16",), lifetime_ms=5)
         await trio.sleep(0.5)
-        wire.dump += dump_line("guest")
-        kept.driver.wait(5)
-        kept.driver.do(AdvanceTime())
-    _, routed, added, removed, unrouted = wire.told
+        tools.dump += dump_line("guest")
+        store.driver.wait(5)
+        store.driver.do(AdvanceTime())
+    _, routed, added, removed, unrouted = tools.told
     assert routed.endswith("route add 10.8.0.0/16 dev wg0 table main")
     assert (added.count("[Peer]"), key("guest") in added) == (1, True)
     assert removed == f"wg set wg0 peer {key('guest')} remove"
@@ -463,34 +473,38 @@ async def test_peers_come_and_expire_at_once_and_nobody_else_is_touched(inner: I
 
 
 @simulated
-async def test_whom_somebody_else_lets_in_is_put_out_and_a_failure_is_said(inner: Inner) -> None:
-    wire = Wire(DUMP + dump_line("stolen"))
-    tunnel = await started(inner, wire)
-    wire.fails = True
+async def test_a_peer_added_from_outside_is_removed_and_a_failure_is_reported(
+    inner: FakeGuardService,
+) -> None:
+    tools = FakeTools(DUMP + dump_line("stolen"))
+    tunnel = await started(inner, tools)
+    tools.fails = True
     assert not await tunnel.sync_peers()
     assert "its peers cannot be set" in tunnel.status()["warning"]
-    wire.fails = False
+    tools.fails = False
     await watch(tunnel, 1)
-    assert wire.told[-1] == f"wg set wg0 peer {key('stolen')} remove"
+    assert tools.told[-1] == f"wg set wg0 peer {key('stolen')} remove"
     assert "warning" not in tunnel.status()
 
 
 @simulated
-async def test_who_cannot_be_served_costs_the_others_nothing(inner: Inner, tmp_path: Path) -> None:
+async def test_a_peer_that_cannot_be_served_does_not_affect_the_others(
+    inner: FakeGuardService, tmp_path: Path
+) -> None:
     twin = {"PublicKey": A, "AllowedIPs": "10.0.0.2"}
     write_tunnel(tmp_path, {"PrivateKey": key("hub")}, twin)
-    kept, wire = Kept(), Wire()
-    kept.members = {"10.8.0.4/32": "node-4"}
+    store, tools = FakeStore(), FakeTools()
+    store.members = {"10.8.0.4/32": "node-4"}
     for name, hub, owner in (("a", "hub", "a"), ("old", "other", "old"), ("thief", "hub", "a")):
-        add(kept.driver, name, sealed_key=seal(key("psk"), hub_key=key(hub), peer_key=key(owner)))
-    add(kept.driver, "site", allowed_ips=("10.8.0.0/16",))
-    tunnel = await started(inner, wire, kept)
+        add(store.driver, name, sealed_key=seal(key("psk"), hub_key=key(hub), peer_key=key(owner)))
+    add(store.driver, "site", allowed_ips=("10.8.0.0/16",))
+    tunnel = await started(inner, tools, store)
     status = tunnel.status()
     assert [n for n in ("a", "old", "site") if tunnel.is_left_out(key(n))] == ["old", "site"]
     assert status["peer_count"] == 2
-    assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in wire.told[-1]
-    assert wire.told[-1].count("10.0.0.2/32") == 1
-    assert "10.8.0.0" not in "".join(wire.told)
+    assert f"PublicKey={key('a')} PresharedKey={key('psk')}" in tools.told[-1]
+    assert tools.told[-1].count("10.0.0.2/32") == 1
+    assert "10.8.0.0" not in "".join(tools.told)
     assert "site is not admitted: its networks include the member node-4" in status["warning"]
 
 
@@ -500,60 +514,67 @@ def edit(tunnel: Tunnel, old: str, new: str) -> None:
 
 
 @simulated
-async def test_no_host_name_comes_to_wg(inner: Inner, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_host_name_comes_to_wg(
+    inner: FakeGuardService, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hosts: dict[str, str] = {}
-    real, wire = socket.getaddrinfo, Wire()
+    real, tools = socket.getaddrinfo, FakeTools()
 
     def find(host: str, port: str, **_: object) -> object:
         return real(hosts.get(host, host), port, flags=socket.AI_NUMERICHOST)
 
     monkeypatch.setattr(socket, "getaddrinfo", find)
-    tunnel = await started(inner, wire)
+    tunnel = await started(inner, tools)
     edit(tunnel, "192.0.2.3", "branch.example")
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
     await watch(tunnel, 1)
     assert "branch.example:7 cannot be resolved" in tunnel.status()["warning"]
     hosts["branch.example"] = "2001:db8::9"
     await watch(tunnel, 1)
-    assert wire.told[-1].endswith("Endpoint=[2001:db8::9]:7 PersistentKeepalive=3")
+    assert tools.told[-1].endswith("Endpoint=[2001:db8::9]:7 PersistentKeepalive=3")
     hosts["branch.example"] = "192.0.2.9"
     await tunnel.reload()
-    assert "Endpoint=192.0.2.9:7" in wire.told[-1]
-    assert "branch" not in f"{wire.told}{tunnel.status()}"
+    assert "Endpoint=192.0.2.9:7" in tools.told[-1]
+    assert "branch" not in f"{tools.told}{tunnel.status()}"
 
 
 @simulated
-async def test_a_route_that_is_refused_is_said_and_tried_again(inner: Inner) -> None:
-    kept, wire = Kept(), Wire()
-    add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
-    wire.refused_routes.add("10.8.0.0/16")
-    tunnel = await started(inner, wire, kept)
+async def test_a_route_that_is_refused_is_reported_and_retried(inner: FakeGuardService) -> None:
+    store, tools = FakeStore(), FakeTools()
+    add(store.driver, "site", allowed_ips=("10.8.0.0/16", "10.9.0.1/32"))
+    tools.refused_routes.add("10.8.0.0/16")
+    tunnel = await started(inner, tools, store)
     assert "wg0: 10.8.0.0/16 cannot be routed into the tunnel" in tunnel.status()["warning"]
-    wire.refused_routes.clear()
+    tools.refused_routes.clear()
     await tunnel.sync_peers()
-    assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in wire.told
+    assert "ip -force -batch - route add 10.8.0.0/16 dev wg0 table main" in tools.told
     assert "warning" not in tunnel.status()
 
 
 @simulated
-async def test_what_somebody_else_takes_from_peers_is_given_back(inner: Inner) -> None:
-    kept, wire = Kept(**{key("laptop"): "192.0.2.5:5"}), Wire(DUMP.replace("0.11/32", "0.0/24"))
-    add(kept.driver, "laptop")
-    tunnel = await started(inner, wire, kept)
-    wire.told.clear()
+async def test_what_somebody_else_takes_from_peers_is_given_back(inner: FakeGuardService) -> None:
+    store, tools = (
+        FakeStore(**{key("laptop"): "192.0.2.5:5"}),
+        FakeTools(DUMP.replace("0.11/32", "0.0/24")),
+    )
+    add(store.driver, "laptop")
+    tunnel = await started(inner, tools, store)
+    tools.told.clear()
     await watch(tunnel, 1)
-    _, laptop, other = wire.told[0].split("[Peer]")
-    assert f"Endpoint={kept.known[key('laptop')]}" in laptop
+    _, laptop, other = tools.told[0].split("[Peer]")
+    assert f"Endpoint={store.known[key('laptop')]}" in laptop
     assert "AllowedIPs=10.77.0.11/32" in other
 
 
 @simulated
-async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inner) -> None:
-    wire = Wire()
-    tunnel = await started(inner, wire)
+async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(
+    inner: FakeGuardService,
+) -> None:
+    tools = FakeTools()
+    tunnel = await started(inner, tools)
     edit(tunnel, "10.77.0.11", "10.77.0.11, 10.77.0.13")
     await tunnel.reload()
-    assert len(wire.told) == 1
+    assert len(tools.told) == 1
     assert "has the same address as peer-10.77.0.13" in tunnel.status()["warning"]
     assert not tunnel.is_left_out(A)
     edit(tunnel, "10.77.0.11, ", "")
@@ -562,8 +583,8 @@ async def test_two_peers_of_the_file_do_not_take_turns_at_an_address(inner: Inne
 
 
 @simulated
-async def test_a_reload_claims_nothing_that_takes_a_restart(inner: Inner) -> None:
-    tunnel = await started(inner, Wire())
+async def test_a_reload_claims_nothing_that_takes_a_restart(inner: FakeGuardService) -> None:
+    tunnel = await started(inner, FakeTools())
     before = await tunnel.file()
     edit(tunnel, "10.77.0.1/24", "10.78.0.1/24\nListenPort = 7")
     await tunnel.reload()
@@ -572,49 +593,53 @@ async def test_a_reload_claims_nothing_that_takes_a_restart(inner: Inner) -> Non
 
 
 @simulated
-async def test_the_file_counts_again_when_an_import_is_undone(inner: Inner, tmp_path: Path) -> None:
+async def test_the_file_counts_again_when_an_import_is_undone(
+    inner: FakeGuardService, tmp_path: Path
+) -> None:
     write_tunnel(tmp_path, {}, {"PublicKey": key("imported")})
-    kept, wire = Kept(), Wire()
+    store, tools = FakeStore(), FakeTools()
     for name in ("imported", "added"):
-        add(kept.driver, name)
-    kept.driver.machine.tunnels = kept.driver.machine.tunnels.replaced_by(())
-    await started(inner, wire, kept)
-    assert (key("imported") in wire.told[-1], key("added") in wire.told[-1]) == (True, False)
+        add(store.driver, name)
+    store.driver.machine.tunnels = store.driver.machine.tunnels.replaced_by(())
+    await started(inner, tools, store)
+    assert (key("imported") in tools.told[-1], key("added") in tools.told[-1]) == (True, False)
 
 
 @simulated
 @pytest.mark.parametrize("how", ["hangs", "fails"])
-async def test_only_an_interface_that_hangs_is_given_up(inner: Inner, how: str) -> None:
-    wire, said = Wire(), ""
-    tunnel = await started(inner, wire)
-    setattr(wire, how, True)
+async def test_only_an_interface_that_hangs_is_given_up(inner: FakeGuardService, how: str) -> None:
+    tools, said = FakeTools(), ""
+    tunnel = await started(inner, tools)
+    setattr(tools, how, True)
     with trio.move_on_after(2 * HUNG_SECONDS):
         said = (await tunnel.failed()).message
     assert ("wg0 hangs" in said) == ("fence" in inner.calls) == (how == "hangs")
 
 
 @simulated
-async def test_a_damaged_file_costs_no_peer_that_it_need_not(inner: Inner) -> None:
-    wire = Wire()
-    tunnel = await started(inner, wire)
+async def test_a_truncated_file_costs_only_the_faulty_peer(inner: FakeGuardService) -> None:
+    tools = FakeTools()
+    tunnel = await started(inner, tools)
     path = tunnel.config.config
     for text, said in (("", "is empty"), (path.read_text().replace(B, "cut"), "no PublicKey")):
         path.write_text(text)
         with pytest.raises(ServiceFailed, match=said):
             await tunnel.reload()
-    assert len(wire.told) == 1
+    assert len(tools.told) == 1
     await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
-    assert wire.told[-1].count("[Peer]") == 2
+    assert tools.told[-1].count("[Peer]") == 2
     assert tunnel.is_left_out("cut")
 
 
 @simulated
 @pytest.mark.parametrize("handshake", [0, 1])
-async def test_who_is_not_where_it_was_is_called_where_the_file_says(
-    inner: Inner, handshake: int
+async def test_a_silent_peer_falls_back_to_the_endpoint_in_the_file(
+    inner: FakeGuardService, handshake: int
 ) -> None:
-    wire = Wire(
+    tools = FakeTools(
         DUMP.replace("(none)\t10.77.0.13/32\t0", f"192.0.2.3:8\t10.77.0.13/32\t{handshake}")
     )
-    await watch(await started(inner, wire, Kept(**{C: "192.0.2.3:8"})), 2 * LAST_ENDPOINT_SECONDS)
-    assert "".join(wire.told).count("Endpoint=192.0.2.3:7") == 1 - handshake
+    await watch(
+        await started(inner, tools, FakeStore(**{C: "192.0.2.3:8"})), 2 * LAST_ENDPOINT_SECONDS
+    )
+    assert "".join(tools.told).count("Endpoint=192.0.2.3:7") == 1 - handshake

@@ -63,7 +63,7 @@ def test_nothing_is_taken_from_another(fields: dict[str, Any], part: str) -> Non
         DIRECTORY.addition(addition("new", **fields), "", {"192.0.2.2/32": "node-2"})
 
 
-def test_whom_to_remove_is_not_guessed() -> None:
+def test_the_peer_to_remove_is_not_guessed() -> None:
     with pytest.raises(Conflict):
         DIRECTORY.removal("twin", force=True, level=3)
     with pytest.raises(NotFound):

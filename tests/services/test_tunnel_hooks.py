@@ -15,7 +15,17 @@ from nefia.state.commands import RecordSightings, SetKeyDisabled
 from nefia.state.records import PeerSighting
 from nefia.state.tunnels import peers as tunnels
 from tests.end_to_end.tunnels import write_tunnel
-from tests.services.test_tunnel import A, B, C, Kept, Wire, peer, simulated, started, watch
+from tests.services.test_tunnel import (
+    A,
+    B,
+    C,
+    FakeStore,
+    FakeTools,
+    peer,
+    simulated,
+    started,
+    watch,
+)
 from tests.services.test_tunnel import inner as inner
 from tests.state.test_state_tunnels import add, key, remove
 
@@ -23,7 +33,7 @@ SECRET = key("secret")
 DUMPED = ("PresharedKey", "Endpoint", "AllowedIPs", "handshake", "rx", "tx", "PersistentKeepalive")
 
 
-class Link(Wire):
+class Link(FakeTools):
     """wg as it behaves: `peers` has what it was told, by public key."""
 
     def __init__(self):
@@ -73,7 +83,7 @@ async def test_post_up_finds_peers_and_routes_and_nobody_is_called_before_it(inn
     found = {}
     inner.config.config.write_text(inner.config.config.read_text() + "AllowedIPs = 10.8.0.0/16\n")
     with_post_up(inner, lambda: found.update(dump=link.dump, routes={*link.routes}))
-    await started(inner, link, Kept(**{A: "192.0.2.1:7"}))
+    await started(inner, link, FakeStore(**{A: "192.0.2.1:7"}))
     assert "10.8.0.0/16" in found["routes"]
     assert re.findall(r"\t(\S+)$", found["dump"], re.MULTILINE) == ["off"] * 4
     assert [link.has(each, "PersistentKeepalive") for each in (A, B, C)] == ["8", "off", "3"]
@@ -91,9 +101,9 @@ async def test_what_a_hook_has_set_stays_in_force(inner, link):
         link.routes.discard("10.77.0.0/24")
 
     with_post_up(inner, hook)
-    kept = Kept()
-    tunnel = await started(inner, link, kept)
-    add(kept.driver, "A", allowed_ips=("10.77.0.11/32",))  # as an import does
+    store = FakeStore()
+    tunnel = await started(inner, link, store)
+    add(store.driver, "A", allowed_ips=("10.77.0.11/32",))  # as an import does
     await tunnel.reload()
     link.set(A, PresharedKey="(none)")  # as wg syncconf does
     await watch(tunnel, 1)
@@ -119,13 +129,13 @@ async def test_a_session_from_before_the_preshared_key_is_ended(inner, link, has
 
 @simulated
 @pytest.mark.parametrize("how", ["removed", "disabled"])
-async def test_no_hook_lets_a_barred_key_in(inner, link, how):
+async def test_no_hook_lets_a_blocked_key_in(inner, link, how):
     with_post_up(inner, lambda: link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32"))
-    kept = Kept()
-    remove(kept.driver, "A") if how == "removed" else kept.driver.do(SetKeyDisabled(A, True))
-    tunnel = await started(inner, link, kept)
+    store = FakeStore()
+    remove(store.driver, "A") if how == "removed" else store.driver.do(SetKeyDisabled(A, True))
+    tunnel = await started(inner, link, store)
     assert A not in link.peers
-    kept.driver.do(SetKeyDisabled(A, False))
+    store.driver.do(SetKeyDisabled(A, False))
     await tunnel.sync_peers()
     assert link.peers.get(A, {}).get("PresharedKey") == (SECRET if how == "disabled" else None)
 
@@ -140,10 +150,10 @@ async def test_a_hook_for_all_peers_finds_a_disabled_one(inner, link, sets_keys)
             link.set(each, PresharedKey=SECRET)
 
     with_post_up(inner, hook)
-    kept = Kept()
-    kept.driver.do(SetKeyDisabled(A, True))
-    tunnel = await started(inner, link, kept)
-    kept.driver.do(SetKeyDisabled(A, False))
+    store = FakeStore()
+    store.driver.do(SetKeyDisabled(A, True))
+    tunnel = await started(inner, link, store)
+    store.driver.do(SetKeyDisabled(A, False))
     await tunnel.sync_peers()
     assert link.has(A, "PresharedKey") == (SECRET if sets_keys else "A" * 43 + "=")
     assert link.has(A, "AllowedIPs") == "10.77.0.11/32"
@@ -159,11 +169,11 @@ async def test_a_hook_takes_nothing_from_the_peers_of_the_cluster(inner, link):
         del link.peers[key("laptop")]
 
     with_post_up(inner, hook)
-    kept = Kept()
-    remove(kept.driver, "old")
-    add(kept.driver, "new", allowed_ips=("10.8.0.0/16",))
-    add(kept.driver, "laptop")
-    await started(inner, link, kept)
+    store = FakeStore()
+    remove(store.driver, "old")
+    add(store.driver, "new", allowed_ips=("10.8.0.0/16",))
+    add(store.driver, "laptop")
+    await started(inner, link, store)
     assert link.peers.keys() == {A, B, C, key("new"), key("laptop")}
     assert link.has(key("new"), "AllowedIPs") == "10.8.0.0/16"
 
@@ -193,9 +203,9 @@ async def test_a_keepalive_waits_for_an_endpoint(inner, link, tmp_path):
 @simulated
 @pytest.mark.parametrize("lost", ["10.8.0.0/16", "fd08::/64", "10.77.0.0/24"])
 async def test_a_route_that_somebody_deletes_returns(inner, link, lost):
-    kept = Kept()
-    add(kept.driver, "site", allowed_ips=("10.8.0.0/16", "fd08::/64"))
-    tunnel = await started(inner, link, kept)
+    store = FakeStore()
+    add(store.driver, "site", allowed_ips=("10.8.0.0/16", "fd08::/64"))
+    tunnel = await started(inner, link, store)
     link.routes.remove(lost)
     link.refused_routes.add(lost)
     await watch(tunnel, 1)
@@ -221,9 +231,9 @@ async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, s
     directory.mkdir(parents=True)
     (directory / "forwarding").write_text(f"{switch}\n")
     monkeypatch.setattr(forwarding, "SYSCTLS", directory.parents[2])
-    kept = Kept()
-    add(kept.driver, "site", allowed_ips=(network,))
-    tunnel = await started(inner, link, kept)
+    store = FakeStore()
+    add(store.driver, "site", allowed_ips=(network,))
+    tunnel = await started(inner, link, store)
     await watch(tunnel, 1)
     assert ("set net.ipv4.ip_forward to 1" in tunnel.status().get("warning", "")) == warns
 
@@ -231,52 +241,52 @@ async def test_routed_peers_need_forwarding(inner, link, monkeypatch, network, s
 @simulated
 async def test_status_warns_before_the_limit(inner, link, monkeypatch):
     monkeypatch.setattr(tunnels, "MAX_LIVE_NETWORKS", 5)
-    kept = Kept()
-    kept.has_sightings = True
-    add(kept.driver, "a")
-    tunnel = await started(inner, link, kept)
+    store = FakeStore()
+    store.has_sightings = True
+    add(store.driver, "a")
+    tunnel = await started(inner, link, store)
     assert "warning" not in tunnel.status()
-    add(kept.driver, "b")
+    add(store.driver, "b")
     assert "the tunnels have 4 of at most 5 networks" in tunnel.status()["warning"]
 
 
 @pytest.mark.parametrize("has_sightings", [True, False])
 async def test_all_endpoints_are_remembered_or_status_says_so(has_sightings):
-    kept = Kept()
-    kept.has_sightings, recorder = has_sightings, EndpointRecorder(kept)
+    store = FakeStore()
+    store.has_sightings, recorder = has_sightings, EndpointRecorder(store)
     peers = [peer(key(str(number))) for number in range(MAX_ENDPOINTS + 1)]
     await recorder.update(peers, {each.public_key for each in peers}, 0)
-    assert len(kept.sightings()) == len(peers) * has_sightings
+    assert len(store.sightings()) == len(peers) * has_sightings
     assert ("until all members are upgraded" in recorder.problem) != has_sightings
 
 
 @simulated
 async def test_sightings_replace_old_endpoints_and_cost_few_writes(inner, link):
-    kept = Kept(**{A: "192.0.2.9:9", B: "192.0.2.8:8"})
-    kept.has_sightings, recorder = True, EndpointRecorder(kept)
+    store = FakeStore(**{A: "192.0.2.9:9", B: "192.0.2.8:8"})
+    store.has_sightings, recorder = True, EndpointRecorder(store)
 
     async def hears(now, endpoint, handshake):
         await recorder.update([peer(A, endpoint, handshake)], {A, B}, now)
-        return kept.sightings()[A].endpoint, kept.sightings()[A].handshake
+        return store.sightings()[A].endpoint, store.sightings()[A].handshake
 
     assert await hears(0, "192.0.2.1:1", 100) == ("192.0.2.1:1", 100)
     assert await hears(3, "192.0.2.1:1", 220) == ("192.0.2.1:1", 100)
     assert await hears(HANDSHAKE_SECONDS, "192.0.2.1:1", 220) == ("192.0.2.1:1", 220)
     assert await hears(HANDSHAKE_SECONDS + 3, "192.0.2.1:2", 220) == ("192.0.2.1:2", 220)
-    assert kept.known == {B: "192.0.2.8:8"}
-    await started(inner, link, kept)
+    assert store.known == {B: "192.0.2.8:8"}
+    await started(inner, link, store)
     assert [link.has(each, "Endpoint") for each in (A, B)] == ["192.0.2.1:2", "192.0.2.8:8"]
     await recorder.update([], {B}, 0)
-    assert kept.sightings() == {}
+    assert store.sightings() == {}
 
 
 async def test_the_sightings_of_a_renamed_tunnel_are_purged():
-    kept = Kept()
-    kept.has_sightings = True
+    store = FakeStore()
+    store.has_sightings = True
     sightings = [PeerSighting(name, A, "192.0.2.1:1", 1) for name in ("former", "other")]
-    kept.driver.do(RecordSightings(tuple(sightings)))
-    await EndpointRecorder(kept).update([peer(A)], {A}, 0)
-    assert set(kept.driver.machine.tunnels.sightings.records) == {("wg0", A), ("other", A)}
+    store.driver.do(RecordSightings(tuple(sightings)))
+    await EndpointRecorder(store).update([peer(A)], {A}, 0)
+    assert set(store.driver.machine.tunnels.sightings.records) == {("wg0", A), ("other", A)}
 
 
 @simulated

@@ -120,7 +120,7 @@ def test_a_repetition_at_a_leader_with_another_file_has_the_same_answer() -> Non
     assert driver.do(addition("a"), "r") == driver.do(addition("a", reserved=()), "r")
 
 
-def test_who_has_expired_may_come_again_as_it_was() -> None:
+def test_an_expired_peer_can_be_added_again() -> None:
     driver = Driver()
     first = add(driver, "a", lifetime_ms=5, sealed_key=bytes(48))
     assert driver.restored().next_expiry_ms() == driver.now_ms + 5
@@ -179,7 +179,9 @@ def test_there_is_room_to_remove_when_there_is_none_to_add(monkeypatch: pytest.M
         remove(driver, name)
 
 
-def test_an_addition_is_compared_only_with_its_rivals(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_addition_is_compared_only_with_overlapping_peers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     driver, compared = Driver(), list[TunnelPeer]()
     for number in range(20):
         add(driver, f"p{number}", allowed_ips=(f"fd00:{number + 1}::/32",))

@@ -1,4 +1,4 @@
-"""Which connections survive a failover, and for how long they are silent: docs/flows.md.
+"""Which connections survive a failover, and for how long they are silent.
 
     python -m tests.trials.flows [--trials 20] [--events EVENT ...] [--sites SITE ...]
 

@@ -120,7 +120,7 @@ class TestCommands:
             await eventually(lambda: not lives(int(pid.read_text())))
 
     @pytest.mark.parametrize("script", ["true", "exit 3"])
-    async def test_a_fence_kills_nobody_who_has_the_number_since(
+    async def test_a_fence_spares_a_reused_process_id(
         self, script: str, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         commands = Commands(TrioNodeClock())

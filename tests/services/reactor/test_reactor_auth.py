@@ -54,7 +54,7 @@ def written(directory: Path, text: str, mode: int = 0o600) -> Path:
     return path
 
 
-async def test_who_has_the_token_comes_in(tmp_path: Path) -> None:
+async def test_a_beacon_with_the_token_is_admitted(tmp_path: Path) -> None:
     config = reactor_config(token_file=written(tmp_path, f"{TOKEN}\n{OTHER}\n"))
     async with started(config) as stage:
         for token in (TOKEN, OTHER):

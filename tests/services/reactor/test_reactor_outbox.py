@@ -1,4 +1,4 @@
-"""The outbox: done at least once, tried again, given to the next leader. On a clock that jumps."""
+"""The outbox on a mock clock: actions run at least once, are retried, and survive a failover."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def only(node: FakeNode) -> Task:
     return task
 
 
-async def test_what_is_ordered_is_done_and_acknowledged(autojump_clock: MockClock) -> None:
+async def test_an_action_is_performed_and_acknowledged(autojump_clock: MockClock) -> None:
     node, perform = FakeNode(), Performer(at_once)
     ordered(node, 20)
     async with trio.open_nursery() as nursery:
@@ -259,7 +259,7 @@ async def test_a_leader_that_dies_leaves_it_to_the_next(
     assert second.times[0] - died_at == pytest.approx(seconds, abs=1)
 
 
-async def test_what_is_no_order_is_no_disaster(autojump_clock: MockClock) -> None:
+async def test_an_invalid_task_does_not_stop_the_outbox(autojump_clock: MockClock) -> None:
     node, perform = FakeNode(), Performer(at_once)
     node.driver.push(b'{"run": ["/bin/rm"]}', queue=OUTBOX_QUEUE, max_attempts=1)
     async with trio.open_nursery() as nursery:

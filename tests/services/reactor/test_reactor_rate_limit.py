@@ -1,4 +1,4 @@
-"""Frames count, whatever is in them."""
+"""WebSocket frames count against the rate limit, even empty ones."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_they_are_counted_wherever_the_bytes_are_cut(seed: int) -> None:
     assert found == count
 
 
-async def test_who_sends_nothing_but_frames_is_slowed_down(autojump_clock: MockClock) -> None:
+async def test_a_flood_of_frames_is_slowed_down(autojump_clock: MockClock) -> None:
     mine, theirs = memory_stream_pair()
     clock = TrioNodeClock()
     limited = RateLimitedStream(theirs, clock, TokenBucket(100, clock.now()), YieldBudget(1 << 20))

@@ -96,7 +96,7 @@ async def test_tls(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("answer", "why"),
-    [("{}", "not from a Reactor"), ("no", "not JSON"), (b'"\xff"', "no JSON")],
+    [("{}", "not from a Reactor"), ("no", "not JSON"), (b'"\xff"', "not JSON")],
 )
 async def test_one_that_is_no_reactor(answer: str | bytes, why: str) -> None:
     async def other(request: WebSocketRequest) -> None:

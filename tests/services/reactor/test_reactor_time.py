@@ -1,4 +1,4 @@
-"""What the Reactor does by time: pings, pace, handshakes that do not end. On a clock that jumps."""
+"""The Reactor's timers on a mock clock: pings, rate limits and handshake timeouts."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ async def test_what_comes_too_fast_waits_and_is_not_lost(autojump_clock: MockClo
     st.floats(0.1, 1000),
     st.lists(st.floats(0, 10), min_size=1, max_size=200),
 )
-def test_a_pace_is_kept_over_any_time(per_second: float, gaps: list[float]) -> None:
+def test_the_rate_is_kept_over_any_time(per_second: float, gaps: list[float]) -> None:
     bucket = TokenBucket(per_second, 0.0)
     now = 0.0
     budget: list[float] = []
