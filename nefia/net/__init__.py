@@ -1,11 +1,20 @@
-"""The transport between nodes (SPEC 7): frames over trio streams, one-way lanes, requests.
+"""The transport between nodes: framed connections, one-way lanes for Raft, and requests.
 
-Every node dials every peer for what it has to say, on a few connections called lanes, so that
-large batches of entries never stand in the way of a heartbeat; whoever accepts a connection only
-listens on it. Read in this order: `channel` (one connection), `handshake` (who may talk; pure),
-`surroundings` (what a node gives and is told), `dialling` (reaching a node once), `transfer` (a
-snapshot), `link` (our lanes to one peer, and when it is lost), `acceptor` (what others dial), and
-`mesh`, which holds them together. A node sees `mesh`, and implements `surroundings.MeshEvents`.
+Each node dials each peer and sends its Raft messages on those connections, which are called lanes.
+Entries have a lane of their own, so a large batch never delays a heartbeat. The accepting side of a
+lane only listens. A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
 
-TLS is behind `streams.Network`: whatever streams it returns are used alike.
+    channel      one connection and its frames
+    handshake    the handshake's values and rules (pure)
+    trust        which certificates are accepted for which node (pure)
+    interfaces   what the mesh needs from its node, and the events that it reports
+    dialer       the dialling side of the handshake, probes and requests
+    acceptor     the accepting side, and its limits
+    link         the lanes to one peer, with reconnection
+    liveness     detects that a peer's process has died (pure)
+    transfer     the transfer of a snapshot
+    datagrams    the UDP port beside the Raft port
+    mesh         all of these together
+
+TLS is behind `base.streams.Network`, so this package treats all streams alike.
 """

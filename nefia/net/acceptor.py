@@ -1,4 +1,7 @@
-"""The accepting side: who may come in, how many at a time, and what is heard from them."""
+"""The accepting side: admits connections, limits them, and reads from them.
+
+A *stranger* is any node that is not a member, even if this node keeps a link to it.
+"""
 
 from __future__ import annotations
 
@@ -57,31 +60,32 @@ from nefia.state.codec import Malformed, decode_message
 
 MAX_ASKS_PER_PEER = 16
 MAX_WAITS_PER_PEER = 1024
-"""Requests that wait for something to happen. They have room of their own, which costs little: who
-waits must not keep anybody from having something changed."""
+"""The limit on long-polling requests. They are cheap and have a limit of their own, so that waiting
+claims never block changes."""
 MAX_PER_PEER = {ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
 FRAME_LIMITS = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
 ANSWERS = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
-"""Connections of nodes that are no members. Those of members are bounded per member."""
+"""The limit on all connections from strangers. Members are limited individually."""
 MAX_UNFINISHED_BYTES = 16 << 20
-"""Of all frames together that strangers have begun. Beyond it the one with most of it is cut."""
+"""The limit on all incomplete frames from strangers. Beyond it, the largest sender is dropped."""
 MAX_INLINE_BYTES = 4 * 1024
-"""Of a member's messages that are decoded as they come. Who brings more at once waits for a turn,
-so that all else goes on between two of them."""
+"""A member's batch up to this size is decoded at once. Larger batches take turns, so that other
+tasks run between them."""
 ROUND_BYTES = 16 * 1024
-"""Of what all strangers say, and of all requests, in one round of the event loop."""
+"""The bytes processed in one tick of the event loop: once for strangers, and once for requests."""
 FRAME_COST_BYTES = 512
-"""What a frame counts there besides its body."""
+"""The size charged for a frame against `ROUND_BYTES`, besides its body."""
 
 
 @define(eq=False)
 class Inbound:
-    """One connection that has introduced itself. `busy`: we are not reading, by our own choice."""
+    """An accepted connection that has completed its handshake."""
 
     hello: Hello
     channel: Channel
     busy: bool = False
+    """True while a batch is being processed. Silence is then not the peer's fault."""
     scope: trio.CancelScope = field(factory=trio.CancelScope)
 
     @property
@@ -91,18 +95,18 @@ class Inbound:
 
 @define
 class BadFrameCounter:
-    """What was cut because of what came over it: how many connections, and `last` why."""
+    """Counts the connections closed for malformed input, and keeps the `last` reason."""
 
     connections: int = 0
     last: str = ""
 
 
 class _Refused(Exception):
-    """The other side has been told why."""
+    """The handshake was refused, and the other side has been told why."""
 
 
 class Acceptor:
-    """`links` are those of the present peers; `Mesh` owns and changes it."""
+    """Serves incoming connections. `links` is the mesh's own mapping, which the mesh updates."""
 
     def __init__(self, context: MeshContext, links: Mapping[str, Link]) -> None:
         self.leaving = False
@@ -125,25 +129,25 @@ class Acceptor:
     async def run(self, listeners: Sequence[Listener[Stream]]) -> None:
         if listeners:
             await trio.serve_listeners(self._handle, list(listeners))
-        await trio.sleep_forever()  # a node without a cluster listens nowhere
+        await trio.sleep_forever()  # A node without a cluster section has no listener.
 
     def lanes_of(self, peer: str) -> list[Inbound]:
-        """The lanes on which `peer` speaks to us now."""
+        """Return the open lanes that `peer` has dialled."""
         return [i for i in self._inbound if i.peer == peer and i.hello.purpose == RAFT]
 
     @property
     def channels(self) -> list[Channel]:
-        """Those of all lanes that others have dialled."""
+        """The channels of all lanes that other nodes have dialled."""
         return [i.channel for i in self._inbound if i.hello.purpose == RAFT]
 
     def disconnect_untrusted(self, trust: Trust) -> None:
-        """End the connections of whom `trust` refuses by now."""
+        """Close the connections that `trust` refuses."""
         for inbound in self._inbound:
             if trust.refuse(inbound.peer, inbound.channel.certificate):
                 inbound.scope.cancel()
 
     async def _handle(self, stream: Stream) -> None:
-        """One connection from its beginning to its end. No fault of the other side escapes."""
+        """Serve one connection to its end. No fault of the other side escapes as an exception."""
         clock = self._context.clock
         remote = remote_name(stream)
         channel = Channel(stream, clock, MAX_HELLO_BYTES)
@@ -177,17 +181,17 @@ class Acceptor:
     # Admission.
 
     async def _admit(self, channel: Channel, scope: trio.CancelScope) -> Inbound | None:
-        """The handshake. None for an answered probe."""
+        """Run the handshake. Return None for a probe, which needs nothing further."""
         with self._handshakes.entering(scope):
             hello = await self._handshake(channel)
         channel.set_limit(FRAME_LIMITS.get(hello.purpose, MAX_FRAME_BYTES))
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
     async def _handshake(self, channel: Channel) -> Hello:
-        """Hear the hello and answer it. Raises `_Refused` when the other side has been told so."""
+        """Read the hello and answer it. Raises `_Refused` after sending a rejection."""
         frame, trust = await channel.receive_one(), self._context.trust()
         if locked := trust.refuse_key(channel.certificate):
-            await self._refuse(channel, locked)  # whatever it has said
+            await self._refuse(channel, locked)  # before the hello is even decoded
         try:
             hello = decode(frame.body)
         except VersionMismatch as error:
@@ -212,7 +216,7 @@ class Acceptor:
         raise _Refused(refusal.message)
 
     def _refusal(self, hello: Hello) -> Rejection | None:
-        """Whether the handshake's rules or our own bounds forbid it."""
+        """Return a rejection if the handshake's rules or this node's limits forbid the hello."""
         link = self._links.get(hello.node_id)
         refusal = check_hello(hello, self._context.local(), link.target.instance if link else "")
         if refusal is not None or hello.purpose in ONLY_WELCOME:
@@ -233,7 +237,7 @@ class Acceptor:
         return None
 
     def _is_stranger(self, peer: str) -> bool:
-        """A guest too: anybody becomes one by naming an address."""
+        """Return whether `peer` is a non-member. Any node can become a guest, so guests count."""
         link = self._links.get(peer)
         return link is None or link.target.is_guest
 
@@ -241,17 +245,20 @@ class Acceptor:
         return [i for i in self._inbound if self._is_stranger(i.peer)]
 
     async def _welcome(self, hello: Hello) -> Welcome:
-        """Raises NefiaError if this node has no cluster and does not want that of the peer."""
+        """Build the welcome. A node without a cluster first joins the one that opens a lane.
+
+        Raises NefiaError if it cannot join.
+        """
         if hello.purpose == RAFT and not self._context.local().cluster_id:
             await self._context.events.adopt(hello.cluster_id, hello.lineage)
         view = self._context.events.view() if hello.purpose in ONLY_WELCOME else None
         return welcome_for(hello, self._context.local(), view)
 
-    # What comes after.
+    # Established connections.
 
     async def _serve(self, inbound: Inbound) -> None:
         self._inbound.append(inbound)
-        # `cut` did not see it while it introduced itself.
+        # `disconnect_untrusted` does not see a connection during its handshake.
         if late := self._context.trust().refuse(inbound.peer, inbound.channel.certificate):
             self._inbound.remove(inbound)
             raise Disconnected(late.message)
@@ -264,10 +271,10 @@ class Acceptor:
             self._inbound.remove(inbound)
 
     async def _receive_snapshot(self, inbound: Inbound) -> None:
-        """A snapshot. There is one leader, so a new one ends an old one.
+        """Receive a snapshot. There is only one leader, so a new transfer cancels an old one.
 
-        But who is no peer, such as a removed node, does not end a peer's. Should it be a leader
-        that is not known yet, it offers its own again when the other has ended.
+        However, a node without a link, such as a removed one, cannot cancel a peer's transfer. If
+        it is a leader that this node does not know yet, it offers its snapshot again later.
         """
         others = [i for i in self._inbound if i is not inbound and i.hello.purpose == SNAPSHOT]
         if inbound.peer not in self._links and any(i.peer in self._links for i in others):
@@ -283,7 +290,10 @@ class Acceptor:
         await inbound.channel.send(FrameKind.ANSWER, answer)
 
     async def _answer_while_connected(self, inbound: Inbound) -> None:
-        """Who has gone is given nothing: a task leased to it would be out of reach for long."""
+        """Answer a long-polling request, but cancel it if the requester disconnects.
+
+        A task leased to a worker that has gone would be blocked until the lease expires.
+        """
         request = await self._request(inbound)
 
         async def answer() -> None:
@@ -297,7 +307,7 @@ class Acceptor:
 
         end = await run_until_disconnected(answer, watch_for_close)
         if isinstance(end, Malformed):
-            raise Malformed(str(end))  # `end` and this frame would hold each other
+            raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
 
     async def _request(self, inbound: Inbound) -> bytes:
         clock = self._context.clock
@@ -308,12 +318,13 @@ class Acceptor:
             raise Disconnected("no request came")
         if frame.kind is not FrameKind.REQUEST:
             raise Malformed(f"a {frame.kind.name} frame in place of a request")
-        if not self._is_stranger(inbound.peer):  # whose request nobody looks at
+        # A stranger's request is refused without being decoded.
+        if not self._is_stranger(inbound.peer):
             await self._request_budget.spend(FRAME_COST_BYTES + len(frame.body))
         return frame.body
 
     async def _serve_lane(self, inbound: Inbound) -> None:
-        """A lane, until it ends. The peer has one connection a lane: a new one ends the old."""
+        """Serve a lane until it ends. A new connection for the same lane replaces the old one."""
         for other in self.lanes_of(inbound.peer):
             if other is not inbound and other.hello.lane == inbound.hello.lane:
                 other.scope.cancel()
@@ -333,7 +344,7 @@ class Acceptor:
             if link := self._links.get(inbound.peer):
                 link.ended(inbound)
         if isinstance(end, Malformed):
-            raise Malformed(str(end))  # `end` and this frame would hold each other
+            raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
 
     async def _read(self, inbound: Inbound) -> None:
         me = self._context.local().node_id
@@ -351,7 +362,7 @@ class Acceptor:
             if not self._answers_count(inbound):
                 messages = [m for m in messages if not isinstance(m, ANSWERS)]
             if messages:
-                if inbound.peer not in self._links:  # given up, perhaps, while this lane lasted
+                if inbound.peer not in self._links:  # The link may have been dropped meanwhile.
                     self._context.events.on_stranger(inbound.peer, inbound.hello.address)
                 await self._context.events.receive(messages)
             inbound.busy = False
@@ -364,10 +375,10 @@ class Acceptor:
                             link.liveness.goodbye(inbound)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
-            del frames, frame, messages  # or a lane that falls silent would hold them
+            del frames, frame, messages  # An idle lane must not keep them alive.
 
     def _bound_strangers(self) -> None:
-        """A frame is kept until it is whole: who sends only beginnings could take all memory."""
+        """Limit incomplete frames. A sender that never finishes them could exhaust the memory."""
         strangers = self._strangers()
         if sum(i.channel.unfinished_bytes for i in strangers) > MAX_UNFINISHED_BYTES:
             largest = max(strangers, key=lambda i: i.channel.unfinished_bytes)
@@ -376,19 +387,19 @@ class Acceptor:
             largest.scope.cancel()
 
     def _answers_count(self, inbound: Inbound) -> bool:
-        """Whether this is the data directory that the configuration knows under the peer's name.
+        """Return whether the peer has the data directory that the configuration records for it.
 
-        Another one has forgotten, or never had, what its former self has promised: a vote or an
-        acknowledgement of it must not be taken for one of the recorded member.
+        Another data directory lacks the promises of the recorded member, so its votes and
+        acknowledgements must not count as that member's.
         """
         link = self._links.get(inbound.peer)
         return link is None or not differ(link.target.instance, inbound.hello.instance_id)
 
     async def _watch(self, inbound: Inbound) -> None:
-        """Say that we hear the peer whenever we have; end the lane when it falls silent.
+        """Send a pong whenever data has arrived, and close the lane when it falls silent.
 
-        While a batch is being handled nothing is read, which is no fault of the peer's: it is
-        told that all is well, so that it does not dial anew because of a slow disk here.
+        Nothing is read while a batch is being processed. Pongs continue then, so that a slow disk
+        on this node does not make the peer reconnect.
         """
         clock, channel = self._context.clock, inbound.channel
         alive_at = clock.now()
@@ -402,7 +413,7 @@ class Acceptor:
 
 
 def plaintext(refusal: Rejection) -> bytes:
-    """What a node that does not speak TLS understands as `refusal`."""
+    """Encode `refusal` as a frame for a node that does not speak TLS."""
     body = encode(refusal)
     return header(FrameKind.HANDSHAKE, body) + body
 

@@ -1,10 +1,9 @@
-"""One connection: bytes fall into frames, frames are read in batches and written together.
+"""One connection, as a sequence of frames that are read and written in batches.
 
-A frame is a length (4 bytes, big-endian, of what follows), a kind (1 byte) and a body. Whatever
-ends a connection, our own closing included, is a `Disconnected` with a sentence that says how;
-what a peer
-must not send is a `Malformed`. Both are the world's faults and are caught where the connection is
-owned; everything else that comes out of a connection's tasks is a bug of ours.
+A frame is a length (4 bytes, big-endian, of what follows), a kind (1 byte) and a body. Every end of
+a connection, including a local close, raises `Disconnected` with the reason. Input that a peer must
+not send raises `Malformed`. The owner of the connection catches both. Any other exception from a
+connection's tasks is a bug.
 """
 
 from __future__ import annotations
@@ -22,19 +21,19 @@ from nefia.base.streams import PeerCertificate, certificate_of, receive, send_no
 from nefia.state.codec import Malformed
 
 MAX_FRAME_BYTES = 8 * 1024 * 1024
-"""Kind and body of one frame, at most."""
+"""The limit on the kind and body of one frame."""
 
 MAX_HELLO_BYTES = 4 * 1024
-"""The same for a peer that has not introduced itself yet, and wherever little is to be said."""
+"""The frame limit before the handshake, and wherever frames are always small."""
 
 MAX_ASK_BYTES = 2 * 1024 * 1024
-"""The same for a request: a line of the admin protocol, and who asks."""
+"""The frame limit for a request, which is a line of the admin protocol and its caller."""
 
 MAX_WELCOME_BYTES = 256 * 1024
-"""The same for the answer to a probe, which may list all members."""
+"""The frame limit for the answer to a probe, which may list all members."""
 
 TLS_PREFIX = 0x1603
-"""What a TLS connection begins with (RFC 8446, 5.1): a length that is beyond every limit here."""
+"""The first bytes of a TLS connection (RFC 8446, 5.1). As a length they exceed every limit here."""
 
 _HEADER = struct.Struct(">IB")
 _LENGTH_BYTES = 4
@@ -42,25 +41,25 @@ FRAME_OVERHEAD_BYTES = _HEADER.size
 
 RECEIVE_BYTES = 64 * 1024
 MAX_BATCH_FRAMES = 128
-"""That are received at once: `RECEIVE_BYTES` can hold 13,000 empty ones."""
+"""The limit on the frames of one batch. `RECEIVE_BYTES` alone could hold 13,000 empty ones."""
 MAX_QUEUE_BYTES = 16 * 1024 * 1024
 MAX_QUEUE_FRAMES = 4096
 
 
 class FrameKind(IntEnum):
-    """What a frame is for. A number is never given to another kind."""
+    """The kind of a frame. A number is never reused for another kind."""
 
     HANDSHAKE = 1
     MESSAGE = 2
-    """One Raft message; only from the dialling side."""
+    """One Raft message. Only the dialling side sends these."""
     REQUEST = 3
     ANSWER = 4
     PING = 5
-    """"Do you hear me?", from the dialling side. It needs no answer of its own: see PONG."""
+    """Keeps an idle lane alive. The dialling side sends it, and it is not answered individually."""
     PONG = 6
-    """"I have heard something from you since my last pong.\""""
+    """Says that data has arrived since the last pong."""
     GOODBYE = 7
-    """The sender's process is about to end on purpose."""
+    """Says that the sender's process is about to exit on purpose."""
     DATA = 8
     """A block of a snapshot."""
 
@@ -75,13 +74,13 @@ class Frame:
 
 
 def header(kind: FrameKind, body: bytes) -> bytes:
-    """What precedes `body` on the connection."""
+    """Return the header of the frame for `body`."""
     assert len(body) < MAX_FRAME_BYTES, f"a body of {len(body)} bytes fits no frame"
     return _HEADER.pack(len(body) + 1, kind)
 
 
 class FrameReader:
-    """Bytes in, frames out. Holds at most one frame, and what the last `feed` brought beyond it.
+    """Splits bytes into frames. It buffers at most one frame plus the last `feed`.
 
     `max_frame_bytes` may be changed between two frames.
     """
@@ -90,7 +89,7 @@ class FrameReader:
         self.max_frame_bytes = max_frame_bytes
         self._buffer = bytearray()
         self._offset = 0
-        """Where in `_buffer` the next frame begins; what is before it has been returned."""
+        """The start of the next frame in `_buffer`. The bytes before it have been returned."""
 
     def feed(self, data: bytes | bytearray) -> None:
         self._buffer += data
@@ -100,10 +99,10 @@ class FrameReader:
         return len(self._buffer) - self._offset
 
     def next(self) -> Frame | None:
-        """The next frame, or None until more bytes come.
+        """Return the next frame, or None if more bytes are needed.
 
-        Raises `Malformed` for a length beyond the limit, as soon as it is seen, and for an unknown
-        kind; the reader is of no use afterwards.
+        Raises `Malformed` for an unknown kind, and for an excessive length as soon as it is seen.
+        The reader is unusable afterwards.
         """
         start = self._offset + _LENGTH_BYTES
         if len(self._buffer) < start:
@@ -127,12 +126,12 @@ class FrameReader:
         return Frame(kind, body)
 
     def clear(self) -> None:
-        """Give back the memory; the reader is of no use afterwards."""
+        """Free the buffer. The reader is unusable afterwards."""
         self._buffer = bytearray()
         self._offset = 0
 
     def _forget_returned(self) -> None:
-        """Once per batch and not once per frame, since it moves the rest of the buffer."""
+        """Drop the returned bytes. This moves the rest of the buffer, so it runs once a batch."""
         del self._buffer[: self._offset]
         self._offset = 0
 
@@ -145,20 +144,18 @@ class Disconnected(Exception):
 
 
 class Channel:
-    """Frames over a stream. One task reads; either one task runs `write_loop`, or one sends.
-
-    `heard_at` is when bytes last came in, on the clock's time.
-    """
+    """Frames over a stream. One task reads, and one task either sends or runs `write_loop`."""
 
     def __init__(self, stream: Stream, clock: NodeClock, max_frame_bytes: int) -> None:
         self.heard_at = clock.now()
+        """When bytes last arrived, on the node's clock."""
         self.on_data: Callable[[], None] = lambda: None
-        """Called when bytes have come in."""
+        """Called whenever bytes arrive."""
         self._stream = stream
         self._clock = clock
         self._reader = FrameReader(max_frame_bytes)
         self._queue: list[bytes] = []
-        """Headers and bodies in turn, so that a body is not copied before it is written."""
+        """Alternating headers and bodies, so that a body is not copied before it is written."""
         self._queue_bytes = 0
         self._posted = trio.Event()
         self._written = trio.Event()
@@ -166,25 +163,25 @@ class Channel:
 
     @property
     def certificate(self) -> PeerCertificate | None:
-        """What the other side has shown, once anything has come from it."""
+        """The other side's certificate. It is known once any data has arrived."""
         return certificate_of(self._stream)
 
     @property
     def unfinished_bytes(self) -> int:
-        """What has come of a frame whose end has not."""
+        """The buffered bytes of an incomplete frame."""
         return self._reader.held_bytes
 
     def set_limit(self, max_frame_bytes: int) -> None:
-        """For the frames that have not been received yet."""
+        """Set the size limit for the frames that have not been received yet."""
         self._reader.max_frame_bytes = max_frame_bytes
 
     async def receive(self) -> list[Frame]:
-        """Frames that have arrived; waits for the first. Raises `Disconnected` and `Malformed`."""
+        """Wait for a frame, and return all that have arrived. Raises Disconnected and Malformed."""
         frames = [await self.receive_one()]
         while (frame := self._reader.next()) is not None:
             frames.append(frame)
             if len(frames) == MAX_BATCH_FRAMES:
-                await trio.lowlevel.checkpoint()  # the rest is there without any waiting
+                await trio.lowlevel.checkpoint()  # The next call would not yield otherwise.
                 break
         return frames
 
@@ -205,7 +202,7 @@ class Channel:
         await self._send_all(header(kind, body) + body)
 
     def post(self, kind: FrameKind, body: bytes = b"") -> bool:
-        """Send this, at once or by `write_loop`. False, and it is dropped, if too much waits."""
+        """Send a frame now, or queue it for `write_loop`. Return False if the queue is full."""
         size_bytes = FRAME_OVERHEAD_BYTES + len(body)
         if (
             self._queue_bytes + size_bytes > MAX_QUEUE_BYTES
@@ -225,7 +222,7 @@ class Channel:
         return True
 
     async def write_loop(self) -> None:
-        """Send what is posted, all that has gathered at a time. Raises `Disconnected`."""
+        """Write the queued frames in batches. Raises Disconnected."""
         while True:
             await self._posted.wait()
             self._posted = trio.Event()
@@ -239,16 +236,16 @@ class Channel:
             self._written = trio.Event()
 
     async def flush(self) -> None:
-        """Return when all that was posted has been handed to the stream, or the channel closed."""
+        """Wait until all queued frames are written, or the channel is closed."""
         while self._queue or self._writing:
             await self._written.wait()
 
     async def close(self) -> None:
-        """At once: nothing that is queued is sent."""
+        """Close at once, and drop the queued frames."""
         self._queue = []
         self._writing = False
         self._written.set()
-        self._reader.clear()  # now, and not when Python comes to look for cycles
+        self._reader.clear()  # Do not wait for the cycle collector.
         await trio.aclose_forcefully(self._stream)
 
     async def _send_all(self, data: bytes) -> None:
@@ -259,21 +256,22 @@ class Channel:
 
 
 def _why(error: Exception) -> str:
-    """trio's own text says only that something broke; its cause says what."""
+    """Describe the error's cause. Trio's own message says only that the stream broke."""
     return str(error.__cause__ or error) or "broken"
 
 
 def _forget_tracebacks(error: BaseException | None) -> None:
-    """That of the error, and of all that it comes from."""
+    """Clear the tracebacks of `error` and of its causes."""
     while error is not None:
         error.__traceback__ = None
         error = error.__cause__ or error.__context__
 
 
 async def run_until_disconnected(*parts: Callable[[], Awaitable[None]]) -> Disconnected | Malformed:
-    """Run the tasks of one connection until the first is cut; cancel the others; return why.
+    """Run a connection's tasks until one fails, cancel the others, and return the failure.
 
-    Tracebacks stay behind: they would keep what was heard last until Python looks for cycles.
+    Its traceback is cleared, because it would keep the last frames alive until the cycle collector
+    runs.
     """
     ends: list[Disconnected | Malformed] = []
 

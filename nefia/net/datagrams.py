@@ -1,7 +1,7 @@
-"""What comes by UDP to the address where Raft listens by TCP.
+"""Receives UDP datagrams on the address where Raft listens by TCP.
 
-Anybody can send anything there, as fast as he likes. So what is not of a length that is wanted is
-dropped unread, and only so many a second are looked at; the kernel drops the rest.
+Anybody can send anything to this port at any rate. So oversized datagrams are dropped, and only a
+bounded number is read each second; the kernel drops the rest.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from nefia.base.text import parse_address
 
 MAX_AT_ONCE = 16
 PAUSE_SECONDS = 0.005
-"""Between two looks, each at `MAX_AT_ONCE` at most."""
+"""The pause after each batch of at most `MAX_AT_ONCE` datagrams."""
 
 
 async def receive_datagrams(
     bind_addr: str, clock: NodeClock, take: Callable[[bytes], None], max_bytes: int
 ) -> None:
-    """Until cancelled. `most`: bytes of the longest datagram that is wanted.
+    """Pass each datagram of at most `max_bytes` to `take`, until cancelled.
 
-    Raises OSError if a socket cannot be had.
+    Raises OSError if the address cannot be bound.
     """
     host, port = parse_address(bind_addr)
     found = await trio.socket.getaddrinfo(
@@ -41,7 +41,7 @@ async def receive_datagrams(
 
 
 def _open(family: int, address: tuple[object, ...]) -> socket.socket:
-    """Raises OSError."""
+    """Bind a non-blocking UDP socket. Raises OSError."""
     listener = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
         if family == socket.AF_INET6:
@@ -67,7 +67,7 @@ def _waiting(listener: socket.socket, max_bytes: int) -> Iterator[bytes]:
     for _ in range(MAX_AT_ONCE):
         try:
             data = listener.recv(max_bytes + 1)
-        except OSError:  # nothing more, or an error that an earlier datagram has met
+        except OSError:  # The queue is empty, or an earlier datagram caused an error.
             return
         if len(data) <= max_bytes:
             yield data

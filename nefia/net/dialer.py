@@ -1,4 +1,4 @@
-"""Reaching another node: the dialling side of the handshake, probes, and single requests."""
+"""The dialling side: handshakes, probes and single requests."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ MAX_REQUEST_BYTES = MAX_ASK_BYTES - 1
 
 
 class PeerRefused(PeerUnreachable):
-    """The host answers, and nothing listens at that address."""
+    """The host refused the connection: nothing listens at that address."""
 
 
 def hello_to(
@@ -68,10 +68,10 @@ def hello_to(
 async def reach(
     context: DialContext, address: str, hello: Hello, deadline: float
 ) -> tuple[Channel, Welcome]:
-    """A connection on which both sides have introduced themselves; the caller closes it.
+    """Connect and complete the handshake. The caller closes the channel.
 
-    Raises PeerUnreachable (PeerRefused if nothing listens there), OtherNode, OtherCluster,
-    NewerFormat and TLSFailed, each with a sentence that names `address`.
+    Raises PeerUnreachable (PeerRefused if nothing listens), OtherNode, OtherCluster, NewerFormat
+    and TLSFailed. Each message names `address`.
     """
     began = context.clock.now()
     with context.clock.deadline_scope(deadline):
@@ -85,12 +85,12 @@ async def reach(
         channel = Channel(stream, context.clock, max_bytes)
         try:
             trust = context.trust()
-            # Before anything that it says is believed, be it that this node was removed.
+            # Check the certificate before believing anything, including this node's removal.
             _require(trust.refuse_key(channel.certificate), address)
             if hello.expected_id:
                 _require(trust.refuse_name(hello.expected_id, channel.certificate), address)
             welcome = await _handshake(channel, hello, address)
-            # Anew: the other side may have taken its time to answer until it was locked out.
+            # Check again: the peer may have been revoked while it delayed its answer.
             _require(context.trust().refuse(welcome.node_id, channel.certificate), address)
             return channel, welcome
         except BaseException:
@@ -101,7 +101,7 @@ async def reach(
 
 
 def _require(refusal: Rejection | None, address: str) -> None:
-    """Raises TLSFailed for whom this side refuses."""
+    """Raise TLSFailed if this node refuses the peer."""
     if refusal is not None:
         raise TLSFailed(f"{address}: {refusal.message}")
 
@@ -127,7 +127,7 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Welcome():
             if refusal := check_welcome(answer, hello):
                 raise error_of(refusal, address)
-    if hello.purpose != RAFT:  # on a lane nothing but signs of life comes back
+    if hello.purpose != RAFT:  # On a lane, only pongs and a goodbye come back.
         channel.set_limit(MAX_FRAME_BYTES)
     return answer
 
@@ -135,17 +135,17 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
 async def probe(
     context: DialContext, address: str, expected_id: str, timeout_seconds: float
 ) -> Welcome:
-    """Who answers at `address`; raises as `reach` does."""
+    """Return the welcome of the node at `address`. Raises like `reach`."""
     return await _welcome_only(context, PROBE, address, expected_id, timeout_seconds)
 
 
 async def look(
     context: DialContext, address: str, expected_id: str, timeout_seconds: float
 ) -> Welcome:
-    """As `probe`, but a node of any cluster answers, and to any data directory.
+    """Like `probe`, but the node answers whatever its cluster and data directory.
 
-    Raises Unproved where TLS does not come about and something is said without it: the two sides
-    may have authorities of their own, or only one may have TLS.
+    Raises UnverifiedClaim if TLS fails and the node describes its cluster in plaintext. The two
+    sides may have different CAs, or only one of them may use TLS.
     """
     deadline = context.clock.now() + timeout_seconds
     try:
@@ -160,7 +160,7 @@ async def look(
 
 
 async def _ask_in_plaintext(context: DialContext, address: str, expected_id: str) -> ClusterClaim:
-    """What the node there tells anybody. It hears no more of this one than its name.
+    """Return the claim that the node tells anybody, revealing only this node's id to it.
 
     Raises OSError, Disconnected and Malformed.
     """
@@ -206,13 +206,13 @@ async def ask(
     turns: trio.Semaphore,
     waits: bool,
 ) -> bytes:
-    """The answer of `peer` to `request`, on a connection of its own.
+    """Send `request` on a new connection and return the answer.
 
-    `turns` are those of all requests to that peer. One whose answer `waits` for something to happen
-    gives its turn back when it has been heard.
+    `turns` limits the concurrent requests to this peer. A long-polling request (`waits`) releases
+    its turn after the handshake.
 
-    Raises as `reach` does, and then `peer` has not seen the request; TooLarge; and OutcomeUnknown
-    once the request may have arrived.
+    Raises TooLarge or like `reach` if the request was not sent, and OutcomeUnknown once it may have
+    arrived.
     """
     if len(request) > MAX_REQUEST_BYTES:
         raise TooLarge(
@@ -241,7 +241,7 @@ async def _exchange(
     timeout_seconds: float,
     deadline: float,
 ) -> bytes:
-    """Closes the channel. Raises OutcomeUnknown."""
+    """Send the request, read the answer and close the channel. Raises OutcomeUnknown."""
     end: Exception | str = f"no answer within {timeout_seconds:g} s"
     try:
         with context.clock.deadline_scope(deadline):

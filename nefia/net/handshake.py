@@ -1,10 +1,9 @@
-"""Who are you, and may we talk? The values of the handshake and the pure rules over them.
+"""The values of the handshake, and the pure rules that decide whether two nodes may talk.
 
-The dialling side sends a `Hello` and says nothing more until the `Welcome` is there; a `Rejection`
-in its place ends the connection. Each body begins with a preamble whose form never changes, so
-that nodes of any two versions can at least tell each other why they cannot talk. The three classes
-keep their fields while `OLDEST_VERSION` is spoken, since neither side knows the other's version
-when it sends.
+The dialling side sends a `Hello` and waits for a `Welcome`; a `Rejection` ends the connection
+instead. Each body begins with a preamble whose form never changes, so nodes of any two versions can
+at least tell each other why they cannot talk. The three classes keep their fields while
+`OLDEST_VERSION` is supported, because neither side knows the other's version when it sends.
 
 Protocol 2 adds `BuildWelcome`. Both releases called 0.1.0 announce protocol 1, although they do not
 understand each other. The first of them is recognized by its feature level, and refused.
@@ -36,7 +35,7 @@ from nefia.state.codec import FEATURES, Codec, Malformed
 
 PROTOCOL_VERSION = 2
 OLDEST_VERSION = 1
-"""The versions this program speaks: of two nodes that share any, the newest shared is spoken."""
+"""The range of protocol versions that this program speaks. Two nodes use the newest they share."""
 FIRST_RELEASE_FEATURES = 1
 """The feature level of the first release, whose log has format 3. No other release has it."""
 
@@ -44,24 +43,24 @@ MAX_LANES = 8
 MAX_ID_CHARACTERS = 64
 MAX_ADDRESS_CHARACTERS = 300
 MAX_VERSION = 2**16 - 1
-"""Of the protocol, and of feature levels."""
+"""The limit on protocol versions and feature levels."""
 MAX_TIME_MS = 2**53
 
 RAFT = "raft"
-"""A lane: Raft messages, one way."""
+"""The connection is a lane, which carries Raft messages in one direction."""
 ASK = "ask"
-"""One request, one answer."""
+"""The connection carries one request and its answer."""
 WAIT = "wait"
-"""The same, where the answer waits for something to happen; given up when the asker has gone."""
+"""Like ASK, for a long-polling request. It is cancelled if the requester disconnects."""
 PROBE = "probe"
-"""Only the welcome, with a `View`."""
+"""The connection ends after the welcome, which has a `ClusterView`."""
 LOOK = "look"
-"""The same of any node, also of another cluster: what a node may found a cluster beside."""
+"""Like PROBE, but a node of another cluster answers too. It is used to discover clusters."""
 SNAPSHOT = "snapshot"
-"""One snapshot, from the leader."""
+"""The connection carries one snapshot."""
 PURPOSES = (RAFT, ASK, WAIT, PROBE, LOOK, SNAPSHOT)
 ONLY_WELCOME = (PROBE, LOOK)
-"""After the welcome nothing more is said."""
+"""The purposes for which the connection ends after the welcome."""
 
 _MAGIC = b"nefia"
 _PREAMBLE = struct.Struct(f">{len(_MAGIC)}sHH")
@@ -92,42 +91,40 @@ _VERSION = and_(ge(0), le(MAX_VERSION))
 
 @frozen
 class LocalIdentity:
-    """This node, as it introduces itself.
-
-    `instance_id` is that of the data directory, `incarnation` is random for each start of the
-    process, `cluster_id` is empty until the node belongs to a cluster, and `lineage` until that has
-    been through a `cluster recover`. `address` is where others can dial it. `settings` is a hash of
-    what must be equal in the configurations of all nodes and, behind a slash, the name of the state
-    machine of the program that embeds the node. `features` is the newest feature level that
-    this program understands, `may_lead` false for a witness, `utc_ms` what the wall clock shows.
-
-    `version` and `build` name the program. `was_format3` is true while the configuration has a
-    member that was last seen running the first release.
-    """
+    """This node, as it introduces itself."""
 
     node_id: str
     instance_id: str
+    """The random id of the data directory."""
     cluster_id: str
+    """Empty until the node belongs to a cluster."""
     incarnation: str
+    """A random id for each start of the node."""
     address: str = ""
+    """The address at which other nodes can dial it."""
     settings: str = ""
+    """A digest of the settings that must be equal on all nodes. An embedded node appends a slash
+    and the name of its state machine."""
     lineage: str = ""
+    """The id that the latest `cluster recover` gave the cluster, or "" if it was never
+    recovered.
+    """
     features: int = FEATURES
+    """The newest feature level that this program supports."""
     may_lead: bool = True
+    """False for a witness."""
     utc_ms: int = 0
+    """The wall-clock time."""
     version: str = ""
+    """With `build`, identifies the program."""
     build: str = ""
     was_format3: bool = False
+    """True while the configuration has a member that was last seen running the first release."""
 
 
 @frozen(kw_only=True)
 class Hello:
-    """`expected_id`: whom the dialling side means to reach, empty for whoever answers.
-
-    `expected_instance`: that node's data directory, as recorded in the configuration; empty if it
-    is not known yet. `address` is where the sender can be dialled, as it may have to be answered by
-    a node that does not know it. `protocol_version` is the newest that the sender speaks.
-    """
+    """Opens a connection. The fields that describe the sender are those of `LocalIdentity`."""
 
     purpose: str = field(validator=in_(PURPOSES))
     node_id: str = field(validator=_node_id)
@@ -135,48 +132,52 @@ class Hello:
     cluster_id: str = field(validator=_short)
     incarnation: str = field(validator=_short)
     expected_id: str = field(default="", validator=_short)
+    """The node that the sender means to reach, or "" for any."""
     expected_instance: str = field(default="", validator=_short)
+    """That node's data directory according to the configuration, or "" if it is unknown."""
     lane: int = field(default=0, validator=and_(ge(0), lt(MAX_LANES)))
     address: str = field(default="", validator=_address)
+    """The sender's own address. A node that does not know the sender needs it to reply."""
     protocol_version: int = field(default=PROTOCOL_VERSION, validator=_VERSION)
+    """The newest version that the sender speaks."""
     lineage: str = field(default="", validator=_short)
 
 
 @frozen(kw_only=True)
 class ClusterView:
-    """What a node tells whoever probes it; `state` is one of the states of SPEC 3.
-
-    `last_index`: how many entries its log has had. `gives_way`: this cluster does, to another.
-    `asks_nobody`: the node has no peers that it could ask for theirs.
-    """
+    """A node's view of its cluster, as told to a node that probes it."""
 
     state: str
+    """`Raft.state_name`."""
     term: int
     leader_id: str | None
     leader_addr: str | None
     members: tuple[Member, ...]
     last_index: int = field(default=0, validator=and_(ge(0), le(MAX_INDEX)))
     gives_way: bool = False
+    """True if this cluster yields to a duplicate one (`node.cluster.duplicate_cluster`)."""
     asks_nobody: bool = False
+    """True if the node has no peers that it could probe for other clusters."""
 
 
 @frozen(order=True)
 class ClusterClaim:
-    """What speaks for one of two clusters that were founded apart: the greater claim stays.
+    """Ranks two clusters that were bootstrapped separately. The greater claim keeps running.
 
-    `asks_nobody`: it has no peers, so that it would never hear that it has to give way. `stands`:
-    it has not given way before, so that what was decided lasts. `entries` are those of
-    its log while it has one member, since no other is compared by them. No `cluster_id` is no
-    cluster. Any node tells this to anybody, also without TLS.
+    Fields compare in their order. A node tells its claim to anybody, even without TLS.
     """
 
     asks_nobody: bool = False
+    """True if the cluster has no peers to probe, so it would never learn that it has to yield."""
     stands: bool = True
+    """False if the cluster has yielded before. This keeps a decision stable."""
     members: int = field(default=0, validator=and_(ge(0), le(MAX_NUMBER)))
     entries: int = field(default=0, validator=and_(ge(0), le(MAX_INDEX)))
+    """The length of the log if the cluster has one member, and 0 otherwise."""
     cluster_id: str = field(
         default="", validator=_short, order=lambda cluster_id: [-ord(c) for c in cluster_id]
     )
+    """The smaller id wins a tie. It is "" for a node without a cluster."""
 
     @classmethod
     def of(cls, cluster_id: str, view: ClusterView) -> ClusterClaim:
@@ -187,7 +188,7 @@ class ClusterClaim:
 
 @frozen(kw_only=True)
 class Welcome:
-    """`view` is there only in answer to a probe. The rest: see `LocalIdentity`."""
+    """Accepts a connection. Only a probe gets a `view`. See `LocalIdentity` for the fields."""
 
     node_id: str = field(validator=_node_id)
     instance_id: str = field(validator=_short)
@@ -203,7 +204,7 @@ class Welcome:
 
     @property
     def machine(self) -> str:
-        """The name of the program's state machine; empty for a daemon."""
+        """The name of an embedded node's state machine, or "" for a daemon."""
         return self.settings.partition("/")[2]
 
 
@@ -243,7 +244,7 @@ def program_of(welcome: Welcome | None) -> dict[str, str | None]:
 
 @frozen
 class Rejection:
-    """`code` is for programs (`error_of`), `message` one sentence for people on either side."""
+    """Refuses a connection, with a `code` for `error_of` and a `message` for both operators."""
 
     code: str
     message: str
@@ -251,7 +252,7 @@ class Rejection:
 
 @frozen
 class KeyRejection(Rejection):
-    """The other side's key was locked out by the committed configuration at that place."""
+    """The sender's certificate was revoked by the committed configuration at `index` and `term`."""
 
     index: int = field(validator=and_(ge(0), le(MAX_INDEX)))
     term: int = field(validator=and_(ge(0), le(MAX_NUMBER)))
@@ -259,7 +260,7 @@ class KeyRejection(Rejection):
 
 @frozen
 class PlaintextRejection(Rejection):
-    """The other side speaks TLS. `claim`: that of its cluster."""
+    """A TLS node's answer to a plaintext hello, with the `claim` of its cluster."""
 
     claim: ClusterClaim
 
@@ -272,12 +273,11 @@ _CODEC: Codec[Handshake] = Codec(
 
 
 class KeyRevoked(TLSFailed):
-    """A member says that our key opens the cluster no more. Details `index`, `term`."""
+    """A member has refused this node's certificate as revoked. Details: `index`, `term`."""
 
 
 class UnverifiedClaim(TLSFailed):
-    """TLS has not come about, for the reason in the message. `claim` is what that node says without
-    it, and anybody between could say as well."""
+    """TLS failed, and the node sent `claim` in plaintext, where anybody could have forged it."""
 
     def __init__(self, why: NefiaError, claim: ClusterClaim) -> None:
         super().__init__(why.message, hint=why.hint)
@@ -293,7 +293,7 @@ def encode(value: Handshake) -> bytes:
 
 
 def decode(body: bytes) -> Handshake:
-    """Raises `Malformed`, of which `OtherVersion` is a kind that deserves an answer."""
+    """Decode a handshake. Raises Malformed, or its subclass VersionMismatch, which is answered."""
     if len(body) < _PREAMBLE.size or not body.startswith(_MAGIC):
         raise Malformed("this is not a nefia handshake")
     _, newest, oldest = _PREAMBLE.unpack_from(body)
@@ -306,17 +306,18 @@ def decode(body: bytes) -> Handshake:
 
 
 def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Rejection | None:
-    """Why this node does not talk to who says `hello`, or None.
+    """Return why the accepting side refuses `hello`, or None.
 
-    `recorded_instance` is the data directory that the configuration knows for that node, or empty.
-    Of two lineages of a cluster neither hears the other: both may have a majority of their own.
-    A node without a cluster hears anyone's Raft messages: how else would it be added? A node of
-    this cluster with another data directory than the recorded one was added again while this node
-    was away, and may be the leader that it has to learn that from: it is heard, but its answers
-    do not count (`acceptor`).
+    `recorded_instance` is the sender's data directory according to the configuration, or "".
 
-    A hello does not tell the two releases of protocol 1 apart. But the second of them cannot read
-    a migrated log, so in a migrated cluster the sender can only be the first.
+    * Two lineages of a cluster never talk to each other, because each may have its own majority.
+    * A node without a cluster accepts Raft messages from any cluster, since that is how it is
+      added.
+    * A node of this cluster with another data directory than the recorded one was added again while
+      this node was offline. It may be the leader from which this node has to learn that, so it is
+      accepted, but its answers do not count (`acceptor`).
+    * A hello does not distinguish the two releases of protocol 1. But the second of them cannot
+      read a migrated log, so in a migrated cluster the sender can only be the first.
     """
     peer = hello.node_id
     names = _first(
@@ -359,7 +360,7 @@ def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Reje
 
 
 def check_welcome(welcome: Welcome, hello: Hello) -> Rejection | None:
-    """Why the dialling side, which said `hello`, does not talk to who says `welcome`, or None."""
+    """Return why the dialling side, which sent `hello`, refuses `welcome`, or None."""
     peer = welcome.node_id
     name = _first(
         (
@@ -391,7 +392,7 @@ def check_welcome(welcome: Welcome, hello: Hello) -> Rejection | None:
 
 
 _Rule: TypeAlias = tuple[bool, str, str]
-"""Whether it is broken, and the code and message of the `Rejection` that this means."""
+"""True if the rule is broken, then the code and the message of the resulting `Rejection`."""
 
 
 def _first(*rules: _Rule) -> Rejection | None:
@@ -399,7 +400,7 @@ def _first(*rules: _Rule) -> Rejection | None:
 
 
 def differ(one: str, other: str) -> bool:
-    """Empty means not known, which differs from nothing."""
+    """Return whether two ids are both known and different. An empty id is unknown."""
     return bool(one and other and one != other)
 
 
@@ -438,7 +439,7 @@ def _wiped_message(node_id: str) -> str:
 
 
 def tls_required(claim: ClusterClaim) -> Rejection:
-    """What a node with TLS answers to plaintext, in plaintext."""
+    """Return the plaintext answer of a TLS node to a plaintext hello."""
     return PlaintextRejection(
         "tls",
         "that node speaks TLS, and this one does not: it needs a certificate, and tls_enabled",
@@ -447,7 +448,7 @@ def tls_required(claim: ClusterClaim) -> Rejection:
 
 
 class OtherLineage(OtherCluster):
-    """`nefia cluster recover` has parted the two."""
+    """The two nodes were separated by `nefia cluster recover`."""
 
 
 _ERRORS: dict[str, type[NefiaError]] = {
@@ -462,8 +463,8 @@ _ERRORS: dict[str, type[NefiaError]] = {
 
 
 def error_of(refusal: Rejection, address: str) -> NefiaError:
-    """The error for whoever dialled `address`; codes of later versions are `PeerUnreachable`."""
-    # The text may come from anyone: nothing of it may steer a terminal.
+    """Return the error for the dialling side. An unknown code becomes PeerUnreachable."""
+    # The text is untrusted, and must not control a terminal.
     message = "".join(c if c.isprintable() else "?" for c in refusal.message)
     if isinstance(refusal, KeyRejection):
         return KeyRevoked(f"{address}: {message}", index=refusal.index, term=refusal.term)

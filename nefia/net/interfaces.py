@@ -1,4 +1,4 @@
-"""What the mesh is given, and what it asks of the node above it."""
+"""The interfaces between the mesh and the node that uses it."""
 
 from __future__ import annotations
 
@@ -19,97 +19,98 @@ Level = Literal["info", "warning"]
 MAX_PING_SECONDS = 1.0
 PINGS_PER_TIMEOUT = 3
 MAX_ATTEMPT_SECONDS = 2.0
-"""Dial and handshake. The kernel repeats a lost SYN after 1 s and 3 s: dialling anew is quicker."""
+"""The limit on a dial with its handshake. Redialling is quicker than the kernel's second SYN retry,
+which comes after 3 s."""
 
 
 class SnapshotSink(Protocol):
-    """Where the data of a snapshot go that another node has offered. Each raises NefiaError."""
+    """Receives the data of an offered snapshot. Its methods raise NefiaError."""
 
     staged_bytes: int
+    """The bytes stored so far, including those of an earlier attempt."""
     total_bytes: int
 
     async def add(self, data: bytes) -> None:
-        """The data go on so."""
+        """Store the next block."""
         ...
 
     async def finish(self) -> None:
-        """All data are there: make ready to install."""
+        """Verify the complete data and prepare it for installation."""
         ...
 
 
 class MeshEvents(Protocol):
-    """What happens between nodes. The methods that are not async must not block."""
+    """The node's callbacks. Those that are not async must not block."""
 
     async def receive(self, messages: Sequence[Message]) -> None:
-        """Messages of one peer, in the order it sent them on one lane; never empty.
+        """Process a non-empty batch of one peer's messages, in the order sent on one lane.
 
-        The sender is the peer that introduced itself and the recipient is this node. Nothing more
-        is read from that connection until this returns. Raises Malformed for what no honest node
-        can have said: the connection is cut.
+        Their sender is the authenticated peer and their recipient is this node. The connection is
+        not read until this returns. Raising Malformed closes the connection.
         """
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
-        """A member of `cluster_id` speaks to this node, which has no cluster: join, durably.
+        """Join `cluster_id` durably, because its member has contacted this uninitialized node.
 
-        When it returns, the local identity carries the new cluster id. Raises NefiaError to refuse.
+        Afterwards the local identity has the new cluster id. Raises NefiaError to refuse.
         """
 
     async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
-        """`peer` offers a snapshot (`Mesh.send_snapshot`). Raises NefiaError to refuse it, and
-        Malformed as `receive` does."""
+        """Accept the snapshot that `peer` offers. Raises NefiaError to refuse, or Malformed."""
         ...
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """The answer to a request that `peer` sent with `Mesh.ask`; errors are answers too."""
+        """Return the answer to a request sent with `Mesh.ask`. Errors are encoded as answers."""
         ...
 
     def view(self) -> ClusterView:
-        """What to tell a node that probes this one."""
+        """Return the view for a node that probes this one."""
         ...
 
     def on_stranger(self, peer: str, address: str) -> None:
-        """`peer`, whom `set_peers` does not name, has opened a lane; it can be dialled there."""
+        """A node that `set_peers` does not name has opened a lane, and announced `address`."""
 
     def on_other_cluster(self, peer: str, address: str) -> None:
-        """`peer`, which belongs to another cluster than this node, has introduced itself."""
+        """A node of another cluster has sent a hello."""
 
     def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
-        """The control lane to `peer` is up; `welcome` names its data directory."""
+        """The control lane to `peer` is up."""
 
     def on_peer_refreshed(self, welcome: Welcome) -> None:
-        """What a peer that is up says of itself by now: its settings and its clock may change."""
+        """A connected peer was probed again. Its settings and its clock may have changed."""
 
     def on_first_attempt(self, peer: str) -> None:
-        """The first attempt to reach `peer` since it was set has ended, one way or the other."""
+        """The first attempt to reach `peer` has succeeded or failed."""
 
     def on_lane_down(self, peer: str) -> None:
-        """A lane to `peer` has ended: what was sent lately may never arrive."""
+        """A lane to `peer` has ended, so recent messages may be lost."""
 
     def on_peer_lost(self, peer: str) -> None:
-        """The process of `peer` seems to have died (see `presence`); once for each such loss."""
+        """The process of `peer` seems to have died (`liveness`). It is called once for each
+        loss.
+        """
 
     def on_key_revoked(self, index: int, term: int) -> None:
-        """A member refuses our key, since the configuration at that place."""
+        """A member refuses this node's key, which the configuration at `index` revoked."""
 
     def report(self, level: Level, event: str, **details: object) -> None:
-        """For the log: `event` is a short name, `details` are its key=value pairs."""
+        """Log `event` with `details` as its fields."""
 
 
 @frozen
 class PeerTarget:
-    """Where a peer is dialled, and the data directory it must have (empty: not known yet).
-
-    `is_guest`: it is no member. It is answered, and what it may cost is what a stranger may.
-    """
+    """Where to dial a peer, and what to expect there."""
 
     address: str
     instance: str = ""
+    """The data directory that the peer must have, or "" if it is unknown."""
     is_guest: bool = False
+    """True for a non-member. It is answered, but under the limits for strangers."""
 
 
 @frozen(kw_only=True)
 class DialContext:
-    """What it takes to ask another node. `local` and `trust` are asked anew for each handshake."""
+    """The dependencies of a dial. `local` and `trust` are called for each handshake."""
 
     clock: NodeClock
     network: Network
@@ -119,7 +120,7 @@ class DialContext:
 
 @frozen(kw_only=True)
 class MeshContext(DialContext):
-    """What every part of the mesh shares."""
+    """The dependencies that all parts of the mesh share."""
 
     events: MeshEvents
     random: Random

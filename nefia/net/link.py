@@ -1,4 +1,4 @@
-"""Our lanes to one peer, kept up for as long as it is wanted, and whether its process is gone."""
+"""The outgoing lanes to one peer, which reconnect for as long as the peer is wanted."""
 
 from __future__ import annotations
 
@@ -21,41 +21,39 @@ from nefia.raft.messages import AppendEntries, Message
 from nefia.state.codec import MESSAGES, Malformed
 
 FIRST_BACKOFF_SECONDS = 0.002
-"""So short because a killed process's lanes end a little before its port refuses (measured).
-
-The first redial may then still be accepted, by nobody; the second tells that the peer is lost.
-"""
+"""The first backoff is short because a killed process's connections close slightly before its port
+does. The first redial may still be accepted by the kernel; the second detects the loss."""
 MAX_BACKOFF_SECONDS = 1.0
 MAX_BACKOFF_DOUBLINGS = 9
 STABLE_SECONDS = 0.25
-"""A lane that held for so long begins its backoff anew when it ends."""
+"""A lane that stayed up for this long resets its backoff."""
 
 MAX_CONCURRENT_ASKS = 12
-"""Requests that the peer is asked at once; fewer than it takes, since it may learn late that one is
-over."""
+"""The limit on concurrent requests to one peer. It is below the peer's own limit, because the peer
+may learn late that a request is over."""
 RENEWAL_SECONDS = 0.2
-"""Between the renewal of one lane and that of the next: long enough to be up again."""
+"""The pause between the renewals of two lanes. It is long enough for the first to reconnect."""
 
 REFRESH_SECONDS = 15.0
-"""How often a peer that is up is asked who it is by now: settings that differ show within 30 s."""
+"""How often a connected peer is probed again, so that configuration drift shows within 30 s."""
 SILENT_PINGS = 2.5
-"""Pings without any answer after which a lane is cut."""
+"""A lane is closed after this many ping intervals without an answer."""
 TICKS_PER_PING = 2
 
 REFUSAL_FRESH_SECONDS = 0.1
-"""How long before the last connection's end a refused dial may have been.
+"""A refused dial counts as evidence for this long before the last connection ends.
 
-A dying process's sockets close one after the other, and the first of them already has us dial.
+A dying process closes its sockets one after the other, and the first close already causes a dial.
 """
 
 
 class Lane(IntEnum):
-    """What a lane is for; with a smaller `max_pool` the last lane takes what is left."""
+    """The purpose of a lane. With a smaller `max_pool`, the last lane carries the rest."""
 
     CONTROL = 0
-    """Heartbeats, votes, replies: small, and never behind anything large."""
+    """Heartbeats, votes and replies. They are small and never wait behind anything large."""
     LOG = 1
-    """Entries."""
+    """Log entries."""
 
 
 def lane_of(message: Message) -> Lane:
@@ -64,24 +62,23 @@ def lane_of(message: Message) -> Lane:
 
 @frozen(kw_only=True)
 class PeerStatus:
-    """`since`: when the peer was last found to be reachable or not, on the node's clock.
-
-    `error` is why the latest attempt failed or the latest lane ended, empty if all lanes are up.
-    `parted`: it is of another lineage of the cluster.
-    """
+    """The state of the link to one peer."""
 
     peer: str
     address: str
     lanes_up: int
     lane_count: int
     since: float
+    """When the peer last became reachable or unreachable, on the node's clock."""
     error: str
+    """Why the latest attempt failed or the latest lane ended. It is "" if all lanes are up."""
     said_goodbye: bool
     parted: bool
+    """True if the peer belongs to another lineage of the cluster."""
 
 
 class Link:
-    """All connections to one peer. `Mesh` starts one for each peer and stops it by its scope."""
+    """The connections to one peer. `Mesh` starts one for each peer and stops it by its `scope`."""
 
     def __init__(self, context: MeshContext, peer: str, target: PeerTarget) -> None:
         self.peer = peer
@@ -90,18 +87,20 @@ class Link:
         self.leaving = False
         self.liveness = LivenessDetector()
         self.welcome: Welcome | None = None
-        """The latest on any lane."""
+        """The latest welcome on any lane."""
         self.announced = ""
-        """Where the peer itself says that it can be dialled; empty if it has not said so."""
+        """The address that the peer has announced for itself, or ""."""
         self.reached_at = target.address
-        """Where it was found last."""
+        """The address at which the peer was last reached."""
         self.turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
-        """Of single requests; see `Mesh.ask`."""
+        """Limits concurrent requests (`Mesh.ask`)."""
         self._context = context
         self._lanes = [_DialledLane(self, context, n) for n in range(context.lane_count)]
         self._tried = False
         self._refuses = False
-        """Whether somebody answers there who is not the peer, such as one whose disk was wiped."""
+        """True if the address answers but the handshake fails, as after a wipe of the peer's
+        disk.
+        """
         self._parted = False
         self._error = ""
         self._since = context.clock.now()
@@ -117,28 +116,28 @@ class Link:
         while True:
             await sleep(self._context.clock, REFRESH_SECONDS)
             if self.channels:
-                with suppress(NefiaError):  # of what goes wrong the lanes tell
+                with suppress(NefiaError):  # The lanes report failures.
                     self._seen(await self._probe())
 
     def _seen(self, welcome: Welcome) -> None:
-        """Only of the process that the lanes go to."""
+        """Accept a newer welcome, if it comes from the process that the lanes are connected to."""
         if self.welcome and self.channels and welcome.incarnation == self.welcome.incarnation:
             self.welcome = welcome
             self._context.events.on_peer_refreshed(welcome)
 
     async def _probe(self) -> Welcome:
-        """As the peer introduces itself now. Raises NefiaError, also if it would not have us."""
+        """Return the peer's current welcome. Raises NefiaError, also if it refuses this node."""
         seconds = self._context.attempt_seconds
         return await probe(self._context, self.reached_at, self.peer, seconds)
 
     def send(self, message: Message) -> bool:
-        """Queue it on its lane; False if that lane is down or full."""
+        """Queue `message` on its lane. Return False if that lane is down or full."""
         lane = self._lanes[min(lane_of(message), len(self._lanes) - 1)]
         channel = lane.channel
         return channel is not None and channel.post(FrameKind.MESSAGE, MESSAGES.encode(message))
 
     async def renew(self) -> None:
-        """Make the lanes anew, one after the other, if the peer would have us as we are now."""
+        """Reconnect the lanes one by one, if the peer accepts this node's current certificate."""
         context = self._context
         try:
             await self._probe()
@@ -150,7 +149,7 @@ class Link:
             await sleep(context.clock, RENEWAL_SECONDS)
 
     def disconnect_untrusted(self, trust: Trust) -> None:
-        """End the lanes if `trust` refuses the peer by now; dialled again, it is refused."""
+        """Close the lanes that `trust` refuses. A redial is then refused too."""
         for lane in self._lanes:
             if lane.channel and trust.refuse(self.peer, lane.channel.certificate):
                 lane.renewal.set()
@@ -169,10 +168,10 @@ class Link:
         )
 
     def address(self, attempt: int) -> str:
-        """Where to dial: in turn where the peer should be and where it says it is.
+        """Return the address to dial, alternating between the configured and the announced one.
 
-        A member may have come back at another address, which the configuration can only learn from
-        a leader, for whom that member's vote may be needed.
+        A member may return at a new address. Only a leader can record that in the configuration,
+        and electing a leader may need that member's vote.
         """
         known = self.target.address
         choices = [known, self.announced] if self.announced not in ("", known) else [known]
@@ -183,11 +182,11 @@ class Link:
         return [lane.channel for lane in self._lanes if lane.channel is not None]
 
     def kick(self) -> None:
-        """Something has happened that makes it worth while to dial at once."""
+        """Cut the backoff short, because a dial is likely to succeed or be informative now."""
         for lane in self._lanes:
             lane.kick.set()
 
-    # What the lanes and the acceptor tell. `connection` is any object that stands for one.
+    # Events from the lanes and the acceptor. `connection` is any object that identifies one.
 
     def opened(self, connection: object, incarnation: str) -> None:
         if self.liveness.opened(connection, incarnation):
@@ -235,7 +234,7 @@ class Link:
         self._have_tried()
 
     def _failed(self, error: str, event: str) -> None:
-        """The same failure again, on another lane or at the next attempt, is no news."""
+        """Log a failure, unless it repeats the previous one."""
         if error != self._error:
             self._context.events.report("warning", event, peer=self.peer, error=error)
         self._error = error
@@ -247,7 +246,7 @@ class Link:
 
 
 class _DialledLane:
-    """One connection to the peer, dialled again whenever it ends. `channel`: while it is up."""
+    """One connection to the peer, redialled whenever it ends. `channel` is set while it is up."""
 
     def __init__(self, link: Link, context: MeshContext, number: int) -> None:
         self.channel: Channel | None = None
@@ -269,10 +268,10 @@ class _DialledLane:
             await self._wait(began, may_be_kicked=held_seconds is None)
 
     async def _wait(self, began: float, may_be_kicked: bool) -> None:
-        """A kick shortens the wait of who could not connect, but attempts never follow without any.
+        """Wait out the backoff. A kick shortens it to the minimum, but never to zero.
 
-        Who could connect and was cut is not kicked: two nodes that cut each other's lanes would
-        kick each other without end.
+        A lane that connected and was then closed ignores kicks. Otherwise two nodes that close each
+        other's lanes would kick each other for ever.
         """
         clock = self._context.clock
         due = began + self._backoff_seconds()
@@ -283,15 +282,15 @@ class _DialledLane:
         await clock.sleep_until(due)
 
     def _backoff_seconds(self) -> float:
-        """From the beginning of one attempt to that of the next, at least.
+        """Return the minimum time from the start of one attempt to the start of the next.
 
-        Since it counts from the beginning, whoever was connected for a while dials at once.
+        Since it counts from the start, a lane that was up for a while redials at once.
         """
         doubled = FIRST_BACKOFF_SECONDS * 2.0 ** min(self._failures, MAX_BACKOFF_DOUBLINGS)
         return min(doubled, MAX_BACKOFF_SECONDS) * self._context.random.uniform(0.5, 1.0)
 
     async def _attempt(self) -> float | None:
-        """Dial, and serve until the connection ends. How long it held; None if it never was."""
+        """Dial, and serve the connection. Return how long it was up, or None if the dial failed."""
         link, context = self._link, self._context
         hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
         deadline = context.clock.now() + context.attempt_seconds
@@ -303,7 +302,8 @@ class _DialledLane:
             return None
         up_at = context.clock.now()
         link.reached_at = address
-        self.channel, self.renewal = channel, trio.Event()  # together: `cut` may come at once
+        # Set both at once, since `disconnect_untrusted` may run at the next checkpoint.
+        self.channel, self.renewal = channel, trio.Event()
         if link.leaving:
             channel.post(FrameKind.GOODBYE)
         try:
@@ -327,7 +327,7 @@ class _DialledLane:
         raise Disconnected("made anew, as certificates have changed")
 
     async def _read(self, channel: Channel) -> None:
-        """Nothing but signs of life comes back; reading is what notices the connection's end."""
+        """Read pongs and the goodbye. Reading also detects the end of the connection."""
         while True:
             for frame in await channel.receive():
                 match frame.kind:
@@ -349,35 +349,36 @@ class _DialledLane:
 
 
 class LivenessDetector:
-    """Is a peer's process gone? Pure: the rule behind the crash fast path (SPEC 5).
+    """Detects that a peer's process has died, which lets an election start early. It is pure.
 
-    It is lost when every connection to and from it has ended without its goodbye, and either a dial
-    of about that moment was refused or another incarnation of it has been reached. One lane that is
-    cut, or a network that is silent, loses nobody. It is no proof of death either: nothing but the
-    wish for a pre-vote may rest on it.
+    A peer is lost if all connections to and from it have ended without a goodbye and a dial at
+    about that time was refused, or if another incarnation of it has connected. One closed lane or a
+    silent network loses no peer. A loss is no proof of death, so it may only trigger a pre-vote.
 
-    Methods return True when they find it lost, once a loss.
+    The methods return True when they detect a loss, once for each loss.
     """
 
     def __init__(self) -> None:
         self._incarnation = ""
         self._connections: set[object] = set()
-        """Those open to and from `_incarnation`."""
+        """The open connections to and from `_incarnation`."""
         self._refused_at = -math.inf
         self.said_goodbye = False
         self._settled = True
-        """Nothing to lose: it said goodbye, is already reported as lost, or was never there."""
+        """True if there is no loss to report: the peer said goodbye, was reported, or never
+        came.
+        """
 
     @property
     def connected(self) -> bool:
         return bool(self._connections)
 
     def opened(self, connection: object, incarnation: str) -> bool:
-        """A handshake with the peer has ended well."""
+        """Note a completed handshake with the peer."""
         lost = False
         if incarnation != self._incarnation:
             lost = not self._settled
-            # The old process's connections may not have ended for us yet, but it has.
+            # The old process has ended, even if its connections still look open here.
             self._connections.clear()
             self._incarnation = incarnation
             self.said_goodbye = False
@@ -386,14 +387,14 @@ class LivenessDetector:
         return lost
 
     def ended(self, connection: object, now: float) -> bool:
-        """Connections of an earlier incarnation, or none of ours, are ignored."""
+        """Note the end of a connection. One of an earlier incarnation is ignored."""
         if connection not in self._connections:
             return False
         self._connections.discard(connection)
         return self._lost(now)
 
     def refused(self, now: float) -> bool:
-        """The peer's host answered a dial with: nothing listens here."""
+        """Note that the peer's host refused a dial."""
         self._refused_at = now
         return self._lost(now)
 

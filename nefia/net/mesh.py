@@ -1,4 +1,4 @@
-"""The mesh: everything that this node says to others and hears from them.
+"""The mesh: all of this node's connections to other nodes.
 
 mesh = Mesh(clock=..., network=..., local=..., events=..., max_pool=3, ...)
 nursery.start_soon(mesh.run, await network.listen(bind_addr))
@@ -32,7 +32,7 @@ GOODBYE_SECONDS = 0.5
 
 
 class Mesh:
-    """`run` it in a nursery; all other methods may be called from tasks of the same loop."""
+    """Start `run` in a nursery. Any task of the same event loop may call the other methods."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Mesh:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Until cancelled; closes the listeners. No fault of a peer ends it."""
+        """Run until cancelled, then close the listeners. No fault of a peer ends it."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for link in self._links.values():
@@ -78,9 +78,9 @@ class Mesh:
                 self._nursery = None
 
     def set_peers(self, targets: Mapping[str, PeerTarget]) -> None:
-        """Exactly these are the peers from now on; this node itself may be among them.
+        """Replace the set of peers, and close the lanes to those that are gone or have moved.
 
-        Lanes to whoever is gone or has moved are ended.
+        This node itself is ignored if `targets` includes it.
         """
         me = self._context.local().node_id
         for peer in [*self._links]:
@@ -102,15 +102,15 @@ class Mesh:
             self._nursery.start_soon(link.run)
 
     def send(self, message: Message) -> bool:
-        """Queue it for its recipient; never waits. False if it is dropped at once.
+        """Queue `message` without waiting. Return False if it is dropped at once.
 
-        Raft tolerates the loss, and this is the hot path: one encoding, one append.
+        Raft tolerates the loss. This is the hot path: one encoding and one append.
         """
         link = self._links.get(message.recipient)
         return link is not None and link.send(message)
 
     async def send_snapshot(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None:
-        """Bring a snapshot to `peer`; see `transfer.send_snapshot` for what it raises."""
+        """Send a snapshot to `peer`. Raises like `transfer.send_snapshot`."""
         link = self._links.get(peer)
         if link is None:
             raise PeerUnreachable(f"no address of {peer} is known")
@@ -126,13 +126,11 @@ class Mesh:
         *,
         waits: bool = False,
     ) -> bytes:
-        """One request, one answer; `address` overrides where `peer` is known to be.
+        """Send one request and return its answer. `address` overrides the peer's known address.
 
-        No more than `ASKS_AT_A_TIME` are under way to one peer, besides those that are said to wait
-        for something to happen there; others have to queue.
-
-        Raises PeerUnreachable, OtherNode, OtherCluster and NewerFormat when the request has not
-        been sent, TooLarge, and OutcomeUnknown when it may have arrived.
+        At most `MAX_CONCURRENT_ASKS` requests to one peer are in flight, not counting long polls
+        (`waits`); the others queue. Raises TooLarge, PeerUnreachable, OtherNode, OtherCluster or
+        NewerFormat if the request was not sent, and OutcomeUnknown if it may have arrived.
         """
         link = self._links.get(peer)
         if address:
@@ -147,37 +145,36 @@ class Mesh:
         )
 
     async def probe(self, address: str, expected_id: str | None, timeout_seconds: float) -> Welcome:
-        """Who answers at `address`, and what cluster it sees (`Welcome.view`).
+        """Return the welcome of the node at `address`, including its view of the cluster.
 
-        Raises PeerUnreachable, OtherNode (also a wiped data directory), OtherCluster, NewerFormat.
+        Raises PeerUnreachable, OtherNode (also for a wiped node), OtherCluster and NewerFormat.
         """
         return await dialer.probe(self._context, address, expected_id or "", timeout_seconds)
 
     async def look(self, address: str, expected_id: str, timeout_seconds: float) -> Welcome:
-        """As `probe`, but of any cluster, and whatever data directory this node has."""
+        """Like `probe`, but the node answers whatever its cluster and data directory."""
         return await dialer.look(self._context, address, expected_id, timeout_seconds)
 
     async def renew(self) -> None:
-        """Make all lanes anew, peer by peer, so that they rest on the present certificates.
+        """Reconnect all lanes, peer by peer, so that they use the current certificates.
 
-        Lanes to a peer that would now refuse this node stay as they are, and the log says so.
+        Lanes to a peer that would now refuse this node stay open, and a warning is logged.
         """
         for link in [*self._links.values()]:
             if link.channels:
                 await link.renew()
 
     def apply_trust(self) -> None:
-        """End the connections of whom the configuration trusts no more."""
+        """Close the connections of nodes that the configuration no longer trusts."""
         trust = self._context.trust()
         self._acceptor.disconnect_untrusted(trust)
         for link in self._links.values():
             link.disconnect_untrusted(trust)
 
     async def goodbye(self) -> None:
-        """Tell all peers that this process ends on purpose, and make no new connections.
+        """Tell all peers that this process is exiting on purpose, and stop making connections.
 
-        Returns when that is on its way, or after `GOODBYE_SECONDS`. To be followed by the
-        cancellation of `run`.
+        Returns when the goodbyes are written, or after `GOODBYE_SECONDS`. Cancel `run` next.
         """
         self._acceptor.leaving = True
         for link in self._links.values():
@@ -193,14 +190,14 @@ class Mesh:
                 await channel.flush()
 
     def met(self, peer: str) -> Welcome | None:
-        """Who `peer` is by its latest handshake, as long as a lane to it is up."""
+        """Return the latest welcome of `peer`, or None if no lane to it is up."""
         link = self._links.get(peer)
         return link.welcome if link and link.channels else None
 
     def shown_by(self, peer: str) -> PeerCertificate | None:
-        """What `peer` has shown on the lanes to it, or what this node shows itself.
+        """Return the certificate that `peer` has presented, or this node's own for its own id.
 
-        None without TLS, or if no lane is up.
+        Returns None without TLS, or if no lane is up.
         """
         if peer == self._context.local().node_id:
             return certificate_of(self._context.network)

@@ -1,10 +1,10 @@
-"""A snapshot on its way to another node, on a connection of its own (dissertation 5.3, SPEC 7).
+"""Transfers a snapshot to another node (dissertation 5.3).
 
-The connection is made for it and ends with it, so that no heartbeat ever waits behind a snapshot.
-The leader offers; the follower answers how much of it is staged already, from where the leader goes
-on. Data follow in blocks, each acknowledged when it is staged, with so many on their way at most
-that a follower that stands still is noticed. At the end the follower makes ready to install, and
-says so. Nothing here looks into the data.
+Each transfer has a connection of its own, so no heartbeat waits behind a snapshot. The sender
+offers the snapshot, the receiver says how much of it is already staged, and the sender resumes from
+there. The receiver acknowledges each block once it is staged. The unacknowledged data is limited,
+so a stalled receiver is noticed. At the end the receiver prepares the installation and confirms it.
+This module treats the data as opaque.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from nefia.state.codec import Codec, Malformed
 
 BLOCK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 * 1024 * 1024
-"""Not acknowledged yet, at most."""
+"""The limit on unacknowledged data."""
 
 Read: TypeAlias = Callable[[int, int], Awaitable[bytes]]
-"""(offset, size in bytes) to data."""
+"""Reads data, given an offset and a size in bytes."""
 
 
 @frozen
 class _Progress:
-    """`staged_bytes` of the data have arrived; `ready`: the snapshot can be installed."""
+    """The receiver has `staged_bytes` of the data. If `ready`, it can install the snapshot."""
 
     staged_bytes: int
     ready: bool = False
@@ -43,7 +43,7 @@ _ANSWERS: Codec[_Progress | Rejection] = Codec({1: _Progress, 2: Rejection}, MAX
 
 
 class _Endpoint:
-    """Reading and writing frames within the transport timeout. Raises `Disconnected`."""
+    """Reads and writes frames, each within the transport timeout. Raises Disconnected."""
 
     def __init__(self, channel: Channel, context: MeshContext) -> None:
         self._channel = channel
@@ -57,7 +57,7 @@ class _Endpoint:
             raise Disconnected(f"the other side has taken nothing for {self._timeout_seconds:g} s")
 
     async def receive(self, *, alive: bool = False) -> Frame:
-        """The next frame but pongs; with `alive`, a pong says that it may take longer."""
+        """Return the next frame other than a pong. With `alive`, a pong restarts the timeout."""
         deadline = self._clock.now() + self._timeout_seconds
         while True:
             with self._clock.deadline_scope(deadline) as scope:
@@ -70,17 +70,16 @@ class _Endpoint:
                 raise Disconnected(f"the other side stands still for {self._timeout_seconds:g} s")
 
 
-# The leader's side.
+# The sender.
 
 
 async def send_snapshot(
     context: MeshContext, peer: str, target: PeerTarget, offer: bytes, total_bytes: int, read: Read
 ) -> None:
-    """Bring the data to `peer`; when this returns they are safe there and ready to be installed.
+    """Send the data, and return when it is durable on `peer` and ready to be installed.
 
-    Raises as `reach` does, PeerUnreachable where the connection ended or stood still (what has
-    arrived stays there for the next attempt), the error with which `peer` refused it, and what
-    `read` raises.
+    Raises like `reach` or `read`, the error with which `peer` refuses, or PeerUnreachable if the
+    connection ends or stalls. The data that has arrived is kept for the next attempt.
     """
     hello = hello_to(context.local(), SNAPSHOT, peer, target.instance)
     deadline = context.clock.now() + context.attempt_seconds
@@ -117,13 +116,13 @@ async def _progress(end: _Endpoint, *, alive: bool) -> _Progress:
     return answer
 
 
-# The follower's side.
+# The receiver.
 
 
 async def receive_snapshot(
     context: MeshContext, channel: Channel, accept: Callable[[bytes], Awaitable[SnapshotSink]]
 ) -> None:
-    """Hear one offer and take in its data. Raises `Disconnected` and `Malformed`."""
+    """Receive one offer and its data. Raises Disconnected and Malformed."""
     end = _Endpoint(channel, context)
     offer = await end.receive()
     if offer.kind is not FrameKind.REQUEST:
@@ -149,7 +148,7 @@ async def _reply(end: _Endpoint, answer: _Progress | Rejection) -> None:
 
 
 async def _finish(end: _Endpoint, sink: SnapshotSink, context: MeshContext) -> None:
-    """It may take long; the leader hears meanwhile that this node is alive."""
+    """Run `sink.finish`, which may take long, and send pongs meanwhile."""
     failure: list[Exception] = []
 
     async def pong() -> None:

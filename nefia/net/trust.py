@@ -1,7 +1,7 @@
-"""Who may speak, of those whose certificates TLS has accepted. Pure rules (SPEC 2 and 7).
+"""Pure rules that decide which certificates, of those that TLS accepts, may act as which node.
 
-An authority may have made certificates for more than this cluster's nodes, and for nodes that have
-left it. What is known of that stands in the replicated configuration, as far as that is committed.
+The CA may have issued certificates for other purposes, and for nodes that have left the cluster.
+These rules use the revocations in the committed configuration.
 """
 
 from __future__ import annotations
@@ -16,15 +16,14 @@ from nefia.raft.configuration import RevokedKey, RevokedName
 
 @frozen
 class Trust:
-    """`locks` and `name_locks`: whose keys, and whose earlier certificates, open nothing any more.
-    `names_only`: who names no node id is refused."""
+    """The revocations and the naming rule of a `Configuration`, which documents the fields."""
 
     revoked_keys: tuple[RevokedKey, ...] = ()
     names_only: bool = False
     revoked_names: tuple[RevokedName, ...] = ()
 
     def refuse_key(self, shown: PeerCertificate | None) -> Rejection | None:
-        """Why nothing is taken from whoever has this key, or None. None without TLS."""
+        """Return a rejection if the certificate's key is revoked. `shown` is None without TLS."""
         revoked = next(
             (revoked for revoked in self.revoked_keys if shown and revoked.key == shown.key), None
         )
@@ -37,7 +36,7 @@ class Trust:
         return KeyRejection("removed", message, revoked.index, revoked.term)
 
     def refuse_name(self, node_id: str, shown: PeerCertificate | None) -> Rejection | None:
-        """Why who calls itself `node_id` is not believed, or None."""
+        """Return a rejection if the certificate is not valid for `node_id`."""
         if shown is None:
             return None
         if node_id in shown.node_ids:
@@ -52,11 +51,11 @@ class Trust:
                 "cert issue does"
             )
         else:
-            return None  # it may be anyone's
+            return None  # A certificate without names is valid for any node.
         return Rejection("tls", why)
 
     def _refuse_revoked_name(self, node_id: str, shown: PeerCertificate) -> Rejection | None:
-        """It may name other nodes too, and is good for those."""
+        """Check the revocations for `node_id` only. The certificate stays valid for other ids."""
         for revoked in self.revoked_names:
             if revoked.node_id == node_id and shown.began_s < revoked.began_s:
                 message = (

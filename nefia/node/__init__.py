@@ -1,7 +1,15 @@
-"""One node: a Raft, its log on disk, its links to the others, and the state it applies (floor 6).
+"""One node: the Raft core, its storage, its connections and the state machine, wired together.
 
-`node` holds the parts and runs them. The way of a change is `replica`, which drives the pure core,
-and `proposals`, which applies what is committed and answers. A leader does what `leading` and
-`caretaker` say by itself, and what `membership` says when it is asked. Snapshots are taken and sent
-by `snapshotter`, and come in through `installer`.
+node            `Node`: builds the parts below and runs their tasks
+replication/    drives the Raft core: proposals, applying, forwarding, log repair
+cluster/        bootstrap, discovery, membership changes, duplicate clusters
+placement/      keeps the leadership on a node that can run the services
+snapshot/       takes, sends, installs and repairs snapshots
+monitors/       background checks that produce warnings and health events
+history         records events in the cluster's history
+housekeeping    the leader's periodic changes: cluster time and retention
+claim_waiters   claims that wait for a task
+watchers        clients that watch events
+settings        the part of the configuration that a node needs
+status          the JSON objects of `cluster status` and `cluster members`
 """

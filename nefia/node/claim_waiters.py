@@ -1,4 +1,4 @@
-"""Claims that found no task and wait for one."""
+"""Parks the claims that found no task, and wakes them when a task is ready."""
 
 from __future__ import annotations
 
@@ -17,47 +17,47 @@ from nefia.node.replication.replica import Replica
 from nefia.state.queue.index import filters
 
 NEXT_CLAIM_SECONDS = 0.5
-"""Whoever was woken may not come to claim the task: its client may be gone. If there still is one
-after so long, the next is woken."""
+"""A woken claim may never take its task, for its client may be gone. If the task is still ready
+after this long, the next claim is woken."""
 MAX_WAKEUPS_PER_TICK = 64
-"""Of the event loop; each then claims, or is told that this node leads no more."""
+"""The limit on claims woken in one tick of the event loop."""
 MAX_LISTS_PER_TICK = 1024
-"""That are looked at when their time has come."""
+"""The limit on due wait lists checked in one tick of the event loop."""
 
 Filter: TypeAlias = tuple[str, str]
-"""Queue and host, each of which may be "" for any."""
+"""A queue and a host. Either may be "" to match any."""
 
 
 @define(eq=False)
 class _WaitList:
-    """Those who wait at one place, in the order of their coming; when to look at them again."""
+    """The claims that wait with one filter, oldest first, and when to check them again."""
 
     events: OrderedDict[trio.Event, None] = field(factory=OrderedDict)
     due: float = math.inf
 
 
 class Waiters:
-    """Woken in the order of their coming, as many as can have a task.
+    """Wakes waiting claims in FIFO order, as many as there are tasks for.
 
-    They wait only while this node leads; when it does not any more, all are woken, to be told so.
-    What has changed says at which lines to look: many who wait cost a change no more than few.
+    Claims wait only while this node leads; all are woken when it stops leading. Each change names
+    the wait lists to check, so its cost does not grow with the number of waiting claims.
     """
 
     def __init__(self, replica: Replica, clock: NodeClock) -> None:
         self._replica = replica
         self._clock = clock
         self._lists: dict[Filter, _WaitList] = {}
-        """None is empty."""
+        """No list is empty."""
         self._dues: SortedList[tuple[float, Filter]] = SortedList()
         self._woken: deque[trio.Event] = deque()
-        """They have left their lines, and have their turns in the next rounds."""
+        """The claims that have left their lists and are woken in the next ticks."""
         self._wakeup = trio.Event()
         replica.observers.append(self._on_change)
 
     async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
-        """Until a claim may find a task, this node leads no more, or the time is up.
+        """Wait until a claim may find a task, leadership ends or `seconds` have passed.
 
-        A hint, not a promise. `hosts` are those of `ClaimTasks`.
+        Returning does not guarantee a task. `hosts` is as in `ClaimTasks`.
         """
         if self._replica.raft.leader is None:
             return
@@ -86,7 +86,7 @@ class Waiters:
             self._serve([key for _, key in due])
 
     def _on_change(self) -> None:
-        """Something has changed: wake those whom it concerns."""
+        """Wake the claims that the latest changes concern."""
         offers = self._replica.applier.machine.take_offers()
         if not self._lists:
             return
@@ -102,7 +102,7 @@ class Waiters:
             self._serve(dict.fromkeys(key for offer in offers for key in filters(*offer)))
 
     def _serve(self, keys: Iterable[Filter]) -> None:
-        """Wake as many as there are tasks for."""
+        """Wake as many claims as there are tasks for."""
         for key in keys:
             waiting = self._lists.get(key)
             if waiting is None:
@@ -118,9 +118,10 @@ class Waiters:
         self._wake()
 
     def _ready(self, key: Filter) -> int:
-        """How many tasks there are to claim, now; what is delayed makes us look again.
+        """Return the number of claimable tasks, and schedule a check for a delayed one.
 
-        One whose delay is over is ready with the next change, such as the claim woken for it.
+        A task whose delay is over becomes ready with the next change, such as the claim woken for
+        it.
         """
         machine = self._replica.applier.machine
         ready = machine.ready(*key)
@@ -144,7 +145,7 @@ class Waiters:
         return self._dues[0][0] if self._dues else math.inf
 
     def _schedule(self, key: Filter, when: float) -> None:
-        """At the latest then; infinity: no more, unless something changes."""
+        """Check the list no later than `when`. Infinity cancels the check."""
         waiting = self._lists[key]
         if when < waiting.due or when == math.inf:
             self._dues.discard((waiting.due, key))
@@ -155,7 +156,7 @@ class Waiters:
                 self._dues.add((when, key))
 
     def _leave(self, key: Filter, event: trio.Event) -> None:
-        """Whoever was woken has left already, though its turn may not have come."""
+        """Remove a claim from its list. A claim that is about to be woken has left already."""
         waiting = self._lists.get(key)
         if waiting is None or event not in waiting.events:
             return

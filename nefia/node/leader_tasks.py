@@ -1,8 +1,4 @@
-"""What goes on while this node leads, beside replication: all of it in the leadership scope.
-
-Its services run (SPEC 9), its election is written into the history (SPEC 3), and cluster time goes
-on, so that what is due expires (SPEC 8). `caretaker` is what it does about its members.
-"""
+"""Records events in the cluster's replicated history, which `nefia cluster history` shows."""
 
 from __future__ import annotations
 
@@ -25,7 +21,7 @@ TRANSFER = "transfer"
 SERVICE = "service"
 SERVICES_RUNNING = "services_running"
 SERVICE_FAILED = "service_failed"
-"""Its detail begins with the name of the service."""
+"""The detail of this event begins with the name of the service."""
 MAINTENANCE = "maintenance"
 UNFIT = "unfit"
 UNREACHABLE = "unreachable"
@@ -35,64 +31,63 @@ LOG_CORRUPTED = "log_damaged"
 LOG_REPAIRED = "log_healed"
 
 RETRY_SECONDS = 1.0
-"""How soon, at the latest, a change is tried again that a busy leader has refused."""
+"""The longest wait before a change that a busy leader has refused is retried."""
 TIME_ENTRY_SECONDS = 60.0
-"""At most so far apart are the time entries while anything can expire: it is what a power cut of
-all nodes costs at most."""
+"""The longest interval between time entries while anything can expire. A power failure of all nodes
+sets cluster time back by at most this much."""
 MIN_ADVANCE_SECONDS = 1.0
-"""At least so far apart, however much expires: other changes bring the time along too."""
+"""The shortest interval between time entries. Other changes advance the time too."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class LeaderServices:
-    """The leader's services as the node sees them. This is a node that has none."""
+    """The node's interface to the services. This base class is for a node without services."""
 
     async def lead(self, term: int) -> None:
-        """Run them for as long as this node leads `term`.
+        """Run the services for as long as this node leads `term`.
 
-        Cancelled at the end of the lease, it returns once they have stopped, at the latest when
-        the stop budget is over.
+        It is cancelled at the end of the lease. It then returns once the services have stopped, and
+        at the latest when the stop budget is over.
         """
 
     def renewed(self, lease_end: float) -> None:
-        """The lease now ends at `lease_end`, on the node's clock."""
+        """Note that the lease now ends at `lease_end`, on the node's clock."""
 
     async def stand_down(self, reason: str) -> bool:
-        """Stop them in good order, and have that committed, before leadership is handed over.
+        """Stop the services gracefully and commit that, before leadership is given up.
 
-        For the rest of the term none is started again, nor one that had not begun yet. False, and
-        at once, if there are none.
+        No service starts for the rest of the term. Returns False at once if there are no services.
         """
         return False
 
     @property
     def is_serving(self) -> bool:
-        """Whether any may run now."""
+        """True if any service may be running now."""
         return False
 
     @property
     def all_run(self) -> bool:
-        """Whether all do that no operator has stopped."""
+        """True if every service runs, except those that an operator has stopped."""
         return True
 
     def status(self) -> list[dict[str, Any]]:
-        """Of each service, in order."""
+        """Return the status of each service, in the configured order."""
         return []
 
     def view(self, name: str) -> dict[str, Any]:
-        """Of one. Raises NotFound."""
+        """Return the status of one service. Raises NotFound."""
         raise _none_configured()
 
     async def settle(self, name: str) -> None:
-        """Return when it is as operators want it, or has had the time for that."""
+        """Wait until the service is started or stopped as requested, or a timeout has passed."""
 
     def restart(self, name: str) -> None:
-        """Have it stopped and started again. Raises NotFound and ServiceFailed."""
+        """Request a restart of the service. Raises NotFound and ServiceFailed."""
         raise _none_configured()
 
     async def reload(self, name: str) -> str | None:
-        """Have it reload its files. Raises NotFound and ServiceFailed."""
+        """Make the service reload its files. Raises NotFound and ServiceFailed."""
         raise _none_configured()
 
 
@@ -102,25 +97,25 @@ def _none_configured() -> NotFound:
 
 @frozen
 class EventRecorder:
-    """Writes into the history what only a leader knows. `utc_ms` reads this node's wall clock."""
+    """Proposes history events. Only a leader can. `utc_ms` reads the wall clock."""
 
     replica: Replica
     clock: NodeClock
     utc_ms: Callable[[], int]
 
     async def run(self) -> None:
-        """That this node was elected, and why."""
+        """Record that this node was elected, and why."""
         raft = self.replica.raft
         await self.record_with_retry(ELECTED, raft.node_id, raft.campaign_reason)
 
     async def record_with_retry(self, kind: str, node_id: str, detail: str) -> None:
-        """Until the event is in the history, once or more, or leadership ends."""
+        """Retry until the event is recorded or the task is cancelled. It may be recorded twice."""
         while not await self.record(kind, node_id, detail):
             with self.clock.deadline_scope(self.clock.now() + RETRY_SECONDS):
                 await self.replica.changed.wait()
 
     async def record_repairs(self) -> None:
-        """Whose log was damaged, and when it has healed."""
+        """Record the start and the end of each member's log repair, while this node leads."""
         raft, known = self.replica.raft, frozenset[str]()
         while raft.leader is not None:
             changed = self.replica.changed
@@ -135,11 +130,11 @@ class EventRecorder:
             await changed.wait()
 
     async def record_service_action(self, name: str, what: str) -> None:
-        """That an operator has had it `what`, such as "restarted"."""
+        """Record an operator's action on a service. `what` is a participle such as "restarted"."""
         await self.record(SERVICE, self.replica.raft.node_id, f"{name} is {what}")
 
     async def record(self, kind: str, node_id: str, detail: str, reason: str = "") -> bool:
-        """Whether the event is certainly in the history; it may come to be there if not."""
+        """Propose an event. Return True if it is committed; otherwise it may still be."""
         event = RecordEvent(
             kind=kind,
             node_id=node_id,
@@ -159,14 +154,14 @@ class EventRecorder:
 
 @frozen
 class Housekeeping:
-    """The leader's own changes. `retention` is what this node's configuration says."""
+    """Runs in the leadership scope. `retention` comes from this node's configuration."""
 
     replica: Replica
     clock: NodeClock
     retention: SetRetention
 
     async def set_retention(self) -> None:
-        """Once in each term, if what is in force is different."""
+        """Commit this node's retention settings if they differ from those in force."""
         while True:
             with suppress(NefiaError):
                 if (await self.replica.read()).retention != self.retention:
@@ -175,15 +170,16 @@ class Housekeeping:
             await sleep(self.clock, RETRY_SECONDS)
 
     async def advance_time(self) -> None:
+        """Commit a time entry whenever something is due to expire, until cancelled."""
         while True:
             await self._until_due()
-            # Refused, it is no longer the leader or too busy: the scope ends, or the next is soon.
+            # After a refusal, either leadership ends or the next attempt follows soon.
             with suppress(NefiaError):
                 await self.replica.change(AdvanceTime())
             await sleep(self.clock, MIN_ADVANCE_SECONDS)
 
     async def _until_due(self) -> None:
-        """Until something is due to expire, or the last time entry is old."""
+        """Wait until something is due to expire, or the last time entry is too old."""
         applier, machine = self.replica.applier, self.replica.applier.machine
         while True:
             now = self.clock.now()
@@ -197,5 +193,5 @@ class Housekeeping:
                 return
             with self.clock.deadline_scope(now + wait_ms / 1000):
                 await applier.applied.wait()
-                # Other changes may come by the thousand; looking once in a while is enough.
+                # Changes may come by the thousand, and an occasional check is enough.
                 await sleep(self.clock, MIN_ADVANCE_SECONDS)

@@ -1,4 +1,4 @@
-"""One node, whole: its parts, the nursery in which they run, and what it is told of the others."""
+"""`Node` builds the parts of one node, runs their tasks and routes the mesh's events to them."""
 
 from __future__ import annotations
 
@@ -93,14 +93,14 @@ async def open_node(
     answer: Callable[[bytes], Awaitable[bytes]],
     host: Host | None = None,
 ) -> Node:
-    """The node whose log is in `store`, with the machine of a program that has one (`host`).
+    """Load the node from `store`. `host` builds the state machine of an embedding program.
 
-    Raises DiskFailed, DataDamaged, NewerFormat, OtherMachine, MachineFailed.
+    Raises DiskFailed, DataDamaged, NewerFormat, OtherMachine and MachineFailed.
     """
     hard_state, log, machine = await restore(store, random, settings.features, host)
     identity = store.identity
     if log.last_index and not identity.cluster_id:
-        await assign_cluster_id(store)  # an init that was cut short before its last step
+        await assign_cluster_id(store)  # The bootstrap was interrupted before its last step.
     raft = Raft(
         node_id=identity.node_id,
         instance=identity.instance_id,
@@ -259,8 +259,11 @@ class Node:
         )
 
     async def run(self, listeners: Sequence[trio.abc.Listener[trio.abc.Stream]]) -> None:
-        """Until cancelled. Raises DiskFailed or DataDamaged when this node must start anew, and
-        NewerFormat when its log goes on to what this version does not understand."""
+        """Run until cancelled.
+
+        Raises DiskFailed or DataDamaged if the node has to be reopened, and NewerFormat if the log
+        reaches an entry that this version does not support.
+        """
         self.replica.renewed = self.services.renewed
         self.replica.notice_observers.append(self._noticed)
         self.member_health.tell = self._eligibility_changed
@@ -285,8 +288,8 @@ class Node:
                 nursery.start_soon(self._split_brain.run)
 
     async def _lead(self, term: int) -> None:
-        """What runs while this node may act as the leader, in the leadership scope."""
-        now_asks("")  # nobody does, whoever's request was handled when this began
+        """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
+        now_asks("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
         try:
             async with trio.open_nursery() as nursery:
@@ -307,7 +310,10 @@ class Node:
         await self.health_events.report()
 
     async def leave(self) -> None:
-        """A planned stop: services, then leadership, then goodbye. Then cancel `run`."""
+        """Shut down gracefully: stop the services, transfer leadership and tell the peers.
+
+        Cancel `run` afterwards.
+        """
         reason = "the daemon stops"
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
@@ -320,10 +326,10 @@ class Node:
         await self._mesh.goodbye()
 
     async def renew_connections(self) -> None:
-        """See `Mesh.renew`."""
+        """Reconnect to all peers with the current certificates (`Mesh.renew`)."""
         await self._mesh.renew()
 
-    # What it knows of itself and its cluster.
+    # Queries.
 
     @property
     def cluster_id(self) -> str:
@@ -338,9 +344,10 @@ class Node:
         return self._raft.leader is not None
 
     def wall_offset_ms(self) -> int:
-        """What to add to cluster time for UTC, by this node's wall clock.
+        """Return the offset from cluster time to UTC, by this node's wall clock.
 
-        Read once a pass of the replica, all of whose answers then show the same instants.
+        It is read once in each pass of the replica, so all answers of a pass show the same
+        instants.
         """
         if self._offset_read_at != self._raft.now:
             self._offset_read_at = self._raft.now
@@ -348,6 +355,7 @@ class Node:
         return self._offset_ms
 
     def status(self) -> dict[str, Any]:
+        """Return the object of `nefia cluster status -o json`."""
         now, applier = self._clock.now(), self.replica.applier
         shown = report.status(
             self._raft,
@@ -381,7 +389,7 @@ class Node:
         return shown
 
     def _warning(self, now: float) -> str:
-        """All that its parts warn of; empty if nothing."""
+        """Join the warnings of all parts."""
         room = self._store.room
         clauses = (
             *report.slow_voters_warning(self._raft),
@@ -397,8 +405,10 @@ class Node:
         return "; ".join(filter(None, clauses))
 
     async def members(self) -> dict[str, Any]:
-        """{"members": [...], "source": id, "services": [...], ...}: the leader's view, or one's own
-        without it. `services` are those of the node whose view it is."""
+        """Return the leader's view of the members, or this node's if the leader does not answer.
+
+        "source" names the node whose view it is, and "services" are that node's.
+        """
         self.replica.require_member()
         note = None
         if not self.leads:
@@ -429,7 +439,7 @@ class Node:
         }
 
     def _connected(self) -> frozenset[str]:
-        """This node too, unless it counts for nothing. A leader goes by answers instead."""
+        """Return the connected peers, and this node unless it has amnesia."""
         connected = {peer for peer, link in self._mesh.status().items() if link.lanes_up}
         myself = set() if self._raft.repair.has_amnesia else {self._raft.node_id}
         return frozenset(connected | myself)
@@ -437,16 +447,17 @@ class Node:
     async def forward(
         self, request: dict[str, Any], timeout_seconds: float | None = None, *, waits: bool = False
     ) -> dict[str, Any]:
-        """The leader's result for `request`; raises its error, NoLeader, or OutcomeUnknown.
+        """Forward `request` to the leader and return its result.
 
-        `request` is as a client would send it, without `seq` and `forward`. Without a timeout: as
-        long as a change may take. `waits`: for a task; given up there when it is cancelled here.
+        `request` is as a client would send it, without `seq` and `forward`. The default timeout is
+        as long as a change may take. `waits` marks a long poll, which the leader cancels if it is
+        cancelled here. Raises the leader's error, NoLeader or OutcomeUnknown.
         """
         timeout = timeout_seconds or self._settings.apply_timeout + RELAY_SECONDS
         ask = partial(self._mesh.ask, waits=waits)
         return await forward(self.replica, self._clock, ask, request, timeout)
 
-    # What it tells the others.
+    # What the mesh reads from this node.
 
     def _identity(self) -> LocalIdentity:
         identity = self._store.identity
@@ -470,14 +481,14 @@ class Node:
         )
 
     def _trust(self) -> Trust:
-        """By what is committed: a change that may still be undone locks out nobody."""
+        """Use the committed configuration: a change that may be rolled back revokes nothing."""
         _, configuration = self._raft.log.configuration_at(self._raft.commit_index)
         names_only = configuration.names_only and self._settings.require_names
         return Trust(configuration.revoked_keys, names_only, configuration.revoked_names)
 
     @property
     def is_locked_out(self) -> bool:
-        """Whether a member has refused the key that this node has now."""
+        """True if a member has refused this node's current key as revoked."""
         own = self._mesh.shown_by(self._raft.node_id)
         return own is not None and own.key == self._locked_key
 
@@ -495,7 +506,7 @@ class Node:
             asks_nobody=not self.prober.others,
         )
 
-    # What the mesh tells (`MeshEvents`, with `view`).
+    # The rest of `MeshEvents`.
 
     async def receive(self, messages: Sequence[Message]) -> None:
         try:
@@ -576,5 +587,5 @@ class Node:
 
 
 def _utc_ms() -> int:
-    """This node's wall clock."""
+    """Read the wall clock."""
     return time.time_ns() // 1_000_000

@@ -1,4 +1,4 @@
-"""What a node needs of its configuration."""
+"""The part of the configuration that a node needs, and its digests for detecting drift."""
 
 from __future__ import annotations
 
@@ -25,17 +25,18 @@ from nefia.state.commands import DEFAULT_RETENTION, SetRetention
 
 DIGEST_BYTES = 8
 MAX_LOG_BYTES = 64 * 1024 * 1024
-"""Of entries since the last snapshot (SPEC 6), and of those that are kept behind it."""
+"""The limit on the log since the last snapshot, and on the trailing log kept before it."""
 
 _PER_NODE = ("].interface", "].flows_interface")
-"""Each machine names its interfaces in its own way."""
+"""Interface names may differ between machines, so these keys are not compared."""
 _COMPILED = b"\x7fELF"
 _OPERATORS = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib)/)")
+"""Matches the paths that the operator maintains, as opposed to the distribution."""
 
 
 @frozen
 class SnapshotSettings:
-    """See SPEC 1 for each. `interval` in seconds."""
+    """When snapshots are taken and how much is kept (docs/configuration.md). Times are seconds."""
 
     retain: int = 2
     threshold: int = 8192
@@ -55,7 +56,7 @@ class SnapshotSettings:
 
 @frozen
 class Settings:
-    """Durations in seconds."""
+    """A node's settings. Durations are in seconds."""
 
     address: str
     peers: tuple[PeerConfig, ...]
@@ -65,18 +66,18 @@ class Settings:
     transport_timeout: float
     snapshots: SnapshotSettings = field(factory=SnapshotSettings)
     config_digests: Mapping[str, str] = field(factory=dict)
-    """See `alike`."""
+    """The result of `config_digests`."""
     dead_peer_cleanup: float | None = None
     require_names: bool = True
-    """See `tls_require_names`."""
+    """The value of `tls_require_names`."""
     features: int = FEATURES
-    """The newest feature level that this program understands."""
+    """The newest feature level that this program supports."""
     retention: SetRetention = DEFAULT_RETENTION
     priority: int = DEFAULT_PRIORITY
     state_limit: int | None = None
-    """In bytes, if nefia.yaml has one."""
+    """The `state_limit` of nefia.yaml in bytes, if it has one."""
     memory: Callable[[], int | None] = lambda: None
-    """Reads how many bytes of memory this process may use, if that is known."""
+    """Returns the bytes of memory that this process may use, if that is known."""
 
     @classmethod
     def of(cls, config: Config) -> Settings:
@@ -108,9 +109,9 @@ class Settings:
 
 
 def config_digests(config: Config) -> dict[str, str]:
-    """What all nodes should have alike, `raft:` and the services: a digest for each key.
+    """Return a digest for each setting that should be equal on all nodes.
 
-    What is in their files counts like the configuration itself.
+    These are the keys below `raft:` and `services:`, and the contents of the services' files.
     """
     values = dict(values_of(config.cluster.raft, "cluster.raft."))
     for number, service in enumerate(config.services):
@@ -120,10 +121,11 @@ def config_digests(config: Config) -> dict[str, str]:
 
 
 def file_digests(config: Config) -> dict[str, str]:
-    """A digest of each tunnel's file and each script that services run, by its absolute path.
+    """Return a digest of each tunnel file and each script that services run, by absolute path.
 
-    Not of what the distribution brings, or is compiled: that differs while nodes are upgraded. Nor
-    of tokens, which could be guessed by a digest. May take as long as a disk hangs.
+    The distribution's programs and compiled binaries are not compared, because they differ during a
+    rolling upgrade. Token files are omitted, because a digest would let tokens be guessed. This
+    blocks for as long as the disk stalls.
     """
     paths = [os.path.abspath(s.config) for s in config.services if isinstance(s, WireguardConfig)]
     for service in config.services:
@@ -133,7 +135,7 @@ def file_digests(config: Config) -> dict[str, str]:
 
 
 def _content(path: Path) -> bytes | None:
-    with suppress(OSError):  # whoever needs the file says why
+    with suppress(OSError):  # The service that needs the file reports the error.
         if path.is_file():
             with path.open("rb") as file:
                 first = file.read(len(_COMPILED))

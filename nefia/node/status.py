@@ -1,6 +1,6 @@
-"""What a node tells people about itself and its cluster: the objects of SPEC 3.
+"""Builds the JSON objects of `nefia cluster status` and `nefia cluster members`.
 
-`evidence` is among them: what it can say of why there is a leader or none, for `admin.why`.
+The status includes `evidence`, from which `admin.why` explains why there is or is not a leader.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def status(
     digest: str,
     peers: Mapping[str, PeerStatus],
 ) -> dict[str, Any]:
-    """The object of `status -o json`. `reachable`: the members that answer, this node included."""
+    """Return the core of the status. `reachable` includes this node."""
     configuration = raft.log.configuration
     leader = configuration.get(raft.leader_id or "")
     voters = configuration.voters
@@ -62,7 +62,7 @@ def status(
 
 
 def slow_voters_warning(raft: Raft) -> Iterator[str]:
-    """A clause for people, if this node leads and some are."""
+    """Yield a warning if this node leads and some voters always answer late."""
     slow = raft.leader.slow_voters if raft.leader else {}
     if slow:
         took = ", ".join(f"{voter} after {_ms(seconds)} ms" for voter, seconds in slow.items())
@@ -74,7 +74,7 @@ def slow_voters_warning(raft: Raft) -> Iterator[str]:
 
 
 def low_disk_warning(room: Room) -> str:
-    """A clause for people."""
+    """Return the warning for a nearly full disk."""
     free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
     return (
         f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and without "
@@ -83,11 +83,11 @@ def low_disk_warning(room: Room) -> str:
 
 
 def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[str, Any]:
-    """The object `evidence` of a status.
+    """Return the `evidence` object of a status.
 
-    `election` is the round of votes or pre-votes that is out, None if none is. `write_out_ms`: how
-    long the disk has been busy with the present write. `lease_left_ms` and `healing_members`, those
-    whose logs were damaged, are a leader's.
+    `election` is the current round of votes or pre-votes, or None. `write_out_ms` is the age of the
+    pending write. Only a leader has `lease_left_ms` and `healing_members`, which lists the members
+    under repair.
     """
     configuration = raft.log.configuration
     since = raft.durability.in_flight_since
@@ -108,8 +108,7 @@ def evidence(raft: Raft, peers: Mapping[str, PeerStatus], now: float) -> dict[st
 
 
 def eligibility_view(eligibility: Eligibility) -> dict[str, Any]:
-    """How well a member would lead (`raft.leader_preference`), and why not better; None: it is
-    fit."""
+    """Return the fields that say how well a member would lead, and why not better."""
     return {
         "fitness": eligibility.ability.name.lower(),
         "priority": eligibility.priority,
@@ -118,8 +117,7 @@ def eligibility_view(eligibility: Eligibility) -> dict[str, Any]:
 
 
 def _healing(raft: Raft) -> dict[str, Any] | None:
-    """What a damage of this node's disk has cost, while the log lacks it. `last`: None if that, and
-    with it all that was promised, is forgotten."""
+    """Return the range of entries lost to corruption. "last" is None after amnesia."""
     repair = raft.hard_state.repair
     if repair is None:
         return None
@@ -144,7 +142,7 @@ def _election(raft: Raft) -> dict[str, Any] | None:
 
 
 def _peer(raft: Raft, peer: PeerStatus, now: float) -> dict[str, Any]:
-    """`since_ms`: for so long it has been connected, or not. `heard_ms`: a leader's, by answers."""
+    """Describe a link. `since_ms` is the age of its state, `heard_ms` that of the last reply."""
     progress = raft.leader.progress.get(peer.peer) if raft.leader else None
     heard_at = progress.heard_at if progress else None
     return {
@@ -160,7 +158,7 @@ def _peer(raft: Raft, peer: PeerStatus, now: float) -> dict[str, Any]:
 
 
 def _ms(seconds: float) -> int | None:
-    """None for what has never been, or never ends."""
+    """Convert to milliseconds. An infinite time, which means "never", becomes None."""
     return round(seconds * 1000) if math.isfinite(seconds) else None
 
 
@@ -171,9 +169,9 @@ def members(
     reachable: AbstractSet[str],
     estimate_ms: Callable[[str], int | None],
 ) -> list[dict[str, Any]]:
-    """One object for each member, sorted by id, unreachable ones included.
+    """Return one object for each member, reachable or not, sorted by id.
 
-    `estimate_ms` says when a learner will have caught up, if that is known.
+    `estimate_ms` estimates when a learner will have caught up.
     """
     shown = [
         _member(raft, member, now, member.id in reachable)
@@ -222,7 +220,7 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
 
 
 def copy_service_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
-    """What services have to say in their `detail` is said by the status too."""
+    """Add the notes and warnings in the services' `detail` to those of the status."""
     for kind in ("note", "warning"):
         remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]
         if said := "; ".join(dict.fromkeys(filter(None, remarks))):

@@ -1,4 +1,4 @@
-"""Those who watch what happens on this node."""
+"""Delivers this node's events to the clients of the `watch` action."""
 
 from __future__ import annotations
 
@@ -19,36 +19,36 @@ from nefia.state.watch_events import Happening
 
 MAX_WATCHERS = 64
 MAX_UNREAD_EVENTS = 4096
-"""Of one watcher, if they are small; what comes beyond is missed."""
+"""The limit on one watcher's unread events, if they are small. Further events are missed."""
 MAX_EVENTS_BYTES = MAX_UNREAD_EVENTS * RECORD_OVERHEAD_BYTES
-"""The same of all, as `size_bytes` counts records."""
+"""The same limit in bytes, as `size_bytes` counts records."""
 TAKEN_BYTES = 128 * RECORD_OVERHEAD_BYTES
-"""So much, or one event more, is taken at a time: a millisecond or two to put into JSON."""
+"""The size of one batch, give or take an event. Encoding it as JSON takes a millisecond or two."""
 
 WatchedEvent: TypeAlias = Happening | dict[str, Any]
-"""A change of a session or task, or the JSON object of another event, by its `event`."""
+"""A change of a session or task, or the JSON object of another event."""
 
 
 class Watcher:
-    """The events of one who watches. `take` waits for some and gives them, oldest first.
+    """One client's bounded queue of events.
 
-    One that is slow costs a bounded queue: what does not fit is counted and told instead of.
+    Events that do not fit are counted, and reported as one `missed` event.
     """
 
     def __init__(self, topics: Collection[str]) -> None:
         self._topics = topics
         self._unread: deque[tuple[WatchedEvent, int]] = deque()
-        """With the bytes that each counts."""
+        """Each event with its size."""
         self._unread_bytes = 0
         self._missed = 0
         self._wakeup = trio.Event()
         self._ended = False
 
     def publish(self, topic: str, events: Sequence[WatchedEvent], sizes: Sequence[int]) -> None:
-        """`sizes`: the bytes that each counts. No step of Python's is taken for each of them."""
+        """Queue `events`, whose sizes are `sizes`. No Python code runs for each single event."""
         if topic not in self._topics:
             return
-        # Once some are missed, so are all until that is told: events stay in their order.
+        # After a miss, drop everything until the miss is reported, so that events stay in order.
         room_bytes = 0 if self._missed else MAX_EVENTS_BYTES - self._unread_bytes
         fitting = bisect_right(list(accumulate(sizes)), room_bytes)
         self._unread.extend(zip(events, sizes[:fitting], strict=False))
@@ -61,7 +61,7 @@ class Watcher:
         self._wakeup.set()
 
     async def take(self) -> list[WatchedEvent]:
-        """No more than is quickly shown. Raises ShuttingDown once nothing more will come."""
+        """Wait for the next batch, oldest first. Raises ShuttingDown if no more will come."""
         while not self._unread:
             if self._ended:
                 raise ShuttingDown("this node stops or begins anew", hint="watch again")
@@ -80,16 +80,15 @@ class Watcher:
 
 
 class Watchers:
-    """Tells watchers what this node applies and what it sees of the rest.
-
-    Attached to the replica; costs next to nothing while nobody watches.
-    """
+    """Publishes applied changes and Raft events. It costs almost nothing without watchers."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._watchers: list[Watcher] = []
         self._changes: list[Happening] = []
-        """In the entries that are being applied: thousands, each for every watcher."""
+        """The changes of the batch being applied. There may be thousands, each for every
+        watcher.
+        """
         self._machine = replica.applier.machine
         self._replaced = self._machine.replaced
         replica.observers.append(self._follow)
@@ -97,7 +96,7 @@ class Watchers:
 
     @contextmanager
     def watch(self, topics: Collection[str]) -> Iterator[Watcher]:
-        """Raises Overloaded."""
+        """Register a watcher for the duration of the block. Raises Overloaded."""
         if len(self._watchers) >= MAX_WATCHERS:
             raise Overloaded(f"{MAX_WATCHERS} clients watch already", hint="try again later")
         watcher = Watcher(topics)
@@ -115,7 +114,7 @@ class Watchers:
             watcher.publish(topic, [event], [RECORD_OVERHEAD_BYTES])
 
     async def run(self) -> None:
-        """Until cancelled, as the node is; then nothing more will come."""
+        """Wait until the node is cancelled, and then end all watchers."""
         try:
             await trio.sleep_forever()
         finally:
@@ -129,7 +128,9 @@ class Watchers:
         self._machine.watch(self._changes.append if self._watchers else None)
 
     def _follow(self) -> None:
-        """Another state, installed or restored, whatever has happened in between."""
+        """Publish the applied changes. If the state was replaced, report an unknown number
+        missed.
+        """
         self._publish_changes()
         machine = self._replica.applier.machine
         if self._machine is machine and self._replaced == machine.replaced:

@@ -1,10 +1,19 @@
-"""The Raft protocol as pure values and functions (floor 1).
+"""The Raft protocol as a pure state machine.
 
-Nothing here knows trio, a clock, a file, a socket or a logger, and randomness is injected. Read in
-the order of the paper: `entries`, `configuration`, `messages`, `quorum`, `log`, `timing`; then
-`core` with `election`, `follower` and `leader`, and with `durability` and `effects`, which are its
-way to the disk and to the driver.
+This package uses no event loop, clock, file, socket or logger, and its randomness is injected.
+`node.replication.replica` drives it.
+
+    entries, configuration, messages   the values that are stored and sent
+    quorum, log, timing                majorities; the log; timeouts, leases and epochs
+    core                               `Raft`: terms, roles and the inputs
+    election, follower, leader         the behaviour of each role
+    progress                           the leader's view of one follower's log
+    durability, effects                the interface to the disk and to the driver
+    leader_preference                  the order in which voters are preferred as leader
+    removal                            how a node learns that it was removed
+    repair                             recovery from a corrupt log
+    validation                         rejection of messages that no honest node sends
 
 Section numbers such as "4.2.3" cite Ongaro's dissertation, "Consensus: Bridging Theory and
-Practice" (2014); "paper 5.4" cites "In Search of an Understandable Consensus Algorithm".
+Practice" (2014). "Paper 5.4" cites "In Search of an Understandable Consensus Algorithm".
 """

@@ -1,4 +1,4 @@
-"""Who is in the cluster: members, voters, learners, and the single-server change (4.1, 4.2.1)."""
+"""The cluster configuration: voters, learners and single-server changes (4.1, 4.2.1)."""
 
 from __future__ import annotations
 
@@ -8,39 +8,38 @@ from functools import cached_property
 from attrs import evolve, field, frozen
 
 MAX_KEYS = 16
-"""Remembered of each member: the newest that it has shown."""
+"""The number of TLS keys remembered for each member. The oldest are dropped."""
 MAX_REVOCATIONS = 1024
+"""The limit on revoked keys, and on revoked names, in a configuration."""
 
 ITEM_BYTES = 1024
-"""What a member, a key or a lock counts wherever bytes are bounded: ten times what it takes, as it
-takes that much longer to be read."""
+"""The size charged for a member, key or revocation wherever bytes are limited. It is ten times the
+encoded size, because these values take that much longer to decode than a command."""
 
 
 @frozen
 class Member:
-    """One node of the cluster.
-
-    `instance` is the random id of its data directory, empty until the leader has first met it; a
-    node that answers under this id with another instance has lost its log (a wiped disk) and must
-    not vote on what it no longer knows. `promote` says that this learner is to become a voter once
-    it has caught up; every leader pursues it. `features` is the newest feature level that it
-    understood when it was last met (`nefia.state.codec`), 0 until then.
-
-    `keys` are the fingerprints of those that it has shown in TLS, the newest last, and `named`
-    whether its newest certificate names node ids (SPEC 7). The protocol looks at neither.
-    """
+    """One node of the cluster. The protocol itself ignores `keys` and `named`."""
 
     id: str
     address: str
+    """The host and port at which the other nodes dial it."""
     voter: bool
+    """False for a learner, which receives the log but does not vote."""
     promote: bool = False
+    """True for a learner that becomes a voter once it has caught up, under any leader."""
     instance: str = ""
+    """The random id of its data directory, or "" until a leader has connected to it. A node with
+    this `id` and another instance has lost its log, and must not vote as this member."""
     features: int = 0
+    """The feature level that it last announced (`state.codec.FEATURES`), or 0 if unknown."""
     keys: tuple[str, ...] = ()
+    """The fingerprints of the keys that it has presented in TLS, the newest last."""
     named: bool = False
+    """True if its newest certificate names node ids."""
 
     def with_key(self, key: str, *, named: bool) -> Member:
-        """This member, with `key` as its newest."""
+        """Return this member with `key` as its newest key."""
         if self.keys[-1:] == (key,) and self.named == named:
             return self
         others = tuple(each for each in self.keys if each != key)
@@ -49,7 +48,7 @@ class Member:
 
 @frozen
 class RevokedKey:
-    """A key that opens the cluster to nobody any more, since the configuration at that place."""
+    """A TLS key that the cluster refuses, and the configuration entry that revoked it."""
 
     key: str
     index: int
@@ -58,30 +57,33 @@ class RevokedKey:
 
 @frozen
 class RevokedName:
-    """Certificates that name `node_id` and began before `began_s` (UTC, seconds) open nothing any
-    more under that name, since the configuration at that place."""
+    """Revokes the certificates for `node_id` whose validity began before `began_s`."""
 
     node_id: str
     began_s: int
+    """A UTC time in seconds."""
     index: int
+    """With `term`, the configuration entry that revoked them."""
     term: int
 
 
 @frozen
 class Note:
-    """What a configuration changed, for `cluster history`; the protocol does not look at it.
-
-    `kind` is one of those below, `node_id` whom it concerns, `reason` the operator's, and `time_ms`
-    the cluster time at which the leader made it. `utc_ms` is instead of that in what is made
-    without a leader, by init and recover; 0 otherwise. `asked_by`: see `nefia.base.caller`.
-    """
+    """Describes a configuration change for `nefia cluster history`. The protocol ignores it."""
 
     kind: str = ""
+    """One of the constants below, or "" for a change that the history omits."""
     node_id: str = ""
+    """The member that the change concerns."""
     reason: str = ""
+    """The reason that the operator gave."""
     time_ms: int = 0
+    """The cluster time at which the leader proposed the change."""
     utc_ms: int = 0
+    """The wall-clock time of `cluster init` or `cluster recover`, which run without a leader. It is
+    0 for all other changes."""
     asked_by: str = ""
+    """The user and node that requested the change (`base.caller`)."""
 
 
 _NO_NOTE = Note()
@@ -91,6 +93,7 @@ ADDED = "added"
 PROMOTED = "promoted"
 MOVED = "moved"
 MET = "met"
+"""The leader recorded a member's instance or feature level."""
 REMOVED = "removed"
 RECOVERED = "recovered"
 
@@ -101,20 +104,19 @@ def _sorted_by_id(members: Iterable[Member]) -> tuple[Member, ...]:
 
 @frozen
 class Configuration:
-    """The members, sorted by id. A value: every change makes a new one, with a note of its own.
-
-    `locks` are of removed members whose machine was lost or stolen, and never lifted (SPEC 2).
-    `name_locks`, one for an id, are for what was never shown: of those members, and of whoever has
-    used an invitation in the place of the machine that it was for. `names_only`: all members of a
-    time have shown certificates that name node ids, so that from then on no other is accepted
-    (SPEC 7).
-    """
+    """An immutable set of members. Each change makes a new configuration with its own note."""
 
     members: tuple[Member, ...] = field(default=(), converter=_sorted_by_id)
+    """Sorted by id. Ids are unique."""
     note: Note = _NO_NOTE
     revoked_keys: tuple[RevokedKey, ...] = ()
+    """The keys of removed members whose machine was lost or stolen. A revocation is permanent."""
     names_only: bool = False
+    """True if certificates must name a node id. It is set once all members have presented such a
+    certificate, and is never cleared."""
     revoked_names: tuple[RevokedName, ...] = ()
+    """At most one for each node id. They cover certificates that the cluster has never seen: those
+    of revoked members, and those obtained by misusing another machine's invitation."""
 
     def __attrs_post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -136,9 +138,9 @@ class Configuration:
         return self._by_id.get(node_id)
 
     def get_instance(self, node_id: str, instance: str) -> Member | None:
-        """As `get`, but not an earlier node of that name; an empty instance stands for any.
+        """Like `get`, but ignore an earlier node of the same id. An empty instance matches any.
 
-        A node that was wiped and added again reads the old log from its beginning, and passes
+        A node that was wiped and added again replays the old log from its start. It passes
         configurations in which its former self could have been a majority.
         """
         member = self.get(node_id)
@@ -152,7 +154,7 @@ class Configuration:
 
     @cached_property
     def size_bytes(self) -> int:
-        """See `ITEM_BYTES`."""
+        """The size charged for this configuration (see `ITEM_BYTES`)."""
         keys = sum(len(member.keys) for member in self.members)
         return ITEM_BYTES * (
             len(self.members) + keys + len(self.revoked_keys) + len(self.revoked_names)
@@ -160,41 +162,44 @@ class Configuration:
 
     @cached_property
     def features(self) -> int:
-        """The feature level that all voters support, as far as the log says (SPEC 6)."""
+        """The feature level in force: the lowest that is recorded for a voter."""
         return min((member.features for member in self.members if member.voter), default=0)
 
     def with_member(self, member: Member, note: Note = _NO_NOTE) -> Configuration:
-        """This configuration with `member` added, or replaced if its id is there already."""
+        """Return a copy with `member` added, or replaced if its id exists."""
         return self.with_members((*self.without(member.id).members, member), note)
 
     def without(self, node_id: str, note: Note = _NO_NOTE) -> Configuration:
         return self.with_members((m for m in self.members if m.id != node_id), note)
 
     def with_members(self, members: Iterable[Member], note: Note) -> Configuration:
-        """These in place of the present ones; what is known of keys stays."""
+        """Return a copy with these members. Revocations are kept."""
         new = tuple(members)
         all_named = bool(new) and all(member.named for member in new)
         return evolve(self, members=new, note=note, names_only=self.names_only or all_named)
 
     def exclusive_keys(self, node_id: str) -> tuple[str, ...]:
-        """What that member has shown and no other."""
+        """Return the keys that this member has presented and no other member has."""
         member = self.get(node_id)
         others = {key for each in self.members if each is not member for key in each.keys}
         return tuple(key for key in member.keys if key not in others) if member else ()
 
     def revoking_keys(self, keys: Iterable[str], index: int, term: int) -> Configuration:
-        """This configuration, to be the entry at that place, with these keys locked out."""
+        """Return a copy that revokes `keys`. It must become the entry at `index` and `term`."""
         revoked_keys = (*self.revoked_keys, *(RevokedKey(key, index, term) for key in keys))
         return evolve(self, revoked_keys=revoked_keys)
 
     def revoking_name(self, node_id: str, began_s: int, index: int, term: int) -> Configuration:
-        """The same with what names `node_id` and began before `began_s`; the newest are kept."""
+        """Like `revoking_keys`, for the certificates of `node_id` that began before `began_s`.
+
+        At the limit, the oldest revoked name is dropped.
+        """
         others = [revoked for revoked in self.revoked_names if revoked.node_id != node_id]
         revoked = RevokedName(node_id, max(began_s, self.not_before(node_id)), index, term)
         return evolve(self, revoked_names=(*others, revoked)[-MAX_REVOCATIONS:])
 
     def not_before(self, node_id: str) -> int:
-        """A certificate for that id has to begin then or later (UTC, seconds)."""
+        """Return the earliest start of validity accepted in that id's certificate (UTC seconds)."""
         return max(
             (revoked.began_s for revoked in self.revoked_names if revoked.node_id == node_id),
             default=0,
@@ -202,5 +207,5 @@ class Configuration:
 
 
 def is_single_server_change(old: Configuration, new: Configuration) -> bool:
-    """Whether at most one voter comes or goes, so that any two majorities overlap (4.1)."""
+    """Return whether at most one voter differs, so that any two majorities overlap (4.1)."""
     return len(old.voters ^ new.voters) <= 1

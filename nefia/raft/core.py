@@ -1,14 +1,14 @@
 """Raft: the one mutable protocol object (paper, figure 2; dissertation 3 and 4).
 
-The driver calls an input (`step`, `tick`, `propose`, ...) with the present time, then `take()`s
-the effects and performs them; `deadline` says when `tick` is due next. One object is one node; it
-is not thread-safe, does no I/O, and reads neither clock nor global randomness.
+The driver calls an input (`step`, `tick`, `propose`, ...) with the current time, then `take()`s the
+effects and performs them; `deadline` says when `tick` is due next. One object is one node; it is
+not thread-safe, does no I/O, and reads neither clock nor global randomness.
 
-Here are terms, roles and the funnel for messages. `election.Election` asks for votes and gives
-them, `follower.Follower` accepts a leader's log, and `leader.Leader` is what only a leader does: it
-exists exactly while this node leads, so that nothing of it can outlive the term. `healing` is for a
-log that was damaged. The role is set by the four `become_...` methods alone; each re-arms every
-timer that it owns.
+This module has terms, roles and the dispatch of messages. `election.Election` requests and grants
+votes, `follower.Follower` accepts a leader's log, and `leader.Leader` does what only a leader does:
+it exists exactly while this node leads, so none of its state can outlive the term. `repair`
+recovers a corrupt log. Only the four `become_...` methods set the role, and each re-arms the timers
+that it owns.
 """
 
 from __future__ import annotations
@@ -59,31 +59,21 @@ from nefia.raft.timing import Options
 BOOTSTRAP_ENTRY_TERM = 1
 MAX_APPLY_BYTES = 1024 * 1024
 MAX_APPLY_ENTRIES = 1024
-"""How much of the log is handed to the state machine at once."""
+"""The limits on one batch of committed entries for the state machine."""
 
 TRANSITIONS: dict[Role, frozenset[Role]] = {
-    # A pre-candidate begins again as a pre-candidate when its round was lost.
+    # A pre-candidate that loses its round starts another.
     Role.FOLLOWER: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
     Role.PRE_CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
-    # A candidate whose election came to nothing asks for pre-votes anew.
+    # A candidate whose election fails goes back to requesting pre-votes.
     Role.CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER}),
     Role.LEADER: frozenset({Role.FOLLOWER}),
 }
-"""From a role to those that may follow it. FOLLOWER to CANDIDATE is TimeoutNow (3.10)."""
+"""The roles that may follow each role. FOLLOWER to CANDIDATE is TimeoutNow (3.10)."""
 
 
 class Raft:
-    """One node's protocol state.
-
-    `instance` is that of its data directory (see `Member`), empty if it is known by none.
-    `hard_state`, `log`: see their classes. `commit_index` never decreases; `applied_index` is how
-    far committed entries were handed to the driver, and never exceeds it. `leader_id` is whom this
-    node takes for the leader of its term, `heard_at` when it last heard it. `contact_at`: when it
-    last heard any leader, ceased to lead or was started. `campaign_reason`: why it first campaigned
-    since then. The driver sets: `cluster_ms`, which the leader's messages carry; `storing_since`,
-    since when the disk is busy with a piece of a snapshot that arrives; `why_unknown`, which says
-    why it cannot go on with an entry of that index and payload; `fitness` (see `preference`).
-    """
+    """One node's protocol state. All times are seconds on the node's own clock."""
 
     def __init__(
         self,
@@ -100,32 +90,55 @@ class Raft:
     ) -> None:
         self.node_id = node_id
         self.instance = instance
+        """The id of this node's data directory (`Member.instance`), or "" to match any."""
         self.options = options
         self.now = now
+        """The time of the latest input. It never decreases."""
         self.hard_state = hard_state or HardState()
+        """The term and vote. `update_hard_state` changes them and schedules the write."""
         self.log = log or Log()
+        """Ends at or after `commit_index`. No entry has a term above the current one."""
         self.durability = Durability(self.log.last_index)
+        """Tracks what is on disk, and holds back the messages that depend on a pending write."""
         self.commit_index = self.applied_index = max(applied_index, self.log.base_index)
+        """`commit_index` is the highest entry known to be committed; only `discard_log` lowers it.
+        `applied_index` is the highest entry given to the driver to apply. Invariant: log.base_index
+        <= applied_index <= commit_index."""
         self.role = Role.FOLLOWER
         self.leader: Leader | None = None
+        """The leader's state. It is set exactly while `role` is LEADER."""
         self.leader_id: str | None = None
+        """The leader of the current term, if this node knows it. It may be this node."""
         self.heard_at = -math.inf
+        """When a message from a leader last arrived. Votes are refused for a heartbeat timeout
+        afterwards (4.2.3)."""
         self.contact_at = now
+        """When this node last heard a leader, stopped leading or started. A voter measures the rest
+        of the previous tenure from here (`timing`)."""
         self.cluster_ms = 0
+        """The cluster time that a leader's messages carry. The driver sets it."""
         self.storing_since: float | None = None
+        """When the pending write of an incoming snapshot began, if any. The driver sets it."""
         self.campaign_reason = ""
+        """Why this node began its current campaign, or the one that made it the leader."""
         self.why_unsupported: Callable[[int, Payload], str] = lambda index, payload: ""
+        """Says why this version cannot apply a payload, or returns "". The driver sets it."""
         self.eligibility: EligibilityMap = {}
+        """How well each member would lead (`leader_preference`). The driver sets it. It affects who
+        campaigns first and who receives a transfer, but never a vote."""
         self.halted = False
+        """True after `write_failed`. A halted node takes no further part in the protocol."""
         self.effects = Effects()
+        """The output that has accumulated since the last `take`."""
         self._fetching = False
+        """True while the driver reads committed entries from storage for the state machine."""
         self.removal = RemovalTracker(self)
         self.repair = SelfRepair(self, random, lacks_snapshot=lacks_snapshot)
         self.election = Election(self, random)
         self._follower = Follower(self)
         self.repair.persisted()
 
-    # What the driver and status ask.
+    # Queries.
 
     @property
     def term(self) -> int:
@@ -133,7 +146,7 @@ class Raft:
 
     @property
     def deadline(self) -> float:
-        """When `tick` is due next; infinity if nothing is."""
+        """When `tick` is due next, or infinity if no timer runs."""
         if self.halted:
             return math.inf
         if self._can_emit_committed:
@@ -144,17 +157,19 @@ class Raft:
 
     @property
     def lease_end(self) -> float:
-        """Until when this node may act as the leader; -infinity if it may not."""
+        """The time until which this node may act as the leader, or -infinity if it may not."""
         return self.leader.lease_end if self.leader and not self.halted else -math.inf
 
     @property
     def write_in_flight(self) -> bool:
-        """Whether the disk is busy, so that what is proposed now has to wait for its turn."""
+        """True while a write is pending. A new proposal would wait for the next write."""
         return self.durability.in_flight_since is not None
 
     @property
     def disk_is_stalled(self) -> bool:
-        """Whether a write takes so long that this node must not lead: it cannot even vote."""
+        """True if a write has taken a heartbeat timeout. The node can then neither lead nor
+        vote.
+        """
         began = (self.durability.in_flight_since, self.storing_since)
         return any(
             since is not None and self.now - since >= self.options.heartbeat_timeout
@@ -163,17 +178,17 @@ class Raft:
 
     @property
     def removed(self) -> bool:
-        """Whether it was a member of its cluster, as far as it knows (`raft.removal`)."""
+        """True if this node was removed from its cluster, as far as it knows (`removal`)."""
         return self.removal.removed_by > 0
 
     @property
     def is_initialized(self) -> bool:
-        """Whether it belongs to a cluster, be it that its log has lost all that says so."""
+        """True if this node belongs to a cluster, even if its log has lost the configuration."""
         return bool(self.log.configuration.members) or self.hard_state.repair is not None
 
     @property
     def state_name(self) -> str:
-        """The state of SPEC 3."""
+        """The state that `nefia cluster status` shows."""
         if self.role is Role.LEADER:
             return "Leader"
         if self.removed:
@@ -187,7 +202,7 @@ class Raft:
     # Inputs.
 
     def bootstrap(self, now: float, configuration: Configuration) -> None:
-        """Begin a new cluster: the first entry of every log is its first configuration."""
+        """Start a new cluster. The first entry of every log is its first configuration."""
         assert self._advance_clock(now)
         assert self.log.last_index == self.term == 0
         self.update_hard_state(term=BOOTSTRAP_ENTRY_TERM)
@@ -196,7 +211,7 @@ class Raft:
         self.election.due = now
 
     def tick(self, now: float) -> None:
-        """Time has passed: whatever timer is due, runs out."""
+        """Fire the timers that are due."""
         if not self._advance_clock(now):
             return
         if self.leader:
@@ -205,7 +220,7 @@ class Raft:
             self.become_pre_candidate(self.election.reason)
 
     def step(self, now: float, message: Message) -> None:
-        """A message has arrived, perhaps late, twice or out of order. Raises ProtocolViolation."""
+        """Process a message, which may be late, repeated or reordered. Raises ProtocolViolation."""
         assert message.recipient == self.node_id
         assert message.sender != self.node_id
         if self._advance_clock(now):
@@ -217,10 +232,10 @@ class Raft:
             self._receive(message)
 
     def propose(self, now: float, commands: Sequence[bytes]) -> int:
-        """Append `commands` to the log; returns the index of the first, the others follow.
+        """Append `commands` to the log and return the index of the first.
 
-        They are in the leader's term: an entry committed at such an index under another term means
-        that the command was lost. Raises NotLeader; nothing was changed then.
+        The entries carry the current term. If an entry of another term is committed at such an
+        index, the command was lost. Raises NotLeader, and then changes nothing.
         """
         leader = self._require_leader(now)
         if leader.transferring:
@@ -228,36 +243,36 @@ class Raft:
         return leader.append(commands)
 
     def change(self, now: float, configuration: Configuration) -> int:
-        """Append a single-server change of the configuration (4.1); returns its index.
+        """Append a single-server configuration change (4.1) and return its index.
 
-        Raises NotLeader, ChangeInProgress or WouldLoseQuorum; nothing was changed then.
+        Raises NotLeader, ChangeInProgress or WouldLoseQuorum, and then changes nothing.
         """
         return self._require_leader(now).change(configuration)
 
     def learn_removed(self, now: float, index: int, term: int) -> None:
-        """A member says that the committed configuration at that place is without this node."""
+        """Note a member's report that the committed configuration at `index` omits this node."""
         if self._advance_clock(now):
             self.removal.reported = max(self.removal.reported, (term, index))
             self._finish_pass()
 
     def transfer(self, now: float, target: str | None) -> str:
-        """Begin to hand leadership to `target`, or to the best follower (3.10); returns whom.
+        """Start a leadership transfer to `target`, or to the best follower (3.10).
 
-        Proposals are refused from here on. Ends with a new leader, or with `TransferEnded`.
-        Raises NotLeader, ChangeInProgress, NotMember or PeerUnreachable.
+        Returns the target. Proposals are refused until a new leader is elected or `TransferAborted`
+        is reported. Raises NotLeader, ChangeInProgress, NotMember or PeerUnreachable.
         """
         return self._require_leader(now).begin_transfer(target)
 
     def resign(self, now: float, reason: str) -> None:
-        """Stop leading, if it leads, and let the best follower begin at once."""
+        """Step down, if this node leads, and tell the best follower to campaign at once."""
         if self._advance_clock(now) and self.leader:
             self.leader.resign(reason)
 
     def begin_epoch(self, now: float, term: int) -> None:
-        """Lead on in `term`, beyond the next: as after a transfer to itself (3.10, SPEC 9).
+        """Campaign for `term`, skipping the terms before it, like a transfer to itself (3.10).
 
-        Any node may raise its term; that a majority votes for it is what makes the term its own.
-        Raises NotLeader.
+        This is safe because any node may raise its term; only a majority's votes make it the leader
+        of that term. Raises NotLeader.
         """
         self._require_leader(now)
         assert term > self.term
@@ -266,15 +281,15 @@ class Raft:
         self._finish_pass()
 
     def read(self, now: float, token: int) -> None:
-        """Ask for a linearizable read (6.4): `ReadReady` will name `token`, or leadership ends.
+        """Request a linearizable read (6.4). Raises NotLeader.
 
-        Raises NotLeader.
+        A `ReadReady` with `token` follows, unless leadership ends first.
         """
         self._require_leader(now).read(token)
 
     def persisted(self, now: float, sequence: int) -> None:
-        """The write of that sequence is durable."""
-        # First the release: what is on disk is on disk, whatever the time shows.
+        """Note that the write numbered `sequence` is durable."""
+        # Release the messages first: the write is durable even if the node is halted or deposed.
         self.effects.send += self.durability.persisted(sequence, self.term)
         if not self._advance_clock(now):
             return
@@ -285,13 +300,13 @@ class Raft:
             self.leader.persisted()
 
     def write_failed(self, now: float) -> None:
-        """The write that is out has failed: hand over if leading, then fall silent (SPEC 5)."""
+        """Note that the pending write failed. A leader resigns, and the node halts."""
         if self._advance_clock(now) and self.leader:
             self.leader.resign("the disk failed")
         self.halted = True
 
     def fetched(self, now: float, node_id: str, entries: Sequence[Entry]) -> None:
-        """The entries of a `Fetch`, as read from storage; none: they were compacted meanwhile."""
+        """Take the result of a `Fetch`. It is empty if the entries were compacted meanwhile."""
         if not self._advance_clock(now):
             return
         if node_id == self.node_id:
@@ -304,7 +319,7 @@ class Raft:
             self.leader.fetched(node_id, entries)
 
     def compact(self, now: float, through: int) -> None:
-        """A durable snapshot covers the log up to `through`: entries up to it may go (5.1)."""
+        """Drop the entries up to `through`, which a durable snapshot covers (5.1)."""
         if not self._advance_clock(now):
             return
         through = min(through, self.applied_index, self.durability.durable_index)
@@ -312,12 +327,12 @@ class Raft:
             self.durability.compacted(self.log.compact(through))
 
     def snapshot_sent(self, now: float, node_id: str, snapshot: SnapshotMeta | None) -> None:
-        """The data of a `SendSnapshot` has arrived at `node_id`; None: it could not be brought."""
+        """Take the result of a `SendSnapshot`. `snapshot` is None if the transfer failed."""
         if self._advance_clock(now) and self.leader:
             self.leader.snapshot_sent(node_id, snapshot)
 
     def snapshot_fetched(self, now: float, snapshot: SnapshotMeta) -> None:
-        """A member has sent a snapshot for a repair; it is durable and its state is ready.
+        """Use a snapshot that a member sent for a repair. It is durable and its state is loaded.
 
         The entries after it stay if the log has its index and term (paper, figure 13).
         """
@@ -332,9 +347,9 @@ class Raft:
             self.restore(snapshot)
 
     def learn_committed(self, now: float, index: int, term: int) -> None:
-        """A member has compacted its log up to this entry, so the entry is committed."""
+        """Commit up to this entry, which a member has compacted and which is thus committed."""
         if not self._advance_clock(now) or self.election.hears_leader:
-            return  # A leader says what is committed.
+            return  # The leader will announce the commit index.
         if self.log.term_at(index) == term:
             self.advance_commit(index)
 
@@ -359,7 +374,7 @@ class Raft:
                 self.election.campaign_by_rank()
 
     def connected(self, now: float, node_id: str) -> None:
-        """A way to `node_id` has opened: do not wait for the next timer to use it."""
+        """Use a new connection to `node_id` now, without waiting for the next timer."""
         if not self._advance_clock(now):
             return
         if self.leader:
@@ -368,15 +383,15 @@ class Raft:
             self.election.resend_request(node_id)
 
     def unreachable(self, now: float, node_id: str) -> None:
-        """Messages on their way to `node_id` may be lost."""
+        """Note that messages in flight to `node_id` may be lost."""
         if self._advance_clock(now) and self.leader:
             self.leader.unreachable(node_id)
 
     def peer_lost(self, now: float, node_id: str) -> None:
-        """`node_id`'s process has ended: no connection, and a redial proves it (SPEC 5).
+        """Note that the process of `node_id` has ended: its connections closed, a redial failed.
 
-        If it led, do not wait for the timeout. Others grant only if they have lost it too, and
-        nothing rests on its being gone.
+        If it was the leader, campaign without waiting for the timeout. Other voters grant their
+        votes only if they have lost it too, and safety does not depend on its being dead.
         """
         if not self._advance_clock(now):
             return
@@ -385,14 +400,17 @@ class Raft:
             self.election.campaign_by_rank()
 
     def peers_tried(self, now: float) -> None:
-        """After a restart: every peer was dialled once. Whoever knows a leader will refuse us."""
+        """Campaign early after a restart, once every peer has been dialled.
+
+        Voters that hear a leader refuse the pre-vote, so a working cluster is not disturbed.
+        """
         if self._advance_clock(now) and self.leader_id is None and self.heard_at == -math.inf:
             self.election.campaign_by_rank()
 
     # Output.
 
     def take(self) -> Effects:
-        """Everything that is to be done since the last call; the driver must do all of it."""
+        """Return the effects since the last call. The driver must perform all of them."""
         effects = self.effects
         if not self.halted:
             self._finish_pass()
@@ -401,13 +419,13 @@ class Raft:
         return effects
 
     def send(self, message: Message, *, stored_through: int = 0) -> None:
-        """Send, as soon as what the message says is durable. For `Leader` too."""
+        """Send `message` once the hard state, and the log up to `stored_through`, are durable."""
         self.effects.send += self.durability.send(message, stored_through)
 
-    # Time, and what follows from any input.
+    # Work that precedes or follows every input.
 
     def _advance_clock(self, now: float) -> bool:
-        """Take note of the time before anything else; False if this node is halted."""
+        """Set the time and check the leader's deadlines. Return False if this node is halted."""
         if now != self.now:
             assert now > self.now, "time never goes back"
             self.now = now
@@ -416,7 +434,7 @@ class Raft:
         return not self.halted
 
     def _finish_pass(self) -> None:
-        """What follows from whatever has happened: hand over commits, forget, check."""
+        """Emit committed entries, evict old ones from memory, and check the invariants."""
         self._emit_committed()
         durable_index = self.durability.durable_index
         applies = not self.repair.lacks_snapshot
@@ -425,10 +443,10 @@ class Raft:
         self._check_invariants()
 
     def _check_invariants(self) -> None:
-        """What must always hold, of one state; each a sentence of the paper or of SPEC 5.
+        """Check the invariants of a single state.
 
-        Cheap enough for every pass of a running daemon. Over two successive states and over whole
-        clusters, the simulator checks more.
+        These checks are cheap enough for every pass of a running daemon. The simulator also checks
+        invariants over successive states and whole clusters.
         """
         log = self.log
         assert log.base_index <= self.applied_index, "what was compacted was applied"
@@ -444,7 +462,7 @@ class Raft:
             assert self.hard_state.vote == self.node_id, "a leader has voted for itself"
 
     def _emit_committed(self) -> None:
-        """Hand committed entries to the driver, one batch a pass: it has other things to do too."""
+        """Give the driver one batch of committed entries, so that it has time for other work."""
         if not self._can_emit_committed or self.effects.committed:
             return
         first = self.applied_index + 1
@@ -473,7 +491,7 @@ class Raft:
         )
 
     def advance_commit(self, index: int) -> None:
-        """Entries up to `index` are committed (paper 5.3). Never goes back. For `Leader` too."""
+        """Raise the commit index to `index` (paper 5.3). A lower value is ignored."""
         if index <= self.commit_index:
             return
         assert index <= self.log.last_index
@@ -481,14 +499,14 @@ class Raft:
         self.removal.observe()
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Begin anew behind a snapshot from the leader: log, state and commit index (5.3)."""
+        """Replace the log, the state and the commit index with `snapshot` (5.3)."""
         self.removal.replaced_by(snapshot)
         self.log.reset(snapshot)
         self.durability.log_replaced(snapshot)
         self._load_snapshot(snapshot)
 
     def _load_snapshot(self, snapshot: SnapshotMeta) -> None:
-        """Have the state replaced by that of `snapshot`, which the log reaches."""
+        """Have the driver replace the state with that of `snapshot`, which the log reaches."""
         self.repair.snapshot_installed()
         self._fetching = False
         self.effects.committed.clear()
@@ -497,7 +515,7 @@ class Raft:
         self.advance_commit(snapshot.index)
 
     def discard_log(self, hard_state: HardState) -> None:
-        """With an empty log and state, and `hard_state`, which says that this node heals."""
+        """Empty the log and the state, and adopt `hard_state`, which marks a pending repair."""
         self.become_follower(self.term, None, "it begins anew, as its log contradicts the others'")
         self.hard_state = hard_state
         self.durability.hard_state_changed()
@@ -523,7 +541,7 @@ class Raft:
         self.election.end_campaign()
 
     def become_follower(self, term: int, leader_id: str | None, reason: str) -> None:
-        """Follow `leader_id`, or nobody yet."""
+        """Follow `leader_id`, which is None while the leader is unknown."""
         if term > self.term:
             self.update_hard_state(term=term, vote=None)
         old = self.role
@@ -534,8 +552,9 @@ class Raft:
             self.election.reset_timer()
         elif old is not Role.FOLLOWER:
             self.election.retry_soon()
-        # A follower that only learned of a newer term keeps its timer (paper 5.2: a leader's
-        # message or a granted vote resets it), or hopeless candidates could hold it up for ever.
+        # A follower that only learned of a newer term keeps its timer. Only a leader's message or a
+        # granted vote resets it (paper 5.2); otherwise candidates that cannot win could delay this
+        # node for ever.
 
     def become_pre_candidate(self, reason: str) -> None:
         self.campaign_reason = self.campaign_reason or reason
@@ -558,37 +577,39 @@ class Raft:
         self.leader.begin()
 
     def vote_for(self, candidate: str) -> None:
-        """Give this term's one vote (paper 5.2)."""
+        """Cast this term's one vote (paper 5.2)."""
         assert self.hard_state.vote in (None, candidate)
         if self.hard_state.vote is None:
             self.update_hard_state(vote=candidate)
 
     def finish_repair(self) -> None:
-        """The log has what it had lost, or what came of it."""
+        """End the repair: the log has regained the lost entries, or their replacements."""
         self.update_hard_state(repair=None)
         if not self.repair.lacks_snapshot:
             self.notice(RepairFinished(self.node_id))
 
     def update_hard_state(self, **changes: Any) -> None:
-        """Have these fields of `HardState` written before any message that rests on them."""
+        """Change fields of the hard state. Later messages wait until the change is durable."""
         hard_state = evolve(self.hard_state, **changes)
         assert hard_state.term >= self.term
         if hard_state != self.hard_state:
             self.hard_state = hard_state
             self.durability.hard_state_changed()
 
-    # The funnel (paper, figure 2, "Rules for Servers").
+    # Message dispatch (paper, figure 2, "Rules for Servers").
 
     def _receive(self, message: Message) -> None:
         match message:
             case PreVote() | RequestVote() if self.repair.has_amnesia:
-                return None  # who has forgotten its votes has none
+                return None  # A node that may have forgotten a vote must not vote.
             case PreVote():
-                return self.election.on_pre_vote(message)  # asks about a term, brings none (9.6)
+                # A pre-vote never changes the term (9.6).
+                return self.election.on_pre_vote(message)
             case RequestVote(transfer=False) if self.election.hears_leader:
-                return None  # neither vote nor term: no disturbing a working leader (4.2.3)
+                return None  # Protect a working leader: keep both vote and term (4.2.3).
             case PreVoteReply() if message.term <= self.term:
-                return self.election.on_pre_vote_reply(message)  # no older for an older term
+                # A pre-vote may be granted by a voter whose term is older.
+                return self.election.on_pre_vote_reply(message)
         if message.term > self.term:
             known = isinstance(message, AppendEntries | InstallSnapshot)
             leader_id = message.sender if known else None
@@ -598,7 +619,7 @@ class Raft:
         return self._dispatch(message)
 
     def _dispatch(self, message: Message) -> None:
-        """A message of this very term."""
+        """Process a message of the current term."""
         match message:
             case RequestVote():
                 self.election.on_request_vote(message)
@@ -625,12 +646,12 @@ class Raft:
                 assert_never(message)
 
     def _refuse_stale(self, message: Message) -> None:
-        """Tell the sender of an old term about ours, where it waits for an answer."""
+        """Answer a request of an old term, so that its sender learns the current term."""
         match message:
             case RequestVote():
                 self.election.answer_vote(message, False)
             case AppendEntries() | InstallSnapshot():
-                # Its rounds were of that term; it may lead again by now, and count others.
+                # Do not echo the round: the sender may lead again by now, with new round numbers.
                 self._follower.refuse(message.sender, round_=0)
                 if validation.skips_too_many_epochs(message.term, self.term):
                     self.repair.term_rejected(message.term)

@@ -1,8 +1,8 @@
-"""What is on disk, what is on its way there, and which messages have to wait for it.
+"""Tracks which state is on disk, and holds back the messages that depend on a pending write.
 
-The paper has a server answer RPCs only after updating stable storage (figure 2). Here that rule
-lives in one place: persistent state has a version that counts its changes, each message rests on
-the version at which what it says last changed, and leaves only when that version is durable.
+In the paper, a server updates stable storage before it answers an RPC (figure 2). That rule lives
+here alone. The persistent state has a version that counts its changes. Each message depends on the
+version at which its content last changed, and is sent only when that version is durable.
 """
 
 from __future__ import annotations
@@ -13,27 +13,39 @@ from nefia.raft.log import Log
 from nefia.raft.messages import Message
 
 MAX_WITHHELD_MESSAGES = 4096
-"""While a disk hangs; the oldest are dropped then, as the network may drop any message."""
+"""The limit while a disk stalls. The oldest messages are dropped, as the network might drop
+them.
+"""
 
 
 class Durability:
-    """Owned by `core.Raft`. One write is out at a time; what changes meanwhile forms the next.
+    """The write pipeline of one `Raft`.
 
-    `durable_index`: the log up to here is on disk as it is in memory.
+    One write is in flight at a time, and the changes made meanwhile form the next.
     """
 
     def __init__(self, durable_index: int) -> None:
         self.durable_index = durable_index
+        """The log on disk equals the log in memory up to this index."""
         self.in_flight_since: float | None = None
+        """When the pending write began, or None if there is none."""
         self._version = 0
+        """Counts the changes of the persistent state. No other version exceeds it."""
         self._durable_version = 0
+        """The newest version that is on disk."""
         self._hard_state_version = 0
+        """The version at which the hard state last changed."""
         self._log_version = 0
+        """The version at which the log last changed."""
         self._withheld: list[tuple[int, Message]] = []
+        """The messages held back, each with the version that it waits for."""
         self._sequence = 0
+        """The number of the newest write."""
         self._out_version = 0
+        """The version that the pending write makes durable."""
         self._out_last_index = 0
-        # What the next write has to contain.
+        """The last entry that the pending write makes durable. Truncating the log lowers it."""
+        # The content of the next write.
         self._hard_state_changed = False
         self._log_changed_from: int | None = None
         self._snapshot: SnapshotMeta | None = None
@@ -49,7 +61,7 @@ class Durability:
         self._hard_state_changed = True
 
     def log_changed(self, first: int) -> None:
-        """The log was replaced from entry `first` on, or extended by it."""
+        """Note that the log was extended or replaced from entry `first` on."""
         self._version += 1
         self._log_version = self._version
         self.durable_index = min(self.durable_index, first - 1)
@@ -58,7 +70,7 @@ class Durability:
         self._log_changed_from = first if unwritten is None else min(unwritten, first)
 
     def log_replaced(self, snapshot: SnapshotMeta) -> None:
-        """The log was thrown away in favour of a snapshot."""
+        """Note that a snapshot replaced the whole log."""
         self._version += 1
         self._log_version = self._version
         self.durable_index = self._out_last_index = 0
@@ -71,10 +83,10 @@ class Durability:
         self._compact = base
 
     def send(self, message: Message, rests_on_entry: int = 0) -> list[Message]:
-        """What may leave now: `message`, or nothing if it has to wait.
+        """Return `[message]` if it may be sent now. Otherwise hold it back and return `[]`.
 
-        Every message rests on the term that it is sent in; one that says that an entry is stored
-        rests on that entry too.
+        Every message depends on the hard state. A message that acknowledges an entry also depends
+        on that entry.
         """
         needed = self._hard_state_version
         if rests_on_entry > self.durable_index:
@@ -86,7 +98,7 @@ class Durability:
         return []
 
     def next_write(self, now: float, hard_state: HardState, log: Log) -> Write | None:
-        """The write that is due, or None: nothing changed, or one is out already."""
+        """Return the next write, or None if nothing has changed or a write is pending."""
         if self.in_flight_since is not None or self._version == self._durable_version:
             return None
         first = self._log_changed_from
@@ -108,7 +120,7 @@ class Durability:
         return write
 
     def persisted(self, sequence: int, term: int) -> list[Message]:
-        """The write is durable: returns what waited for it, less what an old term said."""
+        """Complete the pending write and return the messages of `term` that waited for it."""
         assert self.in_flight_since is not None
         assert sequence == self._sequence
         self.in_flight_since = None

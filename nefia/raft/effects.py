@@ -1,7 +1,7 @@
-"""What the core asks its driver for. The driver performs, the core decides.
+"""The output of the core. The core decides, and the driver performs.
 
-The order within one `Effects` does not matter: the core itself withholds every message that rests
-on a write until the driver has reported that write as durable (`Raft.persisted`).
+The order within one `Effects` does not matter: the core holds back every message that depends on a
+write until the driver has reported that write as durable (`Raft.persisted`).
 """
 
 from __future__ import annotations
@@ -18,37 +18,38 @@ from nefia.raft.messages import Message
 
 @frozen
 class Write:
-    """Make this durable, all of it or nothing, then call `Raft.persisted(now, sequence)`.
+    """Make this durable atomically, then call `Raft.persisted(now, sequence)`.
 
-    `entries` replace everything in the log from `entries[0].index` on. `snapshot`, if there is
-    one, replaces all of the log before `entries` are written: the log then begins behind it.
-    `compact`, if there is one, is the log's new base: the entries up to it are no longer needed.
-    At most one write is out at a time.
+    At most one write is in flight at a time.
     """
 
     sequence: int
     hard_state: HardState | None = None
+    """The new hard state, or None if it is unchanged."""
     entries: tuple[Entry, ...] = ()
+    """These replace the log from `entries[0].index` on."""
     snapshot: SnapshotMeta | None = None
+    """If set, it replaces the whole log before `entries` are written."""
     compact: SnapshotMeta | None = None
+    """If set, the log's new base. The entries up to it may be deleted."""
 
 
 @frozen
 class Fetch:
-    """Read entries `first`..`last` from storage for `node_id`; call `Raft.fetched`.
+    """Read the entries `first` to `last` from storage, then call `Raft.fetched`.
 
-    `node_id` is a follower that is far behind, or this node itself, for committed entries that
-    are no longer in memory. The driver may return fewer entries, but at least one.
+    The driver may return fewer entries, but at least one.
     """
 
     node_id: str
+    """A follower that is far behind, or this node for committed entries that left memory."""
     first: int
     last: int
 
 
 @frozen
 class SendSnapshot:
-    """Bring `node_id` a snapshot at least as new as `minimum_index`, then `InstallSnapshot`."""
+    """Send `node_id` a snapshot that reaches `minimum_index`, then call `Raft.snapshot_sent`."""
 
     node_id: str
     minimum_index: int
@@ -56,21 +57,20 @@ class SendSnapshot:
 
 @frozen
 class ReadReady:
-    """A read that asked under `token` may be answered once `index` is applied (6.4)."""
+    """The read requested under `token` may be answered once `index` is applied (6.4)."""
 
     token: int
     index: int
 
 
-# Notices: what happened, for logs, status and waiting callers. Nothing rests on them.
+# Notices report events to logs, the status and waiting callers. Safety does not depend on them.
 
 
 class Role(Enum):
-    """Of one node (paper, figure 4). Which may follow which: `core.TRANSITIONS`.
+    """A node's role (paper, figure 4). `core.TRANSITIONS` lists the allowed changes.
 
-    A candidate asks for pre-votes first (9.6); both halves are the role CANDIDATE to the outside.
-    What the outside also calls a state, `Learner`, `Uninitialized` and `Removed`, is a follower
-    seen through its configuration: see `core.Raft.state_name`.
+    A pre-candidate collects pre-votes (9.6), and users see it as a candidate. The states `Learner`,
+    `Uninitialized` and `Removed` that users see are followers (`Raft.state_name`).
     """
 
     FOLLOWER = "Follower"
@@ -81,7 +81,7 @@ class Role(Enum):
 
 @frozen
 class RoleChanged:
-    """`reason` is one clause for people, such as "no heartbeat for 1.0 s"."""
+    """The role changed. `reason` is a clause for users, such as "won the election"."""
 
     old: Role
     new: Role
@@ -98,7 +98,7 @@ class LeaderChanged:
 
 @frozen
 class ConfigurationChanged:
-    """`committed`: False when it takes effect in the log, True when it can no longer be undone."""
+    """A configuration took effect in the log, or was `committed` and cannot be undone."""
 
     index: int
     configuration: Configuration
@@ -107,14 +107,14 @@ class ConfigurationChanged:
 
 @frozen
 class TransferSent:
-    """`target` has every entry and was told to take over; this node's lease has ended (3.10)."""
+    """`target` has every entry and was sent TimeoutNow. This node's lease has ended (3.10)."""
 
     target: str
 
 
 @frozen
 class TransferAborted:
-    """A leadership transfer came to nothing and this node still leads."""
+    """A leadership transfer failed, and this node still leads."""
 
     target: str
     reason: str
@@ -122,21 +122,21 @@ class TransferAborted:
 
 @frozen
 class Removed:
-    """This node is in no committed configuration newer than the newest that it was in."""
+    """The committed configuration at `index` removed this node."""
 
     index: int
 
 
 @frozen
 class RepairStarted:
-    """A member, as its leader hears, has lost something of its log and heals (`raft.repair`)."""
+    """The leader learned that a member has lost part of its log and is repairing it."""
 
     node_id: str
 
 
 @frozen
 class RepairFinished:
-    """That node, this one or another, has healed."""
+    """This node or another member has finished its repair."""
 
     node_id: str
 
@@ -155,16 +155,14 @@ Notice: TypeAlias = (
 
 @define
 class Effects:
-    """What has gathered since the last `Raft.take`, which gives it away for good.
-
-    `committed` entries come in order, each once, and only to be applied to the state.
-    `restore`: before that, replace the state by that of the snapshot just received.
-    """
+    """The output since the last `Raft.take`. Each effect is delivered once."""
 
     send: list[Message] = field(factory=list)
     write: Write | None = None
     restore: SnapshotMeta | None = None
+    """Replace the state with this snapshot's before applying `committed`."""
     committed: list[Entry] = field(factory=list)
+    """The entries to apply, in order."""
     reads: list[ReadReady] = field(factory=list)
     fetch: list[Fetch] = field(factory=list)
     snapshots: list[SendSnapshot] = field(factory=list)

@@ -1,7 +1,7 @@
-"""Elections, from the voter's side and the candidate's (paper 5.2, 5.4.1; pre-vote 9.6).
+"""Elections, from the candidate's side and the voter's (paper 5.2, 5.4.1; pre-vote 9.6).
 
-Two rules protect a working leader: a node that hears one grants nothing (stickiness, 4.2.3), and
-nobody raises its term before a majority has said, by pre-votes, that it could win.
+Two rules protect a working leader. A node that hears a leader grants no vote (leader stickiness,
+4.2.3), and a node raises its term only after a majority of pre-votes says that it could win.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from nefia.raft.timing import (
 )
 
 REMOVED_TIMEOUTS = 10
-"""Who was told that it is removed asks again after so many heartbeat timeouts."""
+"""A node that was told of its removal campaigns again after this many heartbeat timeouts."""
 
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
@@ -36,43 +36,40 @@ if TYPE_CHECKING:
 
 @define
 class _Campaign:
-    """One question to the voters. `votes`: voter to granted, each voter once."""
+    """One round of pre-votes or votes. `votes` maps each voter to its first answer."""
 
-    request: PreVote | RequestVote  # as sent, but for the recipient
+    request: PreVote | RequestVote  # as sent, except for the recipient
     votes: dict[str, bool] = field(factory=dict)
 
 
 class Election:
-    """One node's part in elections, and its election timer. Owned by `Raft`, which alone sets
-    roles and terms.
-
-    `due`: when, on this node's clock, it campaigns unless it hears a leader before.
-    `leader_lost`: the process of the leader that was heard last has ended, as far as this node can
-    tell (SPEC 5).
-    `clear_at`: when the tenures of earlier leaders are over, as far as the votes so far say.
-    """
+    """One node's election timer, campaign and votes. Only `Raft` sets roles and terms."""
 
     def __init__(self, raft: Raft, random: Random) -> None:
         self.due = raft.now
+        """When this node campaigns, unless it hears a leader first."""
         self.leader_lost = False
+        """True if the process of the last leader seems to have ended (`Raft.peer_lost`)."""
         self.predecessors_end_at = -math.inf
+        """When the tenures of all earlier leaders end, according to the votes so far (`timing`)."""
         self._raft = raft
         self._random = random
         self._campaign: _Campaign | None = None
         self._lost_rounds = 0
-        if raft.log.configuration.voters != {raft.node_id}:  # alone, it need not wait for anyone
+        """The number of rounds lost since a leader was last heard."""
+        if raft.log.configuration.voters != {raft.node_id}:  # A sole voter campaigns at once.
             self.reset_timer()
 
     # The timer.
 
     def reset_timer(self) -> None:
-        """Leave the field to a leader for a whole timeout."""
+        """Wait a whole randomized timeout for a leader."""
         spread = self._random.uniform(0, ELECTION_SPREAD)
         timeout = self._raft.options.heartbeat_timeout * (1 + spread)
         self.due = self._raft.now + timeout + self._deferral_seconds
 
     def retry_soon(self) -> None:
-        """After a lost round; in the end no faster than others may need to be heard."""
+        """Retry after a lost round: quickly at first, then after whole timeouts."""
         self._campaign = None
         self._lost_rounds += 1
         if self._lost_rounds > QUICK_RETRIES:
@@ -81,15 +78,17 @@ class Election:
             self.due = self._raft.now + self._random.uniform(*RETRY_SECONDS)
 
     def _retry_split_vote(self) -> None:
-        """Refused by one and unheard by others, who may be gone: the vote is split between those
-        that are there. Their next rounds begin at different times; votes of this one still count.
+        """Retry early after a refusal, because the voters that are silent may be down.
+
+        The vote is then split among the live voters, whose next rounds start at random times. Votes
+        of the current round still count until then.
         """
         if self._lost_rounds < QUICK_RETRIES:
             self._lost_rounds += 1
             self.due = min(self.due, self._raft.now + self._random.uniform(*RETRY_SECONDS))
 
     def campaign_by_rank(self) -> None:
-        """The crash fast path: survivors ask one after the other, so as not to split the vote."""
+        """Campaign early, staggered by rank so that the survivors do not split the vote."""
         others = best_first(self._voters - {self._raft.leader_id}, self._raft.eligibility)
         node_id = self._raft.node_id
         rank = others.index(node_id) if node_id in others else len(others)
@@ -98,7 +97,7 @@ class Election:
 
     @property
     def _deferral_seconds(self) -> float:
-        """How much later a node campaigns that could not serve while another could (SPEC 9)."""
+        """The delay of an ineligible node's campaign while a better voter exists."""
         raft = self._raft
         defers = should_defer(raft.node_id, self._voters, raft.eligibility)
         return raft.options.heartbeat_timeout if defers else 0.0
@@ -109,10 +108,10 @@ class Election:
         self.reset_timer()
 
     def end_campaign(self) -> None:
-        """This node follows or leads now."""
+        """Forget the current campaign, because the role changes."""
         self._campaign = None
 
-    # Who may vote, and for whom.
+    # Conditions for campaigning and voting.
 
     @property
     def _voters(self) -> frozenset[str]:
@@ -120,7 +119,7 @@ class Election:
 
     @property
     def may_campaign(self) -> bool:
-        """A voter, or one that the newest configuration drops before that is committed (4.2.2)."""
+        """True for a healthy voter, including one whose removal is not committed yet (4.2.2)."""
         raft = self._raft
         if raft.removal.removed_by_own_log or raft.disk_is_stalled or not raft.repair.may_campaign:
             return False
@@ -131,20 +130,23 @@ class Election:
         return self._votes_in(configuration)
 
     def _votes_in(self, configuration: Configuration) -> bool:
-        """Whether this node, and not an earlier one of its name, is a voter there."""
+        """Return whether this node, and not an earlier one of its id, votes in `configuration`."""
         member = configuration.get_instance(self._raft.node_id, self._raft.instance)
         return member is not None and member.voter
 
     @property
     def hears_leader(self) -> bool:
-        """Or heard one lately: a newer term alone, whoever brought it, ends no leader's lease."""
+        """True if this node leads or has heard a leader within the heartbeat timeout.
+
+        A newer term does not reset this, because it does not end the old leader's lease.
+        """
         raft = self._raft
         heard_lately = raft.now - raft.heard_at < raft.options.heartbeat_timeout
         return raft.leader is not None or (heard_lately and not self.leader_lost)
 
     @property
     def tally(self) -> tuple[str, dict[str, bool]] | None:
-        """What is asked now, for people, and who has granted it or not; None while nothing is."""
+        """The kind of the current round and its votes, for the status. None if there is none."""
         campaign = self._campaign
         if campaign is None:
             return None
@@ -153,7 +155,7 @@ class Election:
 
     @property
     def reason(self) -> str:
-        """Why this node campaigns, for people."""
+        """Why this node campaigns, as a clause for users."""
         raft = self._raft
         if raft.leader_id is None:
             return "no leader is known"
@@ -170,7 +172,7 @@ class Election:
                 sender=raft.node_id,
                 recipient="",
                 term=raft.term,
-                round=self._random.getrandbits(53),  # tells rounds apart even across restarts
+                round=self._random.getrandbits(53),  # distinct even across restarts
                 last_log_index=raft.log.last_index,
                 last_log_term=raft.log.last_term,
             )
@@ -178,7 +180,7 @@ class Election:
         self.count_vote(raft.node_id, True)
 
     def request_votes(self, *, transfer: bool) -> None:
-        """Its own vote counts once it is durable: `Raft.persisted`."""
+        """Request votes. This node's own vote counts once it is durable (`Raft.persisted`)."""
         raft = self._raft
         self._begin_campaign(
             RequestVote(
@@ -200,7 +202,7 @@ class Election:
             self._raft.send(evolve(request, recipient=voter))
 
     def resend_request(self, voter: str) -> None:
-        """A way to `voter` has opened; it may not have heard the question."""
+        """Repeat the request on a new connection to `voter`, unless it has answered."""
         if self._campaign and voter in self._voters - self._campaign.votes.keys():
             self._raft.send(evolve(self._campaign.request, recipient=voter))
 
@@ -227,20 +229,20 @@ class Election:
         if isinstance(request, PreVote) and message.round == request.round:
             self.count_vote(message.sender, message.granted)
         waits = self._raft.leader_id is None and self._raft.role is not Role.CANDIDATE
-        if waits and removal.removed_by:  # and asks from time to time whether that is still so
+        if waits and removal.removed_by:  # A removed node checks again only rarely.
             self.due = self._raft.now + REMOVED_TIMEOUTS * self._raft.options.heartbeat_timeout
 
     def on_vote_reply(self, message: VoteReply) -> None:
-        if self._raft.role is Role.CANDIDATE:  # a late answer is no pre-vote
+        if self._raft.role is Role.CANDIDATE:  # A late vote is not a pre-vote.
             self._count_real_vote(message.sender, message.granted, message.tenure_left_ms)
 
     def count_own_vote(self) -> None:
-        """It is durable: it counts like everyone else's."""
+        """Count this node's vote, which has become durable."""
         self._count_real_vote(self._raft.node_id, True, self._tenure_left_ms)
 
     @property
     def _tenure_left_ms(self) -> int:
-        """For so long services of an earlier leader may run, as far as this node can tell."""
+        """How long the services of an earlier leader may still run, as far as this node knows."""
         raft = self._raft
         return left_ms(raft.hard_state.tenure_ms, raft.now - raft.contact_at)
 
@@ -254,11 +256,11 @@ class Election:
         if message.sender == self._raft.leader_id and self.may_campaign:
             self._raft.become_candidate(f"{message.sender} hands over", transfer=True)
 
-    # The voter's side. Whoever asks is answered, member or not: it may know a newer configuration
-    # than this node does (4.1).
+    # The voter's side. Non-members are answered too, because they may have a newer configuration
+    # than this node (4.1).
 
     def on_pre_vote(self, message: PreVote) -> None:
-        """Would this node vote for the sender? Nothing changes but its own patience (9.6)."""
+        """Say whether this node would vote for the sender. Term and vote stay unchanged (9.6)."""
         raft = self._raft
         granted = (
             not self.hears_leader
@@ -282,7 +284,11 @@ class Election:
         )
 
     def _defer_to(self, candidate: str) -> None:
-        """Two whose pre-votes cross would both win them, and split the vote: one gives up."""
+        """Delay this node's own campaign after it has granted a pre-vote.
+
+        Two nodes whose pre-votes cross would both win them and then split the vote, so the lower
+        ranked one abandons its round.
+        """
         raft = self._raft
         hold = raft.now + self._random.uniform(*GRANT_HOLD_SECONDS)
         asks_too = self._campaign is not None and isinstance(self._campaign.request, PreVote)

@@ -1,4 +1,4 @@
-"""What the log holds, and what a node must remember beside it."""
+"""The persistent values: log entries, the hard state, snapshot metadata and kinds of corruption."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from attrs import frozen
 from nefia.raft.configuration import Configuration
 
 Payload: TypeAlias = bytes | Configuration | None
-"""An encoded command; a configuration; or None for the no-op that opens a leader's term (6.4)."""
+"""An encoded command, a configuration, or None for a no-op such as opens a leader's term (6.4)."""
 
 ENTRY_OVERHEAD_BYTES = 64
-"""What an entry counts besides its payload, wherever bytes are bounded."""
+"""The size charged for an entry besides its payload, wherever bytes are limited."""
 
 
 @frozen
 class Entry:
-    """One entry of the log. `index` counts from 1; `term` is that of the leader that made it."""
+    """One log entry. `index` counts from 1, and `term` is that of the leader that created it."""
 
     index: int
     term: int
@@ -33,80 +33,76 @@ class Entry:
 
 @frozen
 class RepairState:
-    """What a node has to know until it has healed from a damage of its log (`raft.repair`).
-
-    `generation` is random and tells this damage from others. `term` and `index` are those of the
-    last entry that the log had; both are 0 if that is forgotten.
-    """
+    """The durable record of a corruption that is not repaired yet (`raft.repair`)."""
 
     generation: int
+    """A random number that distinguishes this corruption from others."""
     term: int = 0
+    """The term of the last entry that the log had, or 0 if it is unknown."""
     index: int = 0
+    """The index of that entry, or 0 if it is unknown."""
 
     @property
     def has_amnesia(self) -> bool:
+        """True if the node cannot tell what it has acknowledged or how it has voted."""
         return self.index == 0
 
     @property
     def place(self) -> tuple[int, int]:
-        """(term, index), which compare as logs do (paper 5.4.1)."""
+        """The (term, index) of the last entry. Such pairs compare as logs do (paper 5.4.1)."""
         return self.term, self.index
 
 
 @frozen
 class HardState:
-    """What must be durable before any message that rests on it (paper, figure 2).
-
-    `term` never decreases. `vote` is whom this node voted for in `term`; within a term it is set
-    once and never changed. `tenure_ms` is the longest of those leaders whose services may still run
-    (`raft.timing`). `healing`: while the log lacks what it once had. `removed_by`: index of the
-    committed configuration by which this node is no member any more; 0 if it is one, or never was.
-    """
+    """The state that must be durable before any message that depends on it (paper, figure 2)."""
 
     term: int = 0
+    """The current term. It decreases only if a repair gives up a forged term."""
     vote: str | None = None
+    """The candidate that this node voted for in `term`. It is set at most once a term."""
     tenure_ms: int = 0
+    """The longest tenure among the leaders whose services may still run (`raft.timing`)."""
     repair: RepairState | None = None
+    """Set while the log lacks entries that it once had."""
     removed_by: int = 0
+    """The index of the committed configuration that removed this node, or 0."""
 
 
 @frozen
 class SnapshotMeta:
-    """The point in the log that a snapshot stands for, and the configuration there (5.1).
-
-    `configuration_index` is the index of the entry that `configuration` came from.
-    """
+    """The last log entry that a snapshot covers, and the configuration at that entry (5.1)."""
 
     index: int
     term: int
     configuration: Configuration
     configuration_index: int
+    """The index of the entry that holds `configuration`. It is at most `index`."""
 
 
 EMPTY_BASE = SnapshotMeta(0, 0, Configuration(), 0)
-"""Where a log begins from which nothing is missing before it."""
+"""The base of a log that has never been compacted."""
 
 
-# What a node may find missing when it opens its log (SPEC 6).
+# The kinds of corruption that a node can find when it opens its log.
 
 
 @frozen
 class Gap:
-    """Entries from `first` on are missing; term, vote and how far the log went are certain.
-
-    `place`: (index, term) of its last entry. `behind`: the same of the nearest entry behind the gap
-    that is still known, `place` if there is none before it. Whoever has an equal entry has, from
-    `first` to there, what is missing (log matching, 5.3).
-    """
+    """Entries are missing, but the term, the vote and the end of the log are certain."""
 
     first: int
+    """The index of the first missing entry."""
     place: tuple[int, int]
+    """The (index, term) of the last entry that the log had."""
     behind: tuple[int, int]
+    """The (index, term) of the first known entry after the gap, or `place` if there is none. A
+    member that has this entry also has the missing ones (log matching, paper 5.3)."""
 
 
 @frozen
 class Amnesia:
-    """Nobody can say how far the log went, or what was voted. `what` is one clause for people."""
+    """The end of the log or the vote is unknown. `what` describes the corruption for users."""
 
     what: str
 

@@ -1,4 +1,6 @@
-"""Accepting a leader's log (paper 5.3; snapshots: dissertation 5.3)."""
+"""The follower's side of replication (paper 5.3) and of snapshot installation (dissertation
+5.3).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Follower:
-    """What a node does with the messages of its term's leader. It has no state of its own."""
+    """Handles the messages of the current term's leader. It has no state of its own."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
@@ -47,7 +49,7 @@ class Follower:
     def on_append_entries(self, message: AppendEntries) -> None:
         prev_index, entries = message.prev_log_index, message.entries
         if prev_index < self._raft.log.base_index:
-            # What we compacted was committed, so it equals the leader's (leader completeness).
+            # Compacted entries were committed, so they equal the leader's (leader completeness).
             entries = tuple(e for e in entries if e.index > self._raft.log.base_index)
             match_index = entries[0].index - 1 if entries else self._raft.log.base_index
             match_index = min(match_index, prev_index + len(message.entries))
@@ -60,11 +62,11 @@ class Follower:
         match_index += len(entries)
         if match_index >= self._raft.commit_index:
             self._raft.repair.leader_agreed()
-        # Only what this message has verified may be committed, not what lies behind it.
+        # Commit only the entries that this message has verified, and none after them.
         self._raft.advance_commit(min(message.commit_index, match_index))
         if self._raft.disk_is_stalled:
-            # Who can store nothing must not keep a leader in power that needs it for a majority:
-            # others, who can, may have lost that leader.
+            # A follower that cannot store entries must not sustain the leader's majority: that
+            # leader may be unreachable for the followers that can.
             return None
         self._answer(
             AppendReply(
@@ -80,7 +82,7 @@ class Follower:
         return None
 
     def _append_missing(self, entries: Sequence[Entry]) -> None:
-        """Skip what is there, cut off what conflicts, append the rest (figure 2, steps 3 and 4)."""
+        """Skip known entries, truncate at a conflict and append the rest (figure 2, steps 3, 4)."""
         for position, entry in enumerate(entries):
             term_here = self._raft.log.term_at(entry.index)
             if term_here == entry.term:
@@ -95,7 +97,7 @@ class Follower:
     def on_install_snapshot(self, message: InstallSnapshot) -> None:
         snapshot = message.snapshot
         if self._raft.log.term_at(snapshot.index) == snapshot.term:
-            self._raft.advance_commit(snapshot.index)  # the log has it all, and perhaps more
+            self._raft.advance_commit(snapshot.index)  # The log already has these entries.
         elif snapshot.index > self._raft.commit_index:
             self._raft.restore(snapshot)
         match_index = min(snapshot.index, self._raft.log.last_index)

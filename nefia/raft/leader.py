@@ -1,7 +1,7 @@
-"""What only a leader does: replicate, commit, keep its lease, serve reads, change members.
+"""The leader: replication, commitment, the lease, reads, membership changes and transfers.
 
-One `Leader` is one term of leadership. It is made when an election is won and dropped when the
-node steps down, so that match indexes, lease, reads and transfers cannot survive the term.
+One `Leader` is one term of leadership. It is created when an election is won and dropped when the
+node steps down, so match indexes, the lease, reads and transfers cannot survive the term.
 """
 
 from __future__ import annotations
@@ -41,24 +41,25 @@ if TYPE_CHECKING:
 
 MAX_APPEND_BYTES = 1024 * 1024
 MAX_APPEND_ENTRIES = 1024
-"""Of one AppendEntries; a single entry may be larger."""
+"""The limits on one AppendEntries. A single entry may exceed the byte limit."""
 
 PROMOTION_LAG_ENTRIES = 64
-"""A learner that is at most so far behind is caught up (4.2.1)."""
+"""A learner that lags by at most this many entries has caught up (4.2.1)."""
 
 SLOW_LEASE_FRACTION = 0.5
-"""Of the lease: who answers later is slow. Where a majority takes 0.8 of it, leaders change."""
+"""A voter that answers later than this fraction of the lease is reported as slow. If a majority
+takes 0.8 of the lease, the leader steps down."""
 
 RESEND_HEARTBEATS = 4
-"""Messages unanswered for so many heartbeats are taken for lost."""
+"""A message that is unanswered for this many heartbeats is considered lost."""
 
 DEPARTURE_TIMEOUTS = 10
-"""A removed node is told of its removal for at most so many heartbeat timeouts."""
+"""The leader tries for this many heartbeat timeouts to tell a node of its removal."""
 
 
 @frozen
 class _Read:
-    """To be answered with `index` once a majority has answered `round`."""
+    """A pending read. It may be answered at `index` once a majority has answered `round`."""
 
     token: int
     index: int
@@ -67,60 +68,72 @@ class _Read:
 
 @frozen
 class _Transfer:
+    """A leadership transfer in progress."""
+
     target: str
     deadline: float
     sent: bool = False
+    """True once TimeoutNow was sent. The lease is then void for the rest of the term."""
 
 
 @frozen
 class _Departure:
-    """A former member that is still to learn of `index`, the configuration without it.
+    """A removed member that has not yet received `index`, the configuration that removes it.
 
-    Until that is committed it gets nothing from `index` on: its log must not become newer than
-    those of the nodes that decide, or it might refuse its vote to the only one that can lead.
+    Until that entry is committed, the member is sent nothing from `index` on. If its log became
+    newer than those of the remaining voters, it might refuse its vote to the only possible leader.
     """
 
     index: int
     deadline: float = math.inf
+    """When the leader gives up. It is infinite until the removal is committed."""
 
 
 class Leader:
-    """The leader's volatile state (paper, figure 2), and its timers. Changes only `raft`'s log,
-    durability, commit index and effects."""
+    """The leader's volatile state (paper, figure 2) and its timers."""
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
         self.term_start = raft.log.last_index + 1
+        """The index of this term's first entry. Reads and membership changes wait for its
+        commit.
+        """
         self.began_at = raft.now
+        """When the election was won."""
         self.predecessors_end_at = raft.election.predecessors_end_at
-        """When the tenures of all earlier leaders are over (`raft.timing`)."""
+        """When the tenures of all earlier leaders end (`raft.timing`)."""
         self.rounds = Rounds()
         self.progress: dict[str, Progress] = {}
+        """Has an item for every other member, and for every node in `_departures`."""
         self.repairs = RepairCoordinator(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
+        """Pending reads, in the order of their rounds."""
         self._transfer: _Transfer | None = None
+        """While it is set, proposals and membership changes are refused."""
         self._heartbeat_due = raft.now
         self._confirmed_round = 0
+        """The newest round that a majority has answered. It is at most `rounds.latest`."""
         self._confirmed_at = -math.inf
+        """When that round began. The lease counts from here, so it never decreases."""
 
     def begin(self) -> None:
-        """Open the term with a no-op, since only an entry of it can be counted (5.4.2, 6.4)."""
+        """Open the term with a no-op: only entries of this term commit by counting (5.4.2, 6.4)."""
         self._track_members()
         self.append([None])
         self._begin_round()
 
-    # Time: lease, check-quorum, heartbeats.
+    # Timers: the lease, check-quorum and heartbeats.
 
     @property
     def lease_end(self) -> float:
         if self.transfer_sent:
-            return -math.inf  # the lease ends before leadership is handed over
+            return -math.inf  # The target may be elected at any moment.
         return self._confirmed_at + self.raft.options.leader_lease
 
     @property
     def _quorum_deadline(self) -> float:
-        """A leader whom no majority has answered for a lease's length steps down (6.2)."""
+        """When the leader steps down because no majority has answered for a lease (6.2)."""
         return max(self._confirmed_at, self.began_at) + self.raft.options.leader_lease
 
     @property
@@ -144,10 +157,10 @@ class Leader:
         return self._transfer is not None and self._transfer.sent
 
     def check_deadlines(self) -> None:
-        """Before any input: whether the right to lead has run out."""
+        """Step down or abort a transfer if a deadline has passed. This precedes every input."""
         now = self.raft.now
         if self._voters <= {self.raft.node_id}:
-            self._confirm()  # its own answer is the majority's
+            self._confirm()  # A sole voter is its own majority.
         if now >= self._write_deadline:
             self.resign("a write to the disk hangs")
         elif now >= self._quorum_deadline:
@@ -161,7 +174,7 @@ class Leader:
             self._begin_round()
 
     def _begin_round(self) -> None:
-        """A heartbeat to everyone, and new attempts where messages seem lost."""
+        """Send a heartbeat to every follower, and resend the messages that seem lost."""
         options, now = self.raft.options, self.raft.now
         self.rounds.begin(now)
         self._heartbeat_due = now + options.heartbeat_interval
@@ -182,7 +195,7 @@ class Leader:
         self._confirm()
 
     def _confirm(self) -> None:
-        """Find the newest round that a majority has answered, and what follows from it."""
+        """Find the newest round that a majority has answered, renew the lease and answer reads."""
         acked = {node_id: p.acked_round for node_id, p in self.progress.items()}
         acked[self.raft.node_id] = self.rounds.latest
         self._confirmed_round = agreed_value(self._voters, self.repairs.counted(acked))
@@ -195,7 +208,7 @@ class Leader:
 
     @property
     def slow_voters(self) -> dict[str, float]:
-        """Those whose last answers all came late, and after how many seconds at least."""
+        """The voters whose recent answers were all slow, each with its best time in seconds."""
         limit = SLOW_LEASE_FRACTION * self.raft.options.leader_lease
         took = {voter: self.progress[voter].answer_seconds for voter in self._followers}
         return {
@@ -208,7 +221,7 @@ class Leader:
         self.raft.become_follower(self.raft.term, None, reason)
 
     def resign(self, reason: str) -> None:
-        """Stop leading, and let the best follower begin at once: that needs no disk (SPEC 5)."""
+        """Step down and tell the best follower to campaign at once. This needs no disk write."""
         target = self._best_follower()
         if target is not None:
             self._send_timeout_now(target)
@@ -225,13 +238,14 @@ class Leader:
         return sorted(self._voters - {self.raft.node_id})
 
     def append(self, payloads: Sequence[Payload]) -> int:
-        """Append entries of this term and send them on; returns the first one's index."""
+        """Append entries of this term, replicate them, and return the index of the first."""
         log = self.raft.log
         first = log.last_index + 1
         log.append(
             [Entry(first + i, self.raft.term, payload) for i, payload in enumerate(payloads)]
         )
-        # Sending does not wait for the leader's own disk (10.2.1); counting itself does.
+        # Entries are sent in parallel with the leader's own write (10.2.1). The leader counts
+        # itself only once that write is durable.
         self.raft.durability.log_changed(first)
         self._replicate_all()
         return first
@@ -244,7 +258,7 @@ class Leader:
             self._replicate(node_id, progress)
 
     def _replicate(self, node_id: str, progress: Progress) -> None:
-        """Send what `node_id` lacks, as far as the limits allow."""
+        """Send `node_id` the entries that it lacks, as far as flow control allows."""
         log = self.raft.log
         departure = self._departures.get(node_id)
         last = log.last_index
@@ -268,7 +282,7 @@ class Leader:
         self, node_id: str, progress: Progress, prev_index: int, entries: tuple[Entry, ...]
     ) -> None:
         prev_term = self.raft.log.term_at(prev_index)
-        if prev_term is None:  # compacted: claim nothing, so that nothing is committed by it
+        if prev_term is None:  # Compacted: name no position, so that the follower commits nothing.
             prev_index = prev_term = 0
         self.raft.send(
             AppendEntries(
@@ -295,7 +309,7 @@ class Leader:
             return
         progress.fetching = False
         log = self.raft.log
-        # What was read may be of before an election in between that replaced it.
+        # The read may have begun in an earlier term, and its entries been replaced since.
         valid = bool(entries) and all(log.term_at(e.index) == e.term for e in entries)
         if valid and progress.may_send and entries[0].index == progress.next_index > log.base_index:
             self._send_append(node_id, progress, entries[0].index - 1, tuple(entries))
@@ -314,19 +328,19 @@ class Leader:
             if reply.match_index > self.raft.commit_index:
                 self._advance_commit()
             if self.raft.leader is not self:
-                return  # what was committed was this node's removal
+                return  # The leader has committed its own removal.
             self._drop_departures()
         if is_new_round:
             self._confirm()
         if reply.sender not in self.progress:
-            return  # it has heard of its removal, which is all that it is still told
+            return  # The sender has received its removal, and is sent nothing more.
         self._replicate(reply.sender, progress)
         self.repairs.announce_completion(reply.sender)
         self._advance_transfer()
         self._maybe_promote(reply.sender, progress)
 
     def _advance_commit(self) -> None:
-        """Commit what a majority has stored, if it is of this term (paper 5.4.2)."""
+        """Commit the highest entry that a majority has stored, if it is of this term (5.4.2)."""
         raft = self.raft
         matched = {node_id: p.match_index for node_id, p in self.progress.items()}
         matched[raft.node_id] = raft.durability.durable_index
@@ -378,7 +392,7 @@ class Leader:
     # Linearizable reads (6.4).
 
     def read(self, token: int) -> None:
-        """One round serves all reads that wait for it; it must begin after the read arrived."""
+        """Queue a read for the next round. A round confirms only reads that arrived before it."""
         idle = self._confirmed_round == self.rounds.latest
         index = max(self.raft.commit_index, self.term_start)
         self._reads.append(_Read(token, index, self.rounds.latest + 1))
@@ -387,7 +401,7 @@ class Leader:
 
     def _answer_reads(self) -> None:
         if self.raft.commit_index < self.term_start:
-            return  # it cannot know yet what its predecessors committed
+            return  # The leader does not know yet what its predecessors committed.
         while self._reads and self._reads[0].round <= self._confirmed_round:
             read = self._reads.popleft()
             self.raft.effects.reads.append(ReadReady(read.token, read.index))
@@ -398,15 +412,15 @@ class Leader:
 
     @property
     def changing(self) -> bool:
-        """Whether a configuration is not committed yet."""
+        """True while the newest configuration is not committed."""
         return self.raft.log.configuration_index > self.raft.commit_index
 
     @property
     def may_change(self) -> bool:
-        """One change at a time, and none before an entry of this term is committed.
+        """True if no change is pending and an entry of this term is committed.
 
-        The second half closes the hole that was found in 2015 in single-server changes: without
-        it two configurations whose majorities do not overlap could both be decided.
+        The second condition fixes the bug in single-server changes that was found in 2015: without
+        it, two configurations whose majorities do not overlap could both be committed.
         """
         return self.raft.commit_index >= self.term_start and not self.changing
 
@@ -437,13 +451,13 @@ class Leader:
     def _track_members(
         self, configuration: Configuration | None = None, index: int | None = None
     ) -> None:
-        """Have a `Progress` for every member but oneself, and for those who are leaving."""
+        """Keep a `Progress` for every other member, and a departure for every removed one."""
         configuration = configuration or self.raft.log.configuration
         index = index or self.raft.log.last_index + 1
         others = configuration.ids - {self.raft.node_id}
         for node_id in sorted(others):
             if self._departures.pop(node_id, None):
-                del self.progress[node_id]  # it may come back with an empty log: believe nothing
+                del self.progress[node_id]  # It may return with an empty log.
             self.progress.setdefault(node_id, Progress(next_index=index))
         for node_id in sorted(self.progress.keys() - others):
             self._departures.setdefault(node_id, _Departure(index))
@@ -464,12 +478,12 @@ class Leader:
                 del self.progress[node_id]
 
     def _maybe_promote(self, node_id: str, progress: Progress) -> None:
-        """Make a learner that has caught up a voter, if that is wanted (4.2.1)."""
+        """Promote a learner that has caught up and is marked for promotion (4.2.1)."""
         member = self.raft.log.configuration.get(node_id)
         if member is None or member.voter or not member.promote or not member.instance:
             return
         if member.features < self.raft.log.configuration.features:
-            return  # it could not read what the others agree on
+            return  # Its version could not read what the voters may commit.
         if not self.repairs.counts(node_id):
             return
         caught_up = self.raft.log.last_index - progress.match_index <= PROMOTION_LAG_ENTRIES
@@ -497,7 +511,7 @@ class Leader:
         return target
 
     def _advance_transfer(self, *, again: bool = False) -> None:
-        """Once the target has everything, tell it; `again` in case that message was lost."""
+        """Send TimeoutNow once the target has every entry. `again` repeats it in case of loss."""
         transfer = self._transfer
         if transfer is None or (transfer.sent and not again):
             return
@@ -511,8 +525,8 @@ class Leader:
         transfer = self._transfer
         assert transfer is not None
         if transfer.sent:
-            # The target may win any moment without the others' stickiness, so no lease of this
-            # term can be relied on any more.
+            # The target may still win at any moment, since its election ignores stickiness. No
+            # lease of this term is safe any more.
             self._step_down(f"handed over to {transfer.target}, which did not take over")
         else:
             self._transfer = None
@@ -522,8 +536,7 @@ class Leader:
         self.raft.send(TimeoutNow(sender=self.raft.node_id, recipient=target, term=self.raft.term))
 
     def _best_follower(self) -> str | None:
-        """The best leader (`raft.leader_preference`) of the voters heard lately that can win at
-        once."""
+        """Return the preferred voter among those that answer and can win an election at once."""
         since = self.raft.now - self.raft.options.heartbeat_timeout
         matched = {
             node_id: progress.match_index

@@ -1,12 +1,13 @@
-"""Who should lead: the one place that decides it, and all ask (SPEC 9, "Who leads can serve").
+"""Decides which voter should lead.
 
-Who campaigns first after a crash, whom a leader that resigns calls, the successor of a planned
-hand-over, a witness and a drained node that make way, a priority: all of them follow one order over
-the voters. It never changes a vote: whoever alone has the newest entries has to lead, able or not.
+One order over the voters decides who campaigns first after a crash, who succeeds a leader that
+resigns, and who receives a switchover. It accounts for witnesses, drained nodes, failed checks and
+priorities. It never changes a vote: if one voter alone has the newest entries, it has to lead,
+eligible or not.
 
-A leader hands over only to a voter that is strictly better by this order, so that leadership never
-goes round among nodes that are no better than each other. Nor does it go round in time: a node
-that has failed is suspect for a while, longer after each relapse (`state.cluster.placement`).
+A leader transfers leadership only to a voter that is strictly better in this order, so leadership
+never circulates among equal nodes. Nor does it flap over time: a node that has failed is suspect
+for a while, and for longer after each further failure (`state.cluster.placement`).
 """
 
 from __future__ import annotations
@@ -22,16 +23,16 @@ DEFAULT_PRIORITY = 50
 
 
 class Ability(IntEnum):
-    """What becomes of the services if a node leads now; the worst first."""
+    """A node's ability to run the services, worst first. The status shows these names."""
 
     WITNESS = 0
-    """It may not lead (`may_lead: false`), and runs none."""
+    """The node has `may_lead: false` and runs no services."""
     DRAINED = 1
-    """An operator has taken it out of service: it starts none."""
+    """An operator has drained the node, so it starts no services."""
     UNFIT = 2
-    """Something that they need is missing there. It starts those that it can."""
+    """The node lacks something that a service needs. It starts the services that it can."""
     SUSPECT = 3
-    """It could run them by all that is known, but has failed lately."""
+    """The node passes its checks, but has failed recently."""
     FIT = 4
 
     @property
@@ -41,46 +42,47 @@ class Ability(IntEnum):
 
 @frozen
 class Eligibility:
-    """Of one voter. `reason`: a clause that says why it is not fit, empty if it is."""
+    """How well one voter would lead."""
 
     ability: Ability = Ability.FIT
     priority: int = DEFAULT_PRIORITY
+    """Orders voters of equal ability. The higher priority is preferred."""
     reason: str = ""
+    """A clause that says why `ability` is not FIT, or "" if it is."""
 
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]
-"""By voter. Who is not in it is as fit as any."""
+"""Eligibility by node id. A missing voter counts as fully eligible, with the default priority."""
 UNKNOWN = Eligibility()
 
 
 @frozen(kw_only=True)
 class TransferCandidate:
-    """Another voter, as the leader sees it.
-
-    `is_level`: it answers and has the log but for the last moments. For `steady_seconds` it has
-    been that and fit without a break; its priority counts from `patience_seconds` on.
-    """
+    """Another voter, as the leader sees it."""
 
     node_id: str
     eligibility: Eligibility
     is_caught_up: bool
+    """True if it answers and lacks only the newest entries."""
     steady_seconds: float = 0.0
+    """How long it has been caught up and FIT without a break."""
     patience_seconds: float = math.inf
+    """Its priority counts only once `steady_seconds` reaches this."""
 
 
 def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, int]:
-    """The larger, the better a leader."""
+    """Return a sort key that is larger for a better leader."""
     known = eligibility.get(node_id, UNKNOWN)
     return known.ability, known.priority
 
 
 def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:
-    """Equal ones by name, the smallest first."""
+    """Sort voters from the best leader to the worst, and equal ones by id."""
     return sorted(sorted(voters), key=lambda voter: rank(voter, eligibility), reverse=True)
 
 
 def should_defer(node_id: str, voters: Collection[str], eligibility: EligibilityMap) -> bool:
-    """Whether this voter lets others campaign first, one of which could serve and it could not."""
+    """Return whether this voter is ineligible and should let a better one campaign first."""
     own = eligibility.get(node_id, UNKNOWN).ability
     others = (eligibility.get(voter, UNKNOWN).ability for voter in voters if voter != node_id)
     return not own.is_eligible and max(others, default=own) > own
@@ -89,7 +91,7 @@ def should_defer(node_id: str, voters: Collection[str], eligibility: Eligibility
 def choose_successor(
     leader: Eligibility, others: Iterable[TransferCandidate]
 ) -> TransferCandidate | None:
-    """Whom the leader should hand over to now; None: it goes on leading."""
+    """Return the voter that the leader should transfer leadership to now, if any."""
     caught_up = [other for other in others if other.is_caught_up]
     abler = [other for other in caught_up if other.eligibility.ability > leader.ability]
     preferred = [

@@ -1,7 +1,7 @@
-"""The log: terms and configurations of all of it, the newest entries in memory (paper 5.3, 5.1).
+"""The log: all terms and configurations, and the newest entries (paper 5.3, dissertation 5.1).
 
-Older entries live in storage only, so that memory stays bounded; terms are kept for the whole log,
-as runs, because the protocol asks for them at any index and must never wait for a disk.
+Older entries live only in storage, which bounds memory. Terms are kept for the whole log, as runs,
+because the protocol needs them at any index and must never wait for the disk.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, SnapshotMeta
 
 MEMORY_BYTES = 16 * 1024 * 1024
-"""How much of the durable, applied log stays in memory for followers that are a little behind."""
+"""The amount of durable, applied entries kept in memory for followers that lag a little."""
 
 EVICTION_BATCH_BYTES = 1024 * 1024
-"""So much beyond that is waited for, and then goes at once: to shorten a long list takes time."""
+"""Entries are evicted once the excess reaches this size, because shortening a long list is slow."""
 
 
 class Log:
-    """Entries `first_index`..`last_index`. `base` stands for all that was compacted away before.
+    """The entries `first_index` to `last_index`, of one `Raft`.
 
-    `configuration` is the newest one in the log, which is in force, committed or not (4.1), and
-    `configuration_index` the index of its entry. `last_term` is the term of the last entry, or the
-    base's. Owned and changed by `core.Raft` alone.
+    `configuration` is the newest configuration in the log. It is in force whether or not it is
+    committed (4.1), and `configuration_index` is its index. `last_term` is the term of the last
+    entry, or of the base if the log is empty.
     """
 
     def __init__(
@@ -37,10 +37,14 @@ class Log:
         tail: Sequence[Entry] = (),
     ) -> None:
         self.base = base
+        """The last compacted entry, or None if the log starts at index 1."""
         self.base_index = base.index if base else 0
         self._term_starts = list(term_starts)
+        """The (first index, term) of each run of entries with one term, in ascending order."""
         self._configurations = list(configurations)
+        """The (index, configuration) of each configuration entry after the base, ascending."""
         self._tail = list(tail)
+        """The entries in memory. They are consecutive and end at `last_index`."""
         self._tail_bytes = sum(entry.size_bytes for entry in self._tail)
         self._dropped_bytes = 0
         self.memory_bytes = MEMORY_BYTES
@@ -51,7 +55,7 @@ class Log:
         self._cache_end()
 
     def _cache_end(self) -> None:
-        """Remember what is asked for all the time."""
+        """Cache the last term and the newest configuration, which are read constantly."""
         self.configuration_index, self.configuration = self.configuration_at(self.last_index)
         term = self.term_at(self.last_index)
         assert term is not None
@@ -71,11 +75,11 @@ class Log:
 
     @property
     def appended_bytes(self) -> int:
-        """Of all entries that were ever here; what was truncated again does not count."""
+        """The total size of the entries held since the start, less the truncated ones."""
         return self._dropped_bytes + self._tail_bytes
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`; None if it is compacted away or beyond the end."""
+        """Return the term of entry `index`, or None if it is compacted or beyond the end."""
         if self._tail_first <= index <= self.last_index:
             return self._tail[index - self._tail_first].term
         if index == self.base_index:
@@ -87,22 +91,25 @@ class Log:
         return self._term_starts[run - 1][1]
 
     def term_at_or_before(self, index: int) -> int:
-        """As `term_at`; of what is compacted away, the base's term, which is no older.
+        """Like `term_at`, but return the base's term for a compacted entry.
 
-        Good for comparing it with entries that are committed too: none of those lies between.
+        That term is not older than the entry's, so it serves for comparisons with later committed
+        entries.
         """
         term = self.term_at(index)
         return self.base_term if term is None else term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so is at least as up-to-date as this one (paper 5.4.1)."""
+        """Return whether a log with this end is at least as up to date as this one (paper
+        5.4.1).
+        """
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def newest_at_most(self, index: int, term: int) -> tuple[int, int]:
-        """(index, term) of the newest entry not after `index` whose term is not above `term`.
+        """Return (index, term) of the newest entry at or before `index` with at most that `term`.
 
-        With it leader and follower skip whole terms when they look for where their logs part
-        (paper 5.3, "the protocol can be optimized"). Never before the base.
+        Leader and follower use it to skip whole terms when they search for the point where their
+        logs diverge (paper 5.3). The result is never before the base.
         """
         index = min(index, self.last_index)
         while index > self.base_index:
@@ -116,7 +123,7 @@ class Log:
     # Configurations.
 
     def configuration_at(self, index: int) -> tuple[int, Configuration]:
-        """(index of its entry, configuration) in force once the log reached `index`."""
+        """Return the configuration in force at `index`, preceded by the index of its entry."""
         for config_index, configuration in reversed(self._configurations):
             if config_index <= index:
                 return config_index, configuration
@@ -125,7 +132,7 @@ class Log:
         return 0, Configuration()
 
     def newest_configuration_with(self, node_id: str, instance: str = "") -> int:
-        """Index of the newest configuration that contains that node; 0 if there is none."""
+        """Return the index of the newest configuration that contains that node, or 0."""
         for config_index, configuration in reversed(self._configurations):
             if configuration.get_instance(node_id, instance):
                 return config_index
@@ -136,7 +143,7 @@ class Log:
     # Entries.
 
     def in_memory(self, first: int, last: int, limit_bytes: int, limit: int) -> tuple[Entry, ...]:
-        """Entries from `first` to at most `last`, one at least; `first` must be in memory."""
+        """Return at least one entry from `first` to `last`. `first` must be in memory."""
         assert self._tail_first <= first <= last <= self.last_index
         start = first - self._tail_first
         window = self._tail[start : start + min(last - first + 1, limit)]
@@ -148,7 +155,7 @@ class Log:
         return tuple(window)
 
     def from_index(self, first: int) -> tuple[Entry, ...]:
-        """All entries from `first` on; they must be in memory."""
+        """Return all entries from `first` on. They must be in memory."""
         assert first >= self._tail_first, f"entry {first} is no longer in memory"
         return tuple(self._tail[first - self._tail_first :])
 
@@ -166,7 +173,7 @@ class Log:
             self.last_index, self.last_term = entry.index, entry.term
 
     def truncate_from(self, index: int) -> None:
-        """Drop the entries from `index` on; a configuration among them is undone (4.1)."""
+        """Drop the entries from `index` on, and roll back any configuration among them (4.1)."""
         assert self.first_index <= index <= self.last_index
         keep = max(0, index - self._tail_first)
         self._tail_bytes -= sum(entry.size_bytes for entry in self._tail[keep:])
@@ -180,7 +187,7 @@ class Log:
         self._cache_end()
 
     def compact(self, through: int) -> SnapshotMeta:
-        """Forget what a snapshot covers, up to `through` (5.1). Returns the new base."""
+        """Drop the entries up to `through`, which a snapshot covers (5.1). Return the new base."""
         term = self.term_at(through)
         assert term is not None
         assert through > self.base_index
@@ -195,7 +202,7 @@ class Log:
         return self.base
 
     def reset(self, base: SnapshotMeta) -> None:
-        """Begin anew behind a snapshot from the leader; nothing here is of use (5.3)."""
+        """Drop all entries and continue after the snapshot `base` (5.3)."""
         self.base = base
         self.base_index = self.last_index = base.index
         self._term_starts.clear()
@@ -206,7 +213,7 @@ class Log:
         self._cache_end()
 
     def evict(self, through: int) -> None:
-        """Keep about `MEMORY_BYTES` of the entries up to `through`, which storage has too."""
+        """Evict entries up to `through`, which storage has, until the tail fits its limit."""
         excess = self._tail_bytes - min(MEMORY_BYTES, self.memory_bytes)
         if excess <= EVICTION_BATCH_BYTES:
             return

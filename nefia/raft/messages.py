@@ -1,8 +1,7 @@
-"""What nodes say to each other: frozen values, one class a kind.
+"""The Raft messages, as immutable values.
 
-`term` is always the sender's current term; a PreVote asks about the term after it. Rounds replace
-clock readings: the leader remembers when it began each round, so that nobody else's clock can
-stretch its lease.
+Messages carry round numbers instead of clock readings. The leader remembers when it began each
+round, so no other node's clock can extend its lease (`raft.timing`).
 """
 
 from __future__ import annotations
@@ -19,130 +18,141 @@ class _Message:
     sender: str
     recipient: str
     term: int
+    """The sender's current term, also in a PreVote."""
 
 
 @frozen(kw_only=True)
 class PreVote(_Message):
-    """Would you vote for me in `term + 1`? Changes nothing in whoever is asked (9.6).
+    """Asks whether the recipient would vote for the sender in `term + 1` (9.6).
 
-    `round` tells answers to this question from answers to an earlier one. `last_log_index` and
-    `last_log_term` are those of the candidate's log (paper 5.4.1).
+    It changes neither the term nor the vote of the recipient.
     """
 
     round: int
+    """A random number that the reply echoes, so that replies to earlier rounds are ignored."""
     last_log_index: int
+    """With `last_log_term`, the end of the candidate's log (paper 5.4.1)."""
     last_log_term: int
 
 
 @frozen(kw_only=True)
 class PreVoteReply(_Message):
-    """`removed_by` is, in a refusal, the index of a committed configuration without the asker.
-
-    `removed_by_term` is the term of its entry. Both are zero where there is none. It is how a node
-    that was away learns of its removal (SPEC 2).
-    """
+    """Answers a PreVote. A refusal also tells a node that was offline of its removal."""
 
     round: int
+    """The `round` of the request."""
     granted: bool
     removed_by: int = 0
+    """In a refusal, the index of a committed configuration that omits the candidate, or 0."""
     removed_by_term: int = 0
+    """The term of that entry, or 0."""
 
 
 @frozen(kw_only=True)
 class RequestVote(_Message):
-    """`transfer`: the leader itself asked for this election (3.10), so stickiness is waived."""
+    """Asks for the recipient's vote in `term` (paper 5.2)."""
 
     last_log_index: int
+    """With `last_log_term`, the end of the candidate's log. That term is at most `term`."""
     last_log_term: int
     transfer: bool = False
+    """True if the leader requested this election (3.10). Leader stickiness does not apply then."""
 
 
 @frozen(kw_only=True)
 class VoteReply(_Message):
-    """`tenure_left_ms`: for so long services of an earlier leader may still run (`raft.timing`)."""
+    """Answers a RequestVote. It is sent only when the vote is durable."""
 
     granted: bool
     tenure_left_ms: int = 0
+    """How long the services of an earlier leader may still run (`raft.timing`)."""
 
 
 @frozen(kw_only=True)
 class AppendEntries(_Message):
-    """Replication, and with no entries the heartbeat (paper 5.3).
-
-    `round` was begun by the leader before this was sent; the reply echoes it, which proves that
-    the follower still took the sender for its leader after that moment (6.4, SPEC 5).
-    `cluster_ms` is the leader's cluster time, which the core carries and does not look at.
-    `tenure_ms` is the leader's tenure, and `clear`: those of all leaders before it are over
-    (`raft.timing`).
-    """
+    """Replicates entries. Without entries it is the heartbeat (paper 5.3)."""
 
     prev_log_index: int
+    """The index of the entry before `entries`."""
     prev_log_term: int
+    """The term of that entry. It is 0 exactly if `prev_log_index` is 0."""
     entries: tuple[Entry, ...]
+    """Consecutive entries, whose terms ascend from `prev_log_term` to at most `term`."""
     commit_index: int
+    """The leader's commit index. It may lie beyond `entries`."""
     round: int
+    """A round that began before this message was sent. The reply echoes it, which proves that the
+    follower still accepted this leader after that moment (6.4)."""
     cluster_ms: int = 0
+    """The leader's cluster time. The core only carries it."""
     tenure_ms: int = 0
+    """The length of this leader's tenure. The follower stores it before it replies."""
     clear: bool = False
+    """True if the tenures of all earlier leaders are over, so the follower may forget them."""
 
 
 @frozen(kw_only=True)
 class AppendReply(_Message):
-    """`match_index`, on success: the log up to here equals the leader's and is durable.
-
-    On refusal: `prev_log_index` echoes the refused position, and `hint_index` and `hint_term` say
-    where to look next: the follower's newest entry whose term is at most the refused one's.
-    """
+    """Answers an AppendEntries."""
 
     round: int
+    """The `round` of the request, or 0 if the request was of an older term."""
     success: bool
     match_index: int = 0
+    """On success, the follower's log equals the leader's, and is durable, up to this index."""
     prev_log_index: int = 0
+    """On refusal, the `prev_log_index` of the request."""
     hint_index: int = 0
+    """On refusal, with `hint_term`, the follower's newest entry whose index and term are at most
+    those of the refused position. The leader probes there next."""
     hint_term: int = 0
 
 
 @frozen(kw_only=True)
 class InstallSnapshot(_Message):
-    """The data of `snapshot` has arrived whole and verified; the log may begin there (5.3).
+    """Tells a follower to install a snapshot whose data has arrived and was verified (5.3).
 
-    Carrying the chunks is the driver's work; the core decides whether they are wanted.
+    The driver transfers the data. The core decides only whether the snapshot is needed.
     """
 
     snapshot: SnapshotMeta
     round: int
+    """As in AppendEntries."""
     tenure_ms: int = 0
+    """As in AppendEntries."""
 
 
 @frozen(kw_only=True)
 class InstallSnapshotReply(_Message):
-    """`match_index`: the recipient's log now equals the leader's up to here."""
+    """Answers an InstallSnapshot."""
 
     match_index: int
+    """The follower's log equals the leader's, and is durable, up to this index."""
     round: int
+    """The `round` of the request."""
 
 
 @frozen(kw_only=True)
 class RepairReply(AppendReply):
-    """In place of the two replies above, from a node that heals (`raft.repair`).
-
-    `generation` tells of which damage, and `forgotten` that this answer counts for nothing.
-    """
+    """Replaces either of the two replies above while the sender is under repair (`raft.repair`)."""
 
     generation: int
+    """Identifies the corruption (`RepairState.generation`)."""
     has_amnesia: bool
+    """True if this reply must not count for any majority."""
 
 
 @frozen(kw_only=True)
 class RepairComplete(_Message):
-    """From the leader: you have healed from the damage of that generation, and count again."""
+    """Tells a member with amnesia that it counts again. Only the leader sends it."""
 
     generation: int
+    """The corruption that is repaired. A message for an earlier one is ignored."""
 
 
 @frozen(kw_only=True)
 class TimeoutNow(_Message):
-    """Start an election at once, without a pre-vote: leadership is handed to you (3.10)."""
+    """Tells the target of a leadership transfer to campaign at once, without a pre-vote (3.10)."""
 
 
 Message: TypeAlias = (

@@ -1,8 +1,8 @@
 """What the leader knows of one follower's log (paper 5.3; pipelining: 10.2.1).
 
-probe      the follower's position is a guess: one message at a time, until one matches.
-replicate  the position is known: messages follow each other without waiting, within limits.
-snapshot   what it needs next is compacted away: nothing but heartbeats until it is installed.
+probe      The follower's position is a guess. One message goes at a time, until one matches.
+replicate  The position is known. Messages follow each other without waiting, within limits.
+snapshot   The next entry is compacted. Only heartbeats go until a snapshot is installed.
 """
 
 from __future__ import annotations
@@ -27,33 +27,39 @@ class Mode(Enum):
 
 @define
 class Progress:
-    """`match_index` never decreases, unless the follower's log was damaged (`raft.repair`);
-    `next_index` is always above it.
-
-    `acked_round`: the newest round that the follower has answered. `heard_at`: when it last
-    answered anything, on the leader's clock; None: never in this term.
-    """
+    """The replication state of one follower, for one term."""
 
     next_index: int
+    """The next entry to send. It is always above `match_index`."""
     match_index: int = 0
+    """The follower's log equals the leader's, and is durable, up to this index. It decreases only
+    if the follower's log was corrupted (`raft.repair`)."""
     mode: Mode = Mode.PROBE
     acked_round: int = 0
+    """The newest round that the follower has answered. It never decreases."""
     heard_at: float | None = None
+    """When the follower last answered, on the leader's clock. None if it has not in this term."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))
-    """How long the last answers to heartbeats took."""
+    """The round-trip times of the latest heartbeats."""
     _measured: tuple[int, float] | None = None
-    """The round whose answer is waited for, and when it began."""
+    """The round whose round-trip time is being measured, and when it began."""
     probe_in_flight: bool = False
+    """True in PROBE mode while a message with entries is unanswered. No second one is sent."""
     fetching: bool = False
+    """True while the driver reads entries for this follower from storage. No others are sent."""
     snapshot: SnapshotMeta | None = None
+    """In SNAPSHOT mode, the snapshot whose data has arrived at the follower. Otherwise None."""
     _in_flight: deque[tuple[int, int, float]] = field(factory=deque)  # last index, bytes, sent at
     _in_flight_bytes: int = 0
+    """The total size of `_in_flight`, which is empty except in REPLICATE mode."""
     _probe_round: int = 0
+    """The round in which the latest probe was sent."""
     _matched_round: int = 0
+    """The leader's newest round at the time when `match_index` last rose."""
 
     @property
     def may_send(self) -> bool:
-        """Whether another message with entries may go out now."""
+        """True if another message with entries may be sent now."""
         if self.fetching:
             return False
         match self.mode:
@@ -68,7 +74,7 @@ class Progress:
                 return False
 
     def sent(self, last_index: int, size_bytes: int, now: float, round_: int = 0) -> None:
-        """A message with entries up to `last_index` went out in `round_`."""
+        """Note that a message with entries up to `last_index` was sent in `round_`."""
         if self.mode is Mode.PROBE:
             self.probe_in_flight = True
             self._probe_round = round_
@@ -78,13 +84,13 @@ class Progress:
         self._in_flight_bytes += size_bytes
 
     def asked(self, round_: int, now: float) -> None:
-        """A heartbeat of `round_`, which begins now, goes out."""
+        """Note that the heartbeat of `round_` is sent now."""
         self._measured = self._measured or (round_, now)
 
     def heard(self, round_: int, now: float) -> bool:
-        """The follower has answered a message of `round_`; a probe sent before it seems lost.
+        """Note an answer to `round_`, and return whether it is newer than all answers before.
 
-        Returns whether it is the first answer of that round or a later one.
+        A probe from an earlier round that is still unanswered is considered lost.
         """
         self.heard_at = now
         if self._measured and round_ >= self._measured[0]:
@@ -98,9 +104,9 @@ class Progress:
         return is_newer
 
     def matched(self, index: int, round_: int = 0) -> bool:
-        """The follower's log equals ours up to `index`. Returns whether that is news.
+        """Note that the follower's log matches up to `index`. Return whether `match_index` rose.
 
-        `round_` is the newest one now, and not that of the answer.
+        `round_` is the leader's newest round, and not the round of the answer.
         """
         while self._in_flight and self._in_flight[0][0] <= index:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
@@ -116,11 +122,11 @@ class Progress:
         return advanced
 
     def refused(self, prev_log_index: int, next_index: int, round_: int = 0) -> bool:
-        """The follower has no such entry at `prev_log_index`: look from `next_index` instead.
+        """Note that the follower's log differs at `prev_log_index`, and probe from `next_index`.
 
-        Returns False for an answer to a position that is no longer the one in question. What it
-        once had it has: to ask for that again at once would only raise a storm of refusals. Only a
-        damaged log lacks it, as is certain where the refused message is of a later round.
+        Returns False for a stale refusal. A refusal at or below `match_index` is normally stale,
+        and acting on it would cause a storm of refusals. If it answers a round later than the
+        match, however, the follower has lost entries to corruption.
         """
         if prev_log_index <= self.match_index:
             if round_ <= self._matched_round:
@@ -136,14 +142,14 @@ class Progress:
                 return True
 
     def lost_messages(self) -> None:
-        """What was in flight may not arrive: find out anew what the follower has."""
+        """Assume that the messages in flight are lost, and probe the follower's position again."""
         if self.mode is Mode.REPLICATE:
             self._probe_from(self.match_index + 1)
         self.probe_in_flight = False
         self._measured = None
 
     def unanswered_since(self) -> float | None:
-        """When the oldest message in flight was sent; None if there is none."""
+        """Return when the oldest message in flight was sent, or None if there is none."""
         return self._in_flight[0][2] if self._in_flight else None
 
     def begin_snapshot(self) -> None:

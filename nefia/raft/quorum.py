@@ -1,4 +1,4 @@
-"""Majorities, as functions of who has what. Voters are counted, never messages."""
+"""Quorum arithmetic. It counts voters, never messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from enum import Enum
 
 
 def majority(voters: Collection[str]) -> int:
-    """How many of `voters` make a majority."""
+    """Return the size of a majority of `voters`."""
     return len(voters) // 2 + 1
 
 
@@ -19,7 +19,7 @@ class VoteResult(Enum):
 
 
 def vote_result(voters: AbstractSet[str], votes: Mapping[str, bool]) -> VoteResult:
-    """What `votes` (voter to granted) decide. Votes of others than `voters` do not count."""
+    """Tally `votes`, which maps node ids to their answers. Non-voters are ignored."""
     granted = sum(votes.get(voter) is True for voter in voters)
     refused = sum(votes.get(voter) is False for voter in voters)
     if not voters:
@@ -34,10 +34,10 @@ def vote_result(voters: AbstractSet[str], votes: Mapping[str, bool]) -> VoteResu
 
 
 def agreed_value(voters: AbstractSet[str], values: Mapping[str, int]) -> int:
-    """The largest value that a majority of `voters` has reached; a missing value counts as 0.
+    """Return the largest value that a majority has reached. A missing value counts as 0.
 
-    With match indexes it is the index that is stored by a majority (paper 5.3), with acknowledged
-    rounds the newest round that a majority has answered (6.4).
+    For match indexes this is the index that a majority has stored (paper 5.3). For acknowledged
+    rounds it is the newest round that a majority has answered (6.4).
     """
     if not voters:
         return 0

@@ -1,9 +1,9 @@
-"""Who is in the cluster, as this node knows it, and whether it is itself.
+"""Tracks configuration changes, and whether this node has been removed from the cluster.
 
-A node is removed by a committed configuration newer than the newest that contains it (SPEC 2). What
-its own log has decided is kept (`HardState.removed_by`), as the log may forget that this node ever
-was a member. What others say is believed for as long as nobody says otherwise: one that was away
-learns of its removal so, and asks from time to time whether it is still true.
+A node is removed by a committed configuration that is newer than the newest one containing it. A
+removal found in the node's own log is stored (`HardState.removed_by`), because compaction may erase
+every sign that the node was a member. A node that was offline learns of its removal from other
+nodes instead. It believes them until a leader contacts it, and asks again from time to time.
 """
 
 from __future__ import annotations
@@ -18,13 +18,11 @@ if TYPE_CHECKING:
 
 
 class RemovalTracker:
-    """Owned by `Raft`.
-
-    `told`: (term, index) of the newest configuration that others say is without this node.
-    """
+    """The removal state of one `Raft`."""
 
     def __init__(self, raft: Raft) -> None:
         self.reported = (0, 0)
+        """The (term, index) of the newest configuration that others report to omit this node."""
         self._raft = raft
         self._in_force = raft.log.configuration
         self._committed_index = raft.log.configuration_at(raft.commit_index)[0]
@@ -37,18 +35,18 @@ class RemovalTracker:
 
     @property
     def removed_by_own_log(self) -> bool:
-        """Whether this node's own log says so."""
+        """True if this node's own log shows its removal."""
         removed_by = self._raft.hard_state.removed_by
         return removed_by > 0 and self._newest_own_index <= removed_by
 
     @property
     def removed_by(self) -> int:
-        """Index of the configuration that this node is removed by; 0 if it is not, as it knows."""
+        """The index of the configuration that removed this node, or 0 if it knows of none."""
         if self.removed_by_own_log:
             return self._raft.hard_state.removed_by
         if self.reported == (0, 0):
             return 0
-        # Terms count first: its own newest configuration may be one that never came to be.
+        # Compare terms first: this node's newest configuration may never have been committed.
         newest = self._newest_own_index
         return (
             self.reported[1]
@@ -57,16 +55,16 @@ class RemovalTracker:
         )
 
     def clear_report(self) -> None:
-        """Somebody leads who speaks to this node, or would have it lead: what was told is over."""
+        """Forget a reported removal, because a leader has contacted this node or it campaigns."""
         self.reported = (0, 0)
 
     def observe(self) -> None:
-        """Note what has changed of this, and tell whoever is to know."""
+        """Emit notices for a new configuration, a committed configuration and a removal."""
         raft, log = self._raft, self._raft.log
         if log.configuration is not self._in_force:
             self._in_force = log.configuration
             raft.notice(ConfigurationChanged(log.configuration_index, log.configuration, False))
-            # One that was rolled back to is committed for long, and said to be so once more.
+            # After a rollback, announce the restored configuration as committed again.
             self._committed_index = min(self._committed_index, log.configuration_index - 1)
         index, configuration = log.configuration_at(raft.commit_index)
         if index > self._committed_index:
@@ -79,13 +77,13 @@ class RemovalTracker:
         self._was_removed = removed_by > 0
 
     def replaced_by(self, snapshot: SnapshotMeta) -> None:
-        """The log is about to begin anew there, and to forget what this node was."""
+        """Record a removal that `snapshot` implies, before the snapshot replaces the log."""
         is_member = snapshot.configuration.get_instance(self._raft.node_id, self._raft.instance)
         if 0 < self._newest_own_index < snapshot.configuration_index and not is_member:
             self._raft.update_hard_state(removed_by=snapshot.configuration_index)
 
     def _on_committed(self, index: int) -> None:
-        """The configuration of entry `index` is committed: whether that removes this node."""
+        """Record whether the configuration committed at `index` removes this node."""
         newest = self._newest_own_index
         if newest >= index:
             self._raft.update_hard_state(removed_by=0)

@@ -1,30 +1,30 @@
-"""Healing a damaged log from the peers (protocol-aware recovery, FAST '18; SPEC 6).
+"""Repairs a corrupt log from the other members (protocol-aware recovery, FAST '18).
 
-Raft takes for granted that what was durable stays so. A node that finds out at its start that this
-was not so is of one of two kinds, and notes it durably before it does anything else (`noted`):
+Raft assumes that durable data stays durable. A node that finds otherwise at its start records the
+corruption durably before it does anything else (`record_corruption`). There are two kinds:
 
-* With a *gap*. Term and vote are certain, and the *place*, (term, index) of the last entry that the
-  log had. Nothing that anybody relies on is forgotten but the entries. So it votes as always, by
-  that place, and stands for election once it has them again. A leader brings them as to any
-  follower that is behind.
-* *Forgotten*: anything less. It may have voted, in a term that it no longer knows, for a leader
-  that others follow, and have acknowledged what is nowhere else. So it counts for nothing: no vote,
-  no commit, no lease, no read. It stores what a leader sends and says of which damage it heals, by
-  a random generation. On hearing of a damage the leader proposes an entry; once a majority, none of
-  which heals, has committed it, the node holds it too, and the tenures of all earlier leaders are
-  over, the leader says that it has healed.
+* A *gap*. The term, the vote and the (term, index) of the log's last entry are certain; only
+  entries are lost. The node votes as usual, comparing candidates with that last entry, and
+  campaigns once it has the entries again. A leader sends them as to any follower that is behind.
+* *Amnesia*: anything worse. The node may have voted, in a term that it has forgotten, for a leader
+  that others follow, and may have acknowledged entries that exist nowhere else. So it does not
+  count for votes, commits, leases or reads. It stores what the leader sends, and its replies name
+  the corruption by a random generation. The leader then proposes a no-op, and declares the repair
+  complete once a majority without amnesia has committed that entry, the node holds it too, and the
+  tenures of all earlier leaders are over.
 
-A node may also have its log but no sound snapshot of what came before it (`lacks_snapshot`). It
-votes and stores entries like any follower, but applies none and does not stand for election until
-a member has sent it a snapshot. Nothing is noted for that: each start finds it again.
+A node may also have its log but no sound snapshot of the entries before it (`lacks_snapshot`). It
+votes and stores entries like any follower, but neither applies them nor campaigns until a member
+has sent it a snapshot. This is not recorded, because each start detects it again.
 
-Why an entry that was proposed later, and not simply to be level with the leader? Because that
-leader may be a deposed one, without what the node had acknowledged to its successor. For the entry
-of a deposed leader there is no majority: one of it would have gone over to the successor with the
-node, and refuse the entry, or have it and refuse the successor its vote.
+Catching up with the leader would not be enough to end amnesia: that leader may be deposed, and lack
+entries that the node had acknowledged to its successor. A deposed leader cannot commit a new entry.
+Any majority has a voter that, like the node, followed the successor and refuses the entry; had that
+voter stored the entry first, it would have refused the successor its vote.
 
-What a leader counted before it heard of the damage stays counted: it was true when it was said, and
-until the node has healed no leader can be elected without the others that have the entry.
+Acknowledgements that the leader counted before it learned of the corruption stay counted. They were
+true when sent, and until the repair is complete every election needs the other voters that have the
+entry.
 """
 
 from __future__ import annotations
@@ -47,21 +47,22 @@ if TYPE_CHECKING:
 
 
 SUSPICION_PAUSE_TIMEOUTS = 5
-"""Longer than it takes to dial again, or to elect a leader anew."""
+"""A suspicion lapses after this many heartbeat timeouts without new evidence. That is longer than a
+reconnect or an election takes."""
 SUSPICION_TIMEOUTS = 10
-"""After so many heartbeat timeouts without a leader that it can follow, a node doubts what it was
-told before."""
+"""After this many heartbeat timeouts without a leader that it can follow, a node distrusts its own
+log or term."""
 
 GENERATION_BITS = 52
-"""Of the random number that tells a damage from others; JSON numbers hold it exactly."""
+"""The size of a generation. JSON numbers hold it exactly."""
 
 
 def record_corruption(
     hard_state: HardState, damage: Corruption, last_term: int, generation: int
 ) -> HardState:
-    """What has to be durable before anything else is done about `damage`.
+    """Return the hard state that must be durable before `damage` is repaired.
 
-    `last_term` is that of the last entry that is still there. `generation` is random, not 0.
+    `last_term` is the term of the last surviving entry. `generation` is random and not 0.
     """
     before = hard_state.repair
     if isinstance(damage, Gap) and (before is None or not before.has_amnesia):
@@ -75,7 +76,7 @@ def record_corruption(
 
 
 def tail_gap(repair: RepairState | None, last_index: int) -> Gap | None:
-    """The entries that a log which ends at `last_index` has lost at its end, if any are known."""
+    """Return the gap at the end of a log that now ends at `last_index`, if `repair` shows one."""
     if repair is None or repair.index <= last_index:
         return None
     place = repair.index, repair.term
@@ -84,15 +85,21 @@ def tail_gap(repair: RepairState | None, last_index: int) -> Gap | None:
 
 @define
 class _Suspicion:
-    """Of this node's own log. A leader gives cause all the time; a message or two may be old, or
-    lies. A liar that keeps it up is believed (SECURITY.md)."""
+    """Evidence that this node's own log or term is wrong.
+
+    A real leader supplies such evidence continuously, whereas a few messages may be old or forged.
+    A malicious member that persists is believed (see SECURITY.md).
+    """
 
     cause: int = 0
     first_at: float = -math.inf
     last_at: float = -math.inf
 
     def has_lasted(self, raft: Raft, cause: int = 0) -> bool:
-        """There is cause for it now. Another `cause`, or a pause, begins it anew."""
+        """Note new evidence, and return whether it has persisted for long enough.
+
+        Another `cause`, or a pause, restarts the period.
+        """
         timeout = raft.options.heartbeat_timeout
         if cause != self.cause or raft.now - self.last_at > SUSPICION_PAUSE_TIMEOUTS * timeout:
             self.cause, self.first_at = cause, raft.now
@@ -101,12 +108,15 @@ class _Suspicion:
 
 
 class SelfRepair:
-    """What a node may do whose log was damaged. Its state is `HardState.healing`."""
+    """Restricts a node whose log is corrupt. The durable part of its state is
+    `HardState.repair`.
+    """
 
     def __init__(self, raft: Raft, random: Random, *, lacks_snapshot: bool) -> None:
         self._raft = raft
         self._random = random
         self.lacks_snapshot = lacks_snapshot
+        """True while the node has no sound snapshot of the entries before its log."""
         self.tail_unchecked = False
         """Set by the driver while it compares the end of the log with the other voters after a
         start (`node.replication.tail_check`). The node neither campaigns nor grants a vote."""
@@ -115,7 +125,7 @@ class SelfRepair:
 
     @property
     def has_amnesia(self) -> bool:
-        """Whether this node counts for nothing."""
+        """True if this node must not count for any majority."""
         repair = self._raft.hard_state.repair
         return repair is not None and repair.has_amnesia
 
@@ -126,7 +136,7 @@ class SelfRepair:
         return self._raft.hard_state.repair is None and not self.lacks_snapshot
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """As `Log.is_up_to_date`, with what the log once had (paper 5.4.1)."""
+        """Like `Log.is_up_to_date`, but also compare with the entries that were lost."""
         if self.tail_unchecked:
             return False
         repair = self._raft.hard_state.repair
@@ -134,7 +144,7 @@ class SelfRepair:
         return had and self._raft.log.is_up_to_date(last_index, last_term)
 
     def persisted(self) -> None:
-        """More of the log is durable: whether that fills the gap."""
+        """Finish the repair of a gap if the durable log has reached its former end."""
         repair, log = self._raft.hard_state.repair, self._raft.log
         if repair is None or repair.has_amnesia:
             return
@@ -152,31 +162,33 @@ class SelfRepair:
         if repair is not None and repair.generation == message.generation:
             self._raft.finish_repair()
 
-    # Lies. Who has believed one, and taken for committed what never was, can follow no honest
-    # leader. After long enough it takes its own log for damaged. No honest run comes to this.
+    # Recovery from forged messages. A node that took a forged entry for committed can follow no
+    # honest leader, so it eventually treats its own log as corrupt. An honest cluster never gets
+    # here.
 
     @property
     def is_long_leaderless(self) -> bool:
-        """Whether no leader that this node can follow has been there for long."""
+        """True if this node has had no leader that it can follow for a long time."""
         raft = self._raft
         long_seconds = SUSPICION_TIMEOUTS * raft.options.heartbeat_timeout
         return raft.leader is None and raft.now - raft.contact_at > long_seconds
 
     def leader_agreed(self) -> None:
-        """A leader has all that this node has committed."""
+        """Drop the suspicion: a leader has every entry that this node has committed."""
         self._log_conflict.last_at = -math.inf
 
     def leader_conflicts(self) -> None:
-        """A leader has another past than this node. Its term and votes are not in doubt."""
+        """Discard the log if leaders keep contradicting it. The term and vote stay valid."""
         raft = self._raft
         if raft.leader is None and self._log_conflict.has_lasted(raft):
             repair = raft.hard_state.repair
-            if repair is None or not repair.has_amnesia:  # its old place is worth no vote
+            # The discarded log must not be a reason to refuse a vote.
+            if repair is None or not repair.has_amnesia:
                 repair = RepairState(self._generation(), index=1)
             raft.discard_log(evolve(raft.hard_state, repair=repair))
 
     def term_rejected(self, term: int) -> None:
-        """A leader speaks in `term`, from which on this node's is taken for a lie."""
+        """Discard everything if the leader of `term` keeps rejecting this node's term as forged."""
         if self._term_too_high.has_lasted(self._raft, term) and self.is_long_leaderless:
             self._raft.discard_log(HardState(repair=RepairState(self._generation())))
 
@@ -186,7 +198,7 @@ class SelfRepair:
     def mark_reply(
         self, reply: AppendReply | InstallSnapshotReply
     ) -> AppendReply | InstallSnapshotReply:
-        """`reply` as a node says it while it heals."""
+        """Return `reply`, turned into a `RepairReply` while this node is under repair."""
         repair = self._raft.hard_state.repair
         if repair is None and not self.lacks_snapshot:
             return reply
@@ -198,14 +210,13 @@ class SelfRepair:
 
 @frozen
 class _Repair:
-    """`index`: of the entry that was proposed for whom has forgotten; 0 for one that has a gap.
-
-    `round`: the newest when it was heard of.
-    """
+    """The leader's record of one member's repair."""
 
     generation: int
     index: int
+    """The no-op proposed for a member with amnesia, or 0 for a member that still counts."""
     round: int
+    """The newest round at the time when the leader learned of the corruption."""
 
     @property
     def counts(self) -> bool:
@@ -213,7 +224,7 @@ class _Repair:
 
 
 class RepairCoordinator:
-    """The leader's part, for one term: who heals, whom it does not count, and until when."""
+    """The leader's side of repairs, for one term. It excludes members with amnesia from quorums."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
@@ -221,7 +232,7 @@ class RepairCoordinator:
 
     @property
     def repairing(self) -> frozenset[str]:
-        """All that heal, with or without a vote."""
+        """All members under repair, with or without amnesia."""
         return frozenset(self._repairs)
 
     def counts(self, node_id: str) -> bool:
@@ -229,24 +240,24 @@ class RepairCoordinator:
         return known is None or known.counts
 
     def counted(self, values: dict[str, int]) -> dict[str, int]:
-        """`values` by node, without those of nodes that do not count."""
+        """Remove the members with amnesia from `values`, and return it."""
         for node_id, known in self._repairs.items():
             if not known.counts:
                 values.pop(node_id, None)
         return values
 
     def leaves_majority(self, voters: AbstractSet[str]) -> bool:
-        """Whether `voters` can decide anything; if not, those that heal never could either."""
+        """Return whether enough of `voters` count. Otherwise no repair could ever complete."""
         return sum(map(self.counts, voters)) >= majority(voters)
 
     def on_reply(self, reply: AppendReply | InstallSnapshotReply) -> None:
-        """Take note of a damage, or of its end."""
+        """Note the start or the end of the sender's repair."""
         known = self._repairs.get(reply.sender)
         generation = reply.generation if isinstance(reply, RepairReply) else 0
         if generation == (known.generation if known else 0):
             return
         if known and reply.round <= known.round:
-            return  # only an answer to what was sent since is surely newer
+            return  # Only a reply to a later round is certain to be newer.
         raft = self._leader.raft
         if isinstance(reply, RepairReply):
             index = self._leader.append([None]) if reply.has_amnesia else 0
@@ -257,7 +268,7 @@ class RepairCoordinator:
             raft.notice(RepairFinished(reply.sender))
 
     def announce_completion(self, node_id: str) -> None:
-        """Tell a node that it has healed, if it has; again with each answer, until it knows."""
+        """Send `RepairComplete` if it is due. Each reply repeats this until the member has it."""
         known = self._repairs.get(node_id)
         if known is None or known.counts:
             return

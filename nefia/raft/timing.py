@@ -1,38 +1,34 @@
-"""All that the protocol counts in time: timeouts, leases, tenures; and the epochs of terms.
+"""Timeouts, leases, tenures and epochs. Times are in seconds unless a name says otherwise.
 
-All times are in seconds, unless a name says otherwise.
+*Rounds* determine when the leader's lease ends (6.4.1). The leader begins each round at a known
+time on its own clock, and a follower that answers a message of that round accepted the leader after
+that time. So once a majority has answered a round, no other leader can be elected within
+`heartbeat_timeout` of its beginning (4.2.3). The exceptions are a leadership transfer and the early
+election after a crash (`Raft.peer_lost`). Because of them, reads do not use the lease, and a new
+leader's services wait for the previous tenure to end.
 
-*Rounds* tell when the leader's right to act ends (6.4.1). A round is begun at a moment on the
-leader's own clock; whoever answers a message that carries it took the sender for leader after that
-moment. So a majority's newest common round proves that no other leader was elected by them within
-`heartbeat_timeout` of the round's beginning (4.2.3), save through the crash fast path and transfers
-(SPEC 5), which is why services wait and reads do not use the lease.
+*Tenures* bound how long the services of earlier leaders may still run. A leader may run services
+for its lease, counted from the sending of a heartbeat that a majority answered, and then has a stop
+budget to end them. Lease and stop budget together are its tenure after that heartbeat. A follower
+durably keeps the longest tenure that any leader has announced, until a leader reports that all
+tenures before its own are over. Each vote states how much of that tenure remains since the voter
+last heard a leader. The majority that elects a leader overlaps the majority that answered the
+heartbeat (paper 5.2), so the latest end that any vote states is the end of every earlier tenure.
+This is only an upper bound: a new leader need not wait if the log shows that its predecessor
+stopped its services (`ReleaseTenure`). See also docs/fencing.md.
 
-*Tenures* tell how long the services of earlier leaders may still run, as voters know it (SPEC 9). A
-leader may run services for its lease, counted from the sending of a heartbeat that a majority
-answered, and then has a stop budget to end them in: its *tenure* after that heartbeat. Whoever
-answers a heartbeat keeps, durably, the longest tenure that it was told of, until a leader says that
-all before its own are over. A voter can thus say how
-much of it is left since it last heard a leader; any majority that elects a leader has a voter in
-common with the majority that answered the heartbeat (paper 5.2), so the latest of what all votes
-say is the end of every earlier tenure. It is a bound and no proof that services run; that nobody
-needs to wait where a leader has stopped them in good order is known by the log alone (`released`).
+*Epochs* are the high bits of every term and task token. Within an epoch, terms and tokens count up
+by one. `cluster recover` and `snapshot restore` go back behind acknowledged changes, and cannot
+know how far the nodes and workers that they leave behind have counted. So they begin the next
+epoch. Every later term and token is then larger than any issued before, and `NEFIA_TERM` keeps
+growing. With `first = first_of_next_epoch(every visible term and token)`:
 
-*Epochs* are the high part of every term and of every task token (SPEC 9). Within an epoch terms and
-tokens count up by one. What goes back behind acknowledged changes, that is `cluster recover` and
-`snapshot restore`, cannot know how far the nodes and workers that it leaves behind have counted, so
-it begins the next epoch: every later term and token is then larger than any that may have been
-given out before, and `NEFIA_TERM` goes on growing.
+* Recover writes the new configuration as one entry of term `first`, and makes that the node's term.
+  `Machine.configure` raises the tokens when it applies the entry.
+* Restore goes through the log. Its last command raises the tokens to `first` (`EndRestore`), and
+  the leader then has itself elected for the term `first` (`Raft.begin_epoch`).
 
-How the two begin one, `first = first_of_next_epoch(every term and token it can see)`:
-
-* recover writes one entry, the new configuration, with the term `first` and makes that the node's
-  term; `Machine.configure` raises the tokens when it applies the entry.
-* restore goes through the log: its last command raises the tokens to `first`
-  (`commands.EndRestore`), and whoever leads then has itself elected for the term `first`
-  (`Raft.begin_epoch`).
-
-A counter that runs over its part merely begins the next epoch by itself: the order stays right.
+A counter that overflows its bits simply begins the next epoch, and the order stays correct.
 """
 
 from __future__ import annotations
@@ -43,26 +39,28 @@ from collections import deque
 from attrs import field, frozen
 
 HEARTBEATS_PER_LEASE = 5
-"""So that the lease holds through a lost heartbeat, and two, with room for the answer (SPEC 5)."""
+"""With this many, the lease survives two lost heartbeats and leaves time for the answer."""
 
 ELECTION_SPREAD = 0.15
-"""The random part of an election timeout, as a share of it: small, since retries are quick."""
+"""The random part of an election timeout, as a fraction of it. It is small, as retries are
+quick.
+"""
 
 RANK_STAGGER_SECONDS = 0.030
 RANK_JITTER_SECONDS = 0.010
-"""After a crash of the leader survivors ask one after the other, so as not to split the vote."""
+"""After a leader's crash the survivors campaign one after the other, to avoid a split vote."""
 
 RETRY_SECONDS = (0.010, 0.100)
-"""A lost round is tried again after a random time from this range ..."""
+"""A lost round is retried after a random delay in this range."""
 
 QUICK_RETRIES = 8
-"""... so many times; then at the pace of the election timeout, since somebody else may lead."""
+"""After this many quick retries a node waits whole timeouts, since another node may lead."""
 
 GRANT_HOLD_SECONDS = (0.100, 0.150)
-"""Whoever granted a pre-vote leaves the field to that candidate for so long."""
+"""A node that grants a pre-vote delays its own campaign by a random time in this range."""
 
 MAX_EPOCHS_AHEAD = 16
-"""Of a term: so many `recover` and `snapshot restore` may pass a member by that is away."""
+"""A member that is offline may miss this many runs of `recover` and `snapshot restore`."""
 
 MAX_TENURE_MS = 60_000
 """The longest `heartbeat_timeout` that can be configured."""
@@ -70,15 +68,16 @@ MAX_TENURE_MS = 60_000
 
 @frozen
 class Options:
-    """`leader_lease` < `heartbeat_timeout` <= `election_timeout`; see SPEC 1 for each.
-
-    `may_lead`: whether this node is to lead while others can; if not, it is a witness.
-    """
+    """The timeouts. Invariant: leader_lease < heartbeat_timeout <= election_timeout."""
 
     heartbeat_timeout: float = 1.0
+    """A follower campaigns after hearing no leader for this long."""
     election_timeout: float = 1.0
+    """A candidate starts another round after this long. It also limits a leadership transfer."""
     leader_lease: float = field(default=0.5)
+    """The leader may act for this long after sending a heartbeat that a majority answered."""
     may_lead: bool = True
+    """False for a witness, which leads only while no other voter can."""
 
     @leader_lease.validator
     def _lease_ends_before_others_elect(self, _attribute: object, value: float) -> None:
@@ -86,12 +85,12 @@ class Options:
 
     @property
     def stop_budget(self) -> float:
-        """What services have to stop in once the lease has ended (SPEC 1)."""
+        """The time that services have to stop after the lease has ended."""
         return self.heartbeat_timeout - self.leader_lease
 
     @property
     def tenure_ms(self) -> int:
-        """Lease plus stop budget: a tenure."""
+        """The lease plus the stop budget."""
         return math.ceil((self.leader_lease + self.stop_budget) * 1000)
 
     @property
@@ -100,15 +99,14 @@ class Options:
 
 
 class Rounds:
-    """The rounds of one term of one leader; owned by `Leadership`.
-
-    `latest` grows by one with each round begun. Only rounds that may still extend the lease are
-    remembered: heartbeats are regular and reads share rounds, so that they are few.
-    """
+    """The heartbeat rounds of one `Leader`."""
 
     def __init__(self) -> None:
         self.latest = 0
+        """The newest round. Rounds count from 1."""
         self._begun: deque[tuple[int, float]] = deque()
+        """Each round that may still extend the lease, with its start. There are few, because
+        heartbeats are regular and reads share rounds."""
 
     def begin(self, now: float) -> int:
         self.latest += 1
@@ -116,7 +114,7 @@ class Rounds:
         return self.latest
 
     def begun_at(self, round_: int) -> float | None:
-        """When the newest remembered round up to `round_` began; forgets the ones before it."""
+        """Return when the newest known round up to `round_` began, and forget the earlier ones."""
         while len(self._begun) > 1 and self._begun[1][0] <= round_:
             self._begun.popleft()
         if self._begun and self._begun[0][0] <= round_:
@@ -125,34 +123,34 @@ class Rounds:
 
 
 CLOCK_MARGIN = 0.021
-"""Of a tenure, added to it, for clocks of which some are 1 % fast and others 1 % slow.
+"""The fraction added to a tenure to allow for clocks that run up to 1 % fast or slow.
 
-What the old leader counts slowly, B, takes B / 0.99; the voter counts what has passed of it
-quickly, and the new leader the rest: 1.01 * B / 0.99 is below 1.021 * B.
+A time B on the old leader's slow clock really takes B / 0.99. The voter and the new leader count it
+on fast clocks, where it is 1.01 * B / 0.99, which is below 1.021 * B.
 """
 
 
 def left_ms(tenure_ms: int, quiet_seconds: float) -> int:
-    """What is left of the longest tenure, so long after the last contact with a leader."""
+    """Return the rest of a tenure, `quiet_seconds` after the last contact with a leader."""
     left_seconds = tenure_ms * (1 + CLOCK_MARGIN) / 1000 - quiet_seconds
     return max(0, math.ceil(left_seconds * 1000))
 
 
 EPOCH_SHIFT = 40
-"""2^40 elections or claims an epoch, 35 years of 1000 claims a second; and 2^13 epochs below 2^53,
-up to where JSON numbers are exact everywhere."""
+"""An epoch has 2^40 elections or claims, which is 35 years of 1000 claims a second. 2^13 epochs fit
+below 2^53, up to which JSON numbers are exact."""
 
 
 def epoch_of(number: int) -> int:
-    """The epoch of a term or a token."""
+    """Return the epoch of a term or token."""
     return number >> EPOCH_SHIFT
 
 
 def first_of_epoch(number: int) -> int:
-    """The smallest number of the epoch of `number`."""
+    """Return the smallest number in the epoch of `number`."""
     return epoch_of(number) << EPOCH_SHIFT
 
 
 def first_of_next_epoch(*numbers: int) -> int:
-    """The smallest number of the epoch after that of the largest of `numbers`."""
+    """Return the smallest number in the epoch after that of the largest of `numbers`."""
     return (epoch_of(max(numbers)) + 1) << EPOCH_SHIFT

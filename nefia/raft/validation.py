@@ -1,11 +1,13 @@
-"""What no honest node can say (SPEC 5, "nothing that a node accepts can end it").
+"""Rejects messages that no honest node can have sent, so that no message can crash a node.
 
-Whoever breaks a rule here lies, or is a mistake of ours: its message is refused before anything is
-changed, and its connection cut. All that the core asserts of what it is told is a rule here, or
-follows from one. Of a message by itself `state.codec` has checked the form.
+A sender that breaks one of these rules is malicious or has a bug. Its message is refused before any
+state changes, and its connection is closed. Every assertion that the core makes about a message is
+a rule here, or follows from one. `state.codec` has already checked the message's encoding.
 
-A rule says no more than is certain at any time: messages come late, twice and out of order. What a
-member says within these bounds is believed, as in any Raft: see SECURITY.md.
+Messages arrive late, twice and out of order, so a rule demands only what is certain at all times. A
+member that stays within these rules is believed, as in any Raft (see SECURITY.md).
+
+The `why_...` and `_check_...` functions return a clause for an error message, or "" if all is well.
 """
 
 from __future__ import annotations
@@ -33,25 +35,25 @@ if TYPE_CHECKING:
     from nefia.raft.core import Raft
 
 MAX_NUMBER = 2**63 - 1
-"""Of any kind: what every place that keeps it can hold."""
+"""The largest integer that every field and file can hold."""
 
 MAX_INDEX = 2**53
-"""A log of a million entries a second has them after 285 years."""
+"""A log that grows by a million entries a second reaches this index after 285 years."""
 
 MAX_CLUSTER_MS = 100 * 365 * 24 * 3600 * 1000
-"""Cluster time counts from 0; all instants that are made of it have to be dates."""
+"""Cluster time counts from 0, and every instant derived from it must be a valid date."""
 
 
 class ProtocolViolation(Exception):
-    """What the sender has said can only be a lie or a mistake of ours. Nothing was changed."""
+    """The message can only come from a malicious or buggy node. No state was changed."""
 
 
 class CommitConflict(ProtocolViolation):
-    """What the sender has in its log and this node has committed cannot both be true."""
+    """The sender's log conflicts with entries that this node has committed."""
 
 
 def check(message: Message, raft: Raft) -> None:
-    """Raises ProtocolViolation."""
+    """Raise ProtocolViolation if `raft` must not process `message`."""
     if why := _why_impossible(message, raft):
         raise ProtocolViolation(f"{message.sender} sends {type(message).__name__} {why}")
     if why := _why_conflicting(message, raft):
@@ -62,14 +64,14 @@ def check(message: Message, raft: Raft) -> None:
 
 def _numbers_of(kind: Any) -> Callable[[Message], tuple[int, ...]]:
     names = [field.name for field in fields(resolve_types(kind)) if field.type is int]
-    return attrgetter(*names, "term")  # twice, so that it is a tuple even where it is alone
+    return attrgetter(*names, "term")  # With "term" repeated, the getter always returns a tuple.
 
 
 _NUMBERS = {kind: _numbers_of(kind) for kind in get_args(Message)}
 
 
 def _why_impossible(message: Message, raft: Raft) -> str:
-    """A clause; empty if there is nothing to say against the message."""
+    """Check the message's numbers against each other and against this node's term."""
     numbers = _NUMBERS[type(message)](message)
     if min(numbers) < 0 or max(numbers) > MAX_NUMBER:
         return "with a number that nothing can have"
@@ -92,12 +94,15 @@ def _why_impossible(message: Message, raft: Raft) -> str:
 
 
 def skips_too_many_epochs(term: int, later: int) -> bool:
-    """Whether who is in `term` takes `later` for a lie."""
+    """Return whether a node in `term` rejects `later` as impossibly far ahead."""
     return epoch_of(later) - epoch_of(term) > MAX_EPOCHS_AHEAD
 
 
 def _may_have_missed_epochs(raft: Raft) -> bool:
-    """It has no log yet; or there is no leader for long, perhaps as others believed a liar."""
+    """Return whether this node has no log yet, or has had no leader for a long time.
+
+    The second case lets it rejoin nodes that have accepted a forged term.
+    """
     return raft.log.last_index == 0 or raft.repair.is_long_leaderless
 
 
@@ -116,7 +121,7 @@ def _check_append(message: AppendEntries) -> str:
 
 
 def _check_leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
-    """Election safety (paper, figure 3), and what a leader says of itself."""
+    """Check the announced tenure, and election safety (paper, figure 3)."""
     if message.tenure_ms > MAX_TENURE_MS:
         return f"with a tenure of {message.tenure_ms} ms; at most {MAX_TENURE_MS} can be configured"
     if message.term == raft.term and raft.leader_id not in (None, message.sender):
@@ -125,7 +130,7 @@ def _check_leader(message: AppendEntries | InstallSnapshot, raft: Raft) -> str:
 
 
 def _why_conflicting(message: Message, raft: Raft) -> str:
-    """Leader completeness (figure 3): what is committed is in the logs of all later leaders."""
+    """Check leader completeness: a later leader has all committed entries (paper, figure 3)."""
     if message.term < raft.term:
         return ""
     match message:
@@ -147,7 +152,10 @@ def _why_conflicting(message: Message, raft: Raft) -> str:
 
 
 def _why_unsupported_payload(message: Message, raft: Raft) -> str:
-    """No leader sends what a voter does not know (SPEC 6); a learner it may have left behind."""
+    """Check that this version supports the message's entries or snapshot.
+
+    A leader sends nothing that a voter does not support. A learner may run too old a version.
+    """
     match message:
         case AppendEntries() if message.term >= raft.term:
             return why_unsupported(message.entries, raft)
@@ -157,7 +165,7 @@ def _why_unsupported_payload(message: Message, raft: Raft) -> str:
 
 
 def why_unsupported(what: Sequence[Entry] | SnapshotMeta, raft: Raft) -> str:
-    """A clause; empty if this node can go on with these entries, or the members of a snapshot."""
+    """Say why this version cannot apply these entries, or the configuration of a snapshot."""
     if isinstance(what, SnapshotMeta):
         return raft.why_unsupported(what.configuration_index, what.configuration)
     for each in what:
@@ -167,7 +175,7 @@ def why_unsupported(what: Sequence[Entry] | SnapshotMeta, raft: Raft) -> str:
 
 
 def why_invalid_snapshot(snapshot: SnapshotMeta, term: int) -> str:
-    """A clause; empty if a leader of `term` can have a snapshot there."""
+    """Say why a leader of `term` cannot have this snapshot."""
     if not (0 < snapshot.configuration_index <= snapshot.index <= MAX_INDEX):
         return (
             f"at entry {snapshot.index}, with the members of entry {snapshot.configuration_index}"
@@ -180,7 +188,7 @@ def why_invalid_snapshot(snapshot: SnapshotMeta, term: int) -> str:
 
 
 def _check_reply(message: AppendReply | InstallSnapshotReply, raft: Raft) -> str:
-    """To a leader of this term: who answers what it never said?"""
+    """Check that a reply to this leader acknowledges only what the leader has sent."""
     if raft.leader is None:
         return ""
     if message.round > raft.leader.rounds.latest:

@@ -1,4 +1,4 @@
-"""How a node comes to belong to a cluster: it founds one, or a leader adds it to another."""
+"""Initializes a node: it bootstraps a new cluster, or joins the cluster whose leader adds it."""
 
 from __future__ import annotations
 
@@ -23,16 +23,13 @@ from nefia.storage.interface import LogStore
 
 CLUSTER_ID_BYTES = 8
 DISCOVERY_SECONDS = 5.0
-"""Between two questions to the configured peers."""
+"""The interval between two probes of the configured peers."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class Bootstrapper:
-    """Of a running node. While it waits, `hint` says what to do next, in a sentence.
-
-    `utc_ms` reads this node's wall clock.
-    """
+    """Initializes a running node. `utc_ms` reads the wall clock."""
 
     def __init__(
         self,
@@ -51,15 +48,16 @@ class Bootstrapper:
         self._one_at_a_time = trio.Lock()
         self._prober = prober
         self.hint = prober.hint()
+        """Tells the operator what to do next while the node is uninitialized."""
 
     @property
     def is_waiting(self) -> bool:
         return not self._replica.raft.is_initialized
 
     async def bootstrap(self, *, force: bool = False) -> str:
-        """Make this node the first of a new cluster; returns the cluster's id.
+        """Make this node the first member of a new cluster, and return the cluster id.
 
-        Raises AlreadyInitialized and, without `force`, as `PeerProber.require_no_cluster`.
+        Raises AlreadyInitialized and, without `force`, like `PeerProber.require_no_cluster`.
         """
         require_uninitialized(self._store)
         if not force:
@@ -77,7 +75,7 @@ class Bootstrapper:
         return cluster_id
 
     async def adopt(self, cluster_id: str, lineage: str) -> None:
-        """A member of that cluster speaks to this node, so that it has been added there."""
+        """Join a cluster whose member has opened a lane, which means that this node was added."""
         async with self._initializing():
             if not self._store.identity.cluster_id:
                 await self._store.join(cluster_id, lineage)
@@ -85,7 +83,7 @@ class Bootstrapper:
 
     @asynccontextmanager
     async def _initializing(self) -> AsyncIterator[None]:
-        """This node ends if its disk refuses it."""
+        """Serialize initialization, and stop the node if the disk fails during it."""
         async with self._one_at_a_time:
             try:
                 yield
@@ -94,10 +92,9 @@ class Bootstrapper:
                 raise
 
     async def discover(self) -> None:
-        """Ask the configured peers every few seconds, for as long as the node waits.
+        """Probe the configured peers every few seconds until the node is initialized.
 
-        Nothing but a better hint comes of being listed. Who can be dialled nowhere is a single
-        node, and waits for nobody.
+        The probes only improve `hint`. A node without an address is standalone and does not probe.
         """
         if not self._prober.me().address:
             return
@@ -112,13 +109,13 @@ class Bootstrapper:
             await sleep(self._clock, DISCOVERY_SECONDS)
 
 
-# In the store of a cluster's first node, whether it runs or not.
+# These functions work on the store of a cluster's first node, whether or not the node is running.
 
 
 def first_configuration(
     store: LogStore, address: str, *, utc_ms: int, features: int = FEATURES
 ) -> Configuration:
-    """That of the node whose store it is, which others dial at `address`."""
+    """Return a configuration whose only member is the store's node, at `address`."""
     identity = store.identity
     first = Member(
         identity.node_id, address, voter=True, instance=identity.instance_id, features=features
@@ -127,10 +124,10 @@ def first_configuration(
 
 
 async def bootstrap_cluster(store: LogStore, first: Configuration) -> str:
-    """Make this node a cluster of its own, as `first` says; returns the cluster's id.
+    """Write `first` as the first entry of a new cluster, and return the cluster id.
 
     Raises AlreadyInitialized and DiskFailed. A crash between the two steps leaves an entry without
-    a cluster id: `join_own_cluster` completes that.
+    a cluster id, and `open_node` then completes the bootstrap.
     """
     require_uninitialized(store)
     if not (await store.load(0)).last_index:
@@ -140,7 +137,7 @@ async def bootstrap_cluster(store: LogStore, first: Configuration) -> str:
 
 
 def require_uninitialized(store: LogStore) -> None:
-    """Raises AlreadyInitialized if this node belongs to a cluster."""
+    """Raise AlreadyInitialized if this node belongs to a cluster."""
     if store.identity.cluster_id:
         raise AlreadyInitialized(
             f"this node already belongs to the cluster {store.identity.cluster_id}",
@@ -151,7 +148,7 @@ def require_uninitialized(store: LogStore) -> None:
 
 
 async def assign_cluster_id(store: LogStore) -> str:
-    """Give the cluster of which this node's log has the first entry an id; returns it."""
+    """Store and return a new cluster id, for a log that has its first entry."""
     cluster_id = secrets.token_hex(CLUSTER_ID_BYTES)
     await store.join(cluster_id)
     return cluster_id

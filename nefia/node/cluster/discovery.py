@@ -1,4 +1,4 @@
-"""What the configured peers say of their cluster, and what this node is told to do about it."""
+"""Probes the configured peers for their clusters, and tells the operator how this node can join."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from nefia.raft.quorum import majority
 
 MAX_MET = 16
 PROBE_SECONDS = 2.0
-"""How long the peers have to answer, all of them together."""
+"""The time that all peers together have to answer."""
 UNLESS_JOINED = "after nefia cluster join this node is added by itself; otherwise"
-"""Only the member that has invited a node knows whether it still looks for it."""
+"""Only the member that invited a node knows whether it is still waiting to add it."""
 
 Look: TypeAlias = Callable[[str, str, float], Awaitable[Welcome]]
-"""(address, expected node id, timeout in seconds); see `Mesh.look`."""
+"""`Mesh.look`, which takes an address, the expected node id and a timeout in seconds."""
 
 
 @frozen
 class PeerAnswer:
-    """`said` is its welcome, or why there is none."""
+    """The `result` of probing a peer: its welcome, or the error."""
 
     peer: PeerConfig
     result: Welcome | NefiaError
 
     @property
     def claim(self) -> ClusterClaim | None:
-        """What speaks for its cluster, if it has told."""
+        """The claim of the peer's cluster, if the peer has revealed one."""
         match self.result:
             case Welcome(cluster_id=cluster_id, view=ClusterView() as view):
                 return ClusterClaim.of(cluster_id, view)
@@ -43,14 +43,12 @@ class PeerAnswer:
 
 @frozen
 class ClusteredPeer:
-    """A peer that belongs to a cluster, and that cluster as it sees it.
-
-    `view` is None where TLS did not come about: what speaks for the cluster is hearsay then.
-    """
+    """A peer that belongs to a cluster."""
 
     id: str
     claim: ClusterClaim
     view: ClusterView | None
+    """The peer's view of its cluster. It is None if TLS failed, and `claim` is then unverified."""
 
     @property
     def cluster_id(self) -> str:
@@ -59,20 +57,19 @@ class ClusteredPeer:
 
 @frozen
 class PeerProber:
-    """The configured `peers` of a node that `me` introduces, and how it asks them.
-
-    `met`: by their ids, members of other clusters that have come by themselves. So a member that
-    was wiped hears of its cluster, and of two clusters each of the other, also without `peers`.
-    """
+    """Probes this node's peers."""
 
     peers: tuple[PeerConfig, ...]
+    """The peers in nefia.yaml."""
     me: Callable[[], LocalIdentity]
     look: Look
     met: dict[str, PeerConfig] = field(factory=dict)
+    """Members of other clusters that have contacted this node, by id. Through them, a wiped member
+    finds its cluster and two clusters find each other, even without `peers`."""
 
     @property
     def others(self) -> list[PeerConfig]:
-        """The list may be the same on all nodes."""
+        """The peers to probe. `peers` may be the same on all nodes, and so include this one."""
         known = self.met | {peer.id: peer for peer in self.peers}
         return [peer for peer in known.values() if peer.id != self.me().node_id]
 
@@ -81,8 +78,8 @@ class PeerProber:
             self.met[peer] = PeerConfig(id=peer, address=address)
 
     async def ask(self) -> tuple[PeerAnswer, ...]:
-        """The answers of all others, in their order, within `LOOK_SECONDS`."""
-        others = self.others  # another may come by while these are asked
+        """Probe all peers concurrently, and return their answers within `PROBE_SECONDS`."""
+        others = self.others  # The list may grow during the probes.
         result: dict[str, Welcome | NefiaError] = {}
 
         async def ask(peer: PeerConfig) -> None:
@@ -97,8 +94,7 @@ class PeerProber:
         return tuple(PeerAnswer(peer, result[peer.id]) for peer in others)
 
     async def require_no_cluster(self) -> None:
-        """Raises OtherCluster where a peer has a cluster already, and TLSFailed where it answers
-        and does not tell."""
+        """Raise OtherCluster if a peer has a cluster, or TLSFailed if TLS hides whether it has."""
         answers = await self.ask()
         if found := clustered_peers(answers):
             raise OtherCluster(
@@ -112,9 +108,9 @@ class PeerProber:
                 raise answer.result
 
     def hint(self, answers: Sequence[PeerAnswer] = ()) -> str:
-        """What a node that waits should have done for it; no answers: before the first round.
+        """Tell the operator what to do for an uninitialized node. `answers` is empty at first.
 
-        A new cluster is proposed only where no peer can have one: all have answered, and none has.
+        A new cluster is suggested only if all peers have answered and none has a cluster.
         """
         me = self.me()
         if found := clustered_peers(answers):
@@ -142,7 +138,7 @@ class PeerProber:
 
 
 def clustered_peers(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
-    """Those that are proved first."""
+    """Return the peers that have a cluster, the verified ones first."""
     found = [
         ClusteredPeer(peer.id, claim, result.view if isinstance(result, Welcome) else None)
         for peer, result, claim in ((each.peer, each.result, each.claim) for each in answers)
@@ -152,7 +148,7 @@ def clustered_peers(answers: Iterable[PeerAnswer]) -> list[ClusteredPeer]:
 
 
 def join_instructions(me: LocalIdentity, cluster: ClusteredPeer) -> str:
-    """How this node comes into the cluster that `cluster` belongs to: a clause."""
+    """Return a clause that says how this node can join the cluster of that peer."""
     add, view = add_command(me), cluster.view
     if view is None:
         return (

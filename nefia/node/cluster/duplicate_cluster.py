@@ -1,13 +1,14 @@
-"""Two clusters where there should be one: which of them gives way (SPEC 2).
+"""Resolves two clusters that were bootstrapped where one was intended. One of them yields.
 
-Whoever founds a cluster asks its peers first, but they may be silent at that moment. So a cluster
-of one goes on asking them, before its services begin and for as long as it is alone.
+`cluster init` probes the peers first, but they may be down at that moment. So a cluster with one
+member keeps probing them, before its services start and for as long as it has one member. The
+cluster with the smaller `ClusterClaim` yields: it runs no services.
 
-Two that were founded with TLS have an authority each, and neither can prove anything to the other.
-So each tells anybody what speaks for it (`handshake.Claim`), and who stands in a peer's place can
-say what he likes. What comes of that is bounded: only a cluster that has never had a second member
-gives way to such hearsay, until an operator decides, once and for all; and hearsay undoes nothing
-that was proved.
+Two clusters that were bootstrapped with TLS have different CAs, and neither can authenticate the
+other. So each tells its claim to anybody in plaintext, and an attacker at a peer's address can
+forge one. The harm is bounded. Only a cluster that has never had a second member yields to an
+unverified claim, an operator can overrule that permanently, and an unverified claim never undoes a
+verified decision.
 """
 
 from __future__ import annotations
@@ -33,21 +34,22 @@ from nefia.state.commands import Remember
 from nefia.state.records import Refusal
 
 ASK_SECONDS = 5.0
-"""Between two questions."""
+"""The interval between two probes."""
 RETRY_SECONDS = 0.5
 
 CLUSTERS = "nefia.clusters"
-"""What is remembered under this name: by the id of another cluster, one of the two below."""
+"""The namespace of the replicated verdicts, which map another cluster's id to a value below."""
 AHEAD, SETTLED = "ahead", "settled"
-"""This cluster gives way to that one; it stays, since that one gave way or an operator said so."""
+"""AHEAD: this cluster yields to that one. SETTLED: this cluster keeps running, because that one has
+yielded or an operator has said so."""
 UNVERIFIED = "hearsay"
-"""In place of the id of any cluster that is not proved: a liar can invent many."""
+"""The one key for all unverified clusters, since an attacker could invent any number of ids."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 def _uncertainty(answer: PeerAnswer) -> str:
-    """Why who answers there is not asked, or not believed."""
+    """Say why this peer's cluster is unknown or unverified."""
     assert isinstance(answer.result, NefiaError)
     peer, why = answer.peer.id, answer.result.message
     if answer.claim is None:
@@ -56,12 +58,12 @@ def _uncertainty(answer: PeerAnswer) -> str:
 
 
 def _name(other: ClusteredPeer) -> str:
-    """Under which it is remembered."""
+    """Return the key under which the verdict on that peer's cluster is stored."""
     return UNVERIFIED if other.view is None else other.cluster_id
 
 
 class DuplicateClusterResolver:
-    """Of a running node."""
+    """Probes for another cluster, and keeps the services off while this one yields to it."""
 
     def __init__(
         self,
@@ -75,11 +77,11 @@ class DuplicateClusterResolver:
         self._prober = prober
         self._services = services
         self.leaving = False
-        """Set when this node stops as planned: services that wait here begin no more."""
+        """Set at a graceful shutdown, so that services which are still waiting do not start."""
         self._asked = False
         self._join_instructions = ""
         self._uncertainty: str | None = None
-        """Of a peer that may have a cluster of its own."""
+        """A warning about a peer that may have a cluster of its own."""
         self._changed = trio.Event()
 
     @property
@@ -88,7 +90,7 @@ class DuplicateClusterResolver:
 
     @property
     def warning(self) -> str | None:
-        """For the status: that this cluster gives way, or may have to."""
+        """The warning for the status if this cluster yields to another, or may have to."""
         if not self.gives_way:
             return self._uncertainty if self._is_alone else None
         own, other = self._prober.me().cluster_id, self._ahead[0]
@@ -103,7 +105,7 @@ class DuplicateClusterResolver:
         )
 
     async def serve(self, term: int) -> None:
-        """Run the services, but not while this cluster gives way to another."""
+        """Run the services of `term`, once it is clear that this cluster does not yield."""
         while self._is_alone and not await self._is_caught_up():
             await sleep(self._clock, RETRY_SECONDS)
         while self.leaving or self.gives_way or self._has_to_ask:
@@ -111,7 +113,7 @@ class DuplicateClusterResolver:
         await self._services().lead(term)
 
     async def run(self) -> None:
-        """In the leadership scope."""
+        """Probe the peers while this cluster has one member. It runs in the leadership scope."""
         while True:
             if self._is_alone and self._prober.others:
                 await self._evaluate(await self._prober.ask())
@@ -120,9 +122,8 @@ class DuplicateClusterResolver:
             await sleep(self._clock, ASK_SECONDS)
 
     async def confirm(self) -> str:
-        """This cluster shall stay beside those that it gives way to.
-
-        Its id; "" if there are none.
+        """Make this cluster stop yielding, permanently. Return its id, or "" if it did not
+        yield.
         """
         ahead = self._ahead
         for cluster_id in {*ahead, UNVERIFIED} if ahead else ():
@@ -136,10 +137,10 @@ class DuplicateClusterResolver:
             (_uncertainty(each) for each in answers if self._is_uncertain(each)), None
         )
         others = [each for each in clustered_peers(answers) if each.cluster_id != own]
-        # The greatest claim last: what it comes to is what all hearsay comes to.
+        # Unverified claims share one key, so the greatest must come last to decide its verdict.
         others.sort(key=lambda each: each.claim)
         verdicts = {_name(each): self._verdict(each) for each in others}
-        # Those of before are gone once all peers have told of themselves, and proved it.
+        # Earlier verdicts lapse once all peers have given verified answers.
         if all(isinstance(answer.result, Welcome) for answer in answers):
             verdicts = dict.fromkeys(self._ahead, "") | verdicts
         elif all(answer.claim for answer in answers) and known.get(UNVERIFIED) == AHEAD:
@@ -155,11 +156,11 @@ class DuplicateClusterResolver:
         if begins:
             _log.error("gives_way", hint=self.warning)
         if stopped:
-            # In each term services begin once; in the next they wait in `serve`.
+            # Services start only once a term. In the next term they wait in `serve`.
             self._replica.resign("this cluster gives way to another")
 
     def _verdict(self, other: ClusteredPeer) -> str:
-        """What is to be remembered of another cluster."""
+        """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""
         known, is_verified = self._known.get(_name(other)), other.view is not None
         if known == SETTLED:
             return SETTLED
@@ -173,7 +174,7 @@ class DuplicateClusterResolver:
         return SETTLED if is_verified and not other.claim.stands else ""
 
     def _is_uncertain(self, answer: PeerAnswer) -> bool:
-        """Whether an operator should look at what this peer may be: nobody else can decide it."""
+        """Return whether only an operator can decide if this peer has another cluster."""
         if answer.claim is None:
             return isinstance(answer.result, TLSFailed)
         is_another = answer.claim.cluster_id not in ("", self._prober.me().cluster_id)
@@ -189,7 +190,7 @@ class DuplicateClusterResolver:
         return self._replica.applier.machine.is_of_one_member
 
     async def _is_caught_up(self) -> bool:
-        """Whether all is applied that was committed before: what is remembered is known then."""
+        """Return True once all committed entries, and so the stored verdicts, are applied."""
         try:
             await self._replica.read()
         except NefiaError:

@@ -1,4 +1,8 @@
-"""What a leader does about its members unasked: it learns who they are, and buries the dead."""
+"""The leader's automatic membership work.
+
+It records each member's instance, feature level and keys, removes dead members, estimates when
+learners will catch up, and begins a new epoch after a snapshot restore.
+"""
 
 from __future__ import annotations
 
@@ -18,29 +22,28 @@ from nefia.raft.core import Raft
 from nefia.raft.timing import first_of_epoch
 
 CHECK_SECONDS = 0.5
-"""How often the leader looks at its members."""
+"""How often the leader checks its members."""
 LAG_SAMPLES = 20
-"""Looks at a learner's lag from which it is estimated when it has caught up."""
+"""The number of lag samples from which a learner's progress is estimated."""
 MIN_VOTERS_AFTER_CLEANUP = 3
-"""`dead_peer_cleanup` never leaves fewer voters than tolerate a failure."""
+"""`dead_peer_cleanup` always leaves enough voters to tolerate one failure."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 @frozen
 class MemberReconciler:
-    """Runs in the leadership scope. `features` are this node's own.
-
-    `dead_after_seconds`: how long a member may be silent before it is removed; None: for ever.
-    """
+    """Keeps the configuration in step with the members. It runs in the leadership scope."""
 
     membership: Membership
     features: int
+    """This node's own feature level."""
     dead_after_seconds: float | None
+    """A member that is silent for this long is removed. None disables the removal."""
     _lags: dict[str, deque[tuple[float, int]]] = field(factory=dict)
 
     async def run(self) -> None:
-        """What cannot be done now is tried at the next look."""
+        """Check the members until cancelled. A change that is refused is retried next time."""
         self._lags.clear()
         while True:
             self.membership.replica.post(self._reconcile)
@@ -56,12 +59,12 @@ class MemberReconciler:
 
     @property
     def _next_epoch(self) -> int:
-        """The first term of that which the newest task token belongs to."""
+        """The first term of the epoch that the newest task token belongs to."""
         return first_of_epoch(self.membership.replica.applier.machine.last_token)
 
     @property
     def _epoch_is_due(self) -> bool:
-        """Tokens of a newer epoch than the term's: a snapshot was restored (`raft.timing`)."""
+        """True if tokens are in a newer epoch than the term, as after a restore (`raft.timing`)."""
         raft = self._raft
         leads = raft.leader is not None and not raft.leader.transferring
         return leads and self._next_epoch > raft.term
@@ -70,19 +73,18 @@ class MemberReconciler:
         if self._epoch_is_due:
             self._raft.begin_epoch(now, self._next_epoch)
 
-    # Who is met.
+    # Recording what members announce.
 
     def record_met(self, now: float) -> None:
-        """Who is met for the first time is remembered by its data directory (SPEC 2).
+        """Record the instance, feature level and key of one member whose record is out of date.
 
-        So is the feature level that it is met with, now that it may be upgraded or, until all
-        others are, downgraded. A voter's is never below the level in force (SPEC 6). And so are the
-        keys that it shows, for the day on which they are to be locked out.
+        The instance is recorded once. The feature level follows upgrades and downgrades, but a
+        voter's never falls below the level in force. Keys are recorded so that they can be revoked.
         """
         for member in self._configuration.members:
             known = self._as_connected(member)
             if known != member:
-                # New keys come by themselves, and are no news.
+                # Key rotation is routine, and stays out of the history.
                 is_notable = evolve(known, keys=member.keys, named=member.named) != member
                 note = Note(MET, member.id) if is_notable else Note()
                 self._change(now, self._configuration.with_member(known, note))
@@ -96,7 +98,7 @@ class MemberReconciler:
         else:
             welcome = self.membership.met(member.id)
             if welcome is None or (member.instance or welcome.instance_id) != welcome.instance_id:
-                return member  # not there, or another data directory under its name
+                return member  # It is not connected, or has another data directory.
             features = max(in_force, welcome.features)
             known = evolve(member, instance=welcome.instance_id, features=features)
         return known.with_key(shown.key, named=bool(shown.node_ids)) if shown else known
@@ -105,13 +107,13 @@ class MemberReconciler:
         leader = self._raft.leader
         if leader is None or leader.transferring or not leader.may_change:
             return
-        with suppress(NotLeader):  # no longer, at this very moment
+        with suppress(NotLeader):  # Leadership ended at this very moment.
             self._raft.change(now, configuration)
 
-    # Who is dead.
+    # Removing dead members.
 
     def _remove_dead(self, now: float) -> None:
-        """One member that has been silent for too long, if the cluster can do without it."""
+        """Remove one member that has been silent for too long, if the quorum allows it."""
         if self.dead_after_seconds is None:
             return
         for node_id in self.silent(now, self.dead_after_seconds):
@@ -128,7 +130,7 @@ class MemberReconciler:
                 return
 
     def silent(self, now: float, seconds: float) -> Iterator[str]:
-        """Members that this leader has not heard for so long: not before it has led for so long."""
+        """Yield the members that have been silent for `seconds` during this leader's term."""
         leader = self._raft.leader
         if leader is None or not leader.may_change:
             return
@@ -137,7 +139,7 @@ class MemberReconciler:
             if now - (leader.began_at if heard_at is None else heard_at) > seconds:
                 yield node_id
 
-    # How learners get on.
+    # Estimating the progress of learners.
 
     def _sample_lags(self, now: float) -> None:
         leader = self._raft.leader
@@ -150,7 +152,9 @@ class MemberReconciler:
             self._lags.setdefault(node_id, deque(maxlen=LAG_SAMPLES)).append((now, lag))
 
     def estimate_ms(self, node_id: str) -> int | None:
-        """When a learner will have caught up, at the pace of the last seconds; None: unknown."""
+        """Estimate the time until a learner catches up, or return None if its lag is not
+        falling.
+        """
         samples = self._lags.get(node_id)
         if not samples or len(samples) < 2:
             return None

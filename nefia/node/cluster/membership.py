@@ -1,7 +1,7 @@
-"""What operators ask of the leader about its members: add, remove, hand over (SPEC 2).
+"""Adds and removes members at an operator's request.
 
-The core makes and commits each single-server change; here are the checks before it that need more
-than the log, and the waiting afterwards.
+The core proposes and commits each single-server change. This module makes the checks that need more
+than the log, and waits for the result.
 """
 
 from __future__ import annotations
@@ -49,21 +49,21 @@ from nefia.state.application import other_machine
 
 PREFLIGHT_SECONDS = 5.0
 PREFLIGHT_PATIENCE_SECONDS = 3.0
-"""For how long a new node may refuse connections, as one does whose daemon was just started."""
+"""How long a new node may refuse connections, as it does while its daemon starts."""
 PREFLIGHT_AGAIN_SECONDS = 0.2
 RECORD_SECONDS = 0.5
-"""What writing down a transfer may take before leadership is handed over without that."""
+"""The time allowed for recording a transfer in the history. The transfer then goes ahead anyway."""
 PROMOTION_SECONDS = 60.0
-"""How long an add waits for the learner to catch up. It goes on without the waiting."""
+"""How long `add` waits for the learner to catch up. The promotion goes on afterwards."""
 TRANSFER_SECONDS = 10.0
 LEAVING_SECONDS = 2.0
-"""In its place, how long a node that stops waits for its successor."""
+"""Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
 LEVEL_AGAIN_SECONDS = 0.01
 LEVEL_ENTRIES = 64
-"""Who lacks no more of the log can take over at once."""
+"""A voter that lags by at most this many entries can become the leader at once."""
 
 Probe = Callable[[str, str, float], Awaitable[Welcome]]
-"""(address, expected node id, timeout in seconds); see `Mesh.probe`."""
+"""`Mesh.probe`, which takes an address, the expected node id and a timeout in seconds."""
 
 
 @frozen
@@ -97,12 +97,14 @@ class Membership:
         reason: str = "",
         dry_run: bool = False,
     ) -> dict[str, Any]:
-        """{"changed": bool, "member": {...}}; `dry_run`: see `_preview`.
+        """Add a learner that is promoted once it has caught up, or change a member's address.
 
-        `first_second` (UTC): when the new node's certificate began. Earlier ones for the same id,
-        in whose hands nobody knows, are locked out by the change that adds it.
+        Returns {"changed": bool, "member": {...}}, or with `dry_run` the result of `_preview`.
 
-        Raises what `Mesh.probe` does, OtherCluster, NewerFormat, OtherMachine, ChangeInProgress,
+        `first_second` is the start of validity of the new node's certificate (UTC). The change
+        revokes earlier certificates for the same id, because nobody knows who holds them.
+
+        Raises like `Mesh.probe`, and NewerFormat, OtherMachine, ChangeInProgress and
         OutcomeUnknown.
         """
         self.replica.require_leader()
@@ -124,7 +126,7 @@ class Membership:
         note = self._note(node_id, reason)
 
         def with_it(now: float) -> Configuration:
-            there = self._configuration.get(node_id)  # perhaps since the preflight only
+            there = self._configuration.get(node_id)  # It may have been added during the preflight.
             if there is None:
                 new = self._configuration.with_member(learner, evolve(note, kind=ADDED))
                 return self._locking_name(new, node_id, first_second) if first_second else new
@@ -141,7 +143,7 @@ class Membership:
         return self._added(node_id, changed=True)
 
     async def _preflight(self, member: Member) -> Member:
-        """Talk to the node before anything is changed; returns what is known of it then."""
+        """Probe the node before anything changes. Return `member` with its instance and level."""
         node_id, address = member.id, member.address
         welcome = await self._patient_probe(address, node_id)
         if welcome.cluster_id not in ("", self.cluster_id()):
@@ -209,14 +211,14 @@ class Membership:
         reason: str = "",
         dry_run: bool = False,
     ) -> dict[str, Any]:
-        """{"changed": True}; `dry_run`: see `_preview`.
+        """Remove a member. Return {"changed": True}, or with `dry_run` the result of `_preview`.
 
-        `revoke` locks out the keys that only this member has shown, and all certificates with its
-        name that have begun by now: {..., "locked_keys", "shared_keys"} are how many of its keys
-        those are, and how many still open the cluster.
+        `revoke` also revokes the keys that only this member has presented, and all certificates for
+        its id that are valid by now. The result then counts the revoked keys in "locked_keys", and
+        in "shared_keys" those that stay valid because another member uses them.
 
-        Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, and
-        NotLeader if the change was dropped; with `revoke` InvalidArgument without TLS.
+        Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, NotLeader
+        if the change was dropped, and InvalidArgument if `revoke` is impossible.
         """
         self.replica.require_leader()
         member = self._configuration.get(node_id)
@@ -239,7 +241,7 @@ class Membership:
             new = new.revoking_keys(keys, raft.log.last_index + 1, raft.term)
             return self._locking_name(new, node_id, self.utc_ms() // 1000)
 
-        if dry_run or node_id == raft.node_id:  # before services are stopped for it
+        if dry_run or node_id == raft.node_id:  # Check before any service is stopped.
             self.check_quorum_without(node_id, self.clock.now(), force=force)
         if self.services().is_serving and not force:
             self.check_services_without(node_id)
@@ -273,7 +275,7 @@ class Membership:
         return new.revoking_name(node_id, first_second, raft.log.last_index + 1, raft.term)
 
     def check_quorum_without(self, node_id: str, now: float, *, force: bool) -> None:
-        """Raises WouldLoseQuorum if the cluster cannot, or should not, do without that member."""
+        """Raise WouldLoseQuorum if removing that member would stop or endanger the cluster."""
         old, new = self._configuration, self._configuration.without(node_id)
         if not new.voters:
             raise WouldLoseQuorum(
@@ -299,7 +301,7 @@ class Membership:
             )
 
     def check_services_without(self, node_id: str) -> None:
-        """Raises CannotServe if that member can run the services, and no other could at once."""
+        """Raise CannotServe if that member is the only one that could run the services now."""
         if self._able() == {node_id}:
             raise CannotServe(
                 f"{node_id} is the last node that can run the services",
@@ -307,7 +309,7 @@ class Membership:
             )
 
     def answering(self, now: float) -> frozenset[str]:
-        """The members that the leader has heard within `heartbeat_timeout`, itself included."""
+        """Return the members that the leader has heard within a heartbeat timeout, and itself."""
         raft = self.replica.raft
         if raft.leader is None:
             return frozenset()
@@ -320,12 +322,12 @@ class Membership:
         return frozenset(heard | {raft.node_id})
 
     def counting(self, now: float) -> frozenset[str]:
-        """Of those the ones whose answers count: not who has forgotten its votes and heals."""
+        """Return the answering members that count for a majority, which excludes amnesia."""
         leader = self.replica.raft.leader
         return frozenset(filter(leader.repairs.counts, self.answering(now)) if leader else ())
 
     def _preview(self, new: Configuration) -> dict[str, Any]:
-        """What a change would come to: {"changed": False, "before": {...}, "after": {...}}."""
+        """Return the effect of a change: {"changed": False, "before": {...}, "after": {...}}."""
         answering = self.counting(self.clock.now())
 
         def shown(configuration: Configuration) -> dict[str, Any]:
@@ -340,17 +342,17 @@ class Membership:
             }
 
         old = self._configuration
-        answering |= new.ids - old.ids  # a new node counts as there: it has just been dialled
+        answering |= new.ids - old.ids  # A new node counts as reachable.
         return {"changed": False, "before": shown(old), "after": shown(new)}
 
-    # Programs' state machines (docs/embedding.md).
+    # Embedded state machines (docs/embedding.md).
 
     def check_machine(self, wanted: str) -> None:
-        """Raises OtherMachine unless this node and enough voters have the machine `wanted`.
+        """Raise OtherMachine unless this node and a majority have the state machine `wanted`.
 
-        A node without it stops at the first change for it, so that it cannot diverge
-        (`state.application`): no majority may be stopped so. Voters that have not been met count as
-        having it. It is for the leader to know.
+        A node without that machine stops at the first change for it, so that it cannot diverge
+        (`state.application`). This check prevents that from stopping a majority. Voters that are
+        not connected count as having the machine. Only a leader checks.
         """
         if self.replica.raft.leader is None:
             return
@@ -370,11 +372,13 @@ class Membership:
     async def transfer(
         self, to: str | None, reason: str = "", *, leaves: bool = False
     ) -> dict[str, Any]:
-        """{"leader_id", "term", "phases": {"record_ms", "stop_ms", ...}} (3.10).
+        """Stop the services, transfer the leadership (3.10) and wait for the new leader.
 
-        `leaves`: this node ends, so that somebody has to lead, able to serve or not.
-        The phases are `record_ms`, `stop_ms` (of the services), `catch_up_ms` and `election_ms`.
-        Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe, OutcomeUnknown.
+        Returns {"leader_id", "term", "phases"}. The phases are `record_ms`, `stop_ms`,
+        `catch_up_ms` and `election_ms`. `leaves` means that this node is shutting down, so an
+        ineligible successor is accepted too.
+
+        Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe and OutcomeUnknown.
         """
         raft = self.replica.raft
         _, enough = await self.require_successor(to, able=not leaves)
@@ -394,17 +398,17 @@ class Membership:
         return {"leader_id": raft.leader_id, "term": raft.term, "phases": before | phases}
 
     async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
-        """Nothing is stopped for a hand-over that cannot come about. Returns who would take over,
-        and up to which index it has the log.
+        """Check that a transfer can succeed, before any service is stopped for it.
 
-        Raises NotMember, PeerUnreachable and, if the successor has to be `able` to run the services
-        as long as anybody is, CannotServe.
+        Returns the target and an index that its log has reached. Raises NotMember and
+        PeerUnreachable. With `able`, raises CannotServe if the target is ineligible although
+        another node is eligible.
         """
         self.replica.require_leader()
         raft = self.replica.raft
         if to is not None and (to not in self._configuration.voters or to == raft.node_id):
             raise NotMember(f"{to} is no other voter of this cluster")
-        # Whoever comes to have all that there is now has a disk that goes on.
+        # A voter that reaches the current end of the log has a working disk.
         enough = raft.log.last_index
         with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
             while not self._is_there(to, enough):
@@ -425,7 +429,7 @@ class Membership:
         return target, enough
 
     def _is_there(self, to: str | None, enough: int) -> bool:
-        """Whether `to` has the log up to `enough`; None: one as good as the best that answers."""
+        """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
         level, eligibility = self.level(self.clock.now(), enough), self.replica.raft.eligibility
         if to is None and (best := self._successor(0)):
             return any(rank(each, eligibility) == rank(best, eligibility) for each in level)
@@ -440,8 +444,10 @@ class Membership:
         return f"{to} is not up to date" if to in answering else f"{to} does not answer"
 
     def level(self, now: float, enough: int | None = None) -> frozenset[str]:
-        """The other voters that could take over at once: they answer, and have the log up to
-        `enough`, by default all but the newest of it."""
+        """Return the other voters that answer and have the log up to `enough`.
+
+        By default they may lack the newest `CAUGHT_UP_ENTRIES` entries.
+        """
         raft, leader = self.replica.raft, self.replica.raft.leader
         if leader is None:
             return frozenset()
@@ -459,7 +465,7 @@ class Membership:
         )
 
     def _able(self, enough: int | None = None) -> set[str]:
-        """Who can run the services, of those that are `level` and this node."""
+        """Return the eligible nodes among this one and the voters that have caught up."""
         raft = self.replica.raft
         there = self.level(self.clock.now(), enough) | {raft.node_id}
         return {
@@ -467,15 +473,16 @@ class Membership:
         }
 
     def _successor(self, enough: int) -> str | None:
-        """The best of them (`raft.leader_preference`)."""
+        """Return the preferred voter among those that have reached `enough`."""
         level = self.level(self.clock.now(), enough)
         return next(iter(best_first(level, self.replica.raft.eligibility)), None)
 
     @asynccontextmanager
     async def _stood_down(self, reason: str) -> AsyncIterator[None]:
-        """Services have stopped in good order; should this node go on leading, it is in a new term.
+        """Stop the services gracefully for the block, and resign if the block fails.
 
-        In each term services are started once, so that a guard never confuses two tenures.
+        Services start only once a term, so that a guard never confuses two tenures. They therefore
+        need an election to start again.
         """
         stood_down = await self.services().stand_down(reason)
         try:
@@ -488,7 +495,7 @@ class Membership:
             raise
 
     async def _hand_over(self, to: str | None, seconds: float) -> dict[str, int]:
-        """The durations of its phases in milliseconds; together they have `seconds`."""
+        """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""
         raft = self.replica.raft
         began = self.clock.now()
         await self.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
@@ -525,10 +532,10 @@ class Membership:
             "election_ms": _milliseconds(self.clock.now() - caught_up),
         }
 
-    # What they share.
+    # Helpers.
 
     def _note(self, node_id: str, reason: str) -> Note:
-        """Made where it is known who asks, which the core's own pass is not."""
+        """Make the change's note here, since the caller is unknown inside the replica's pass."""
         return Note("", node_id, reason, asked_by=who_asks(self.replica.raft.node_id))
 
     @property
@@ -537,7 +544,7 @@ class Membership:
 
     @property
     def _may_change(self) -> bool:
-        """False while the leader's own changes are in the way, which are nobody's request."""
+        """False while the leader's first entry, or a change that it made by itself, is pending."""
         raft = self.replica.raft
         if raft.leader is None:
             return True
@@ -545,9 +552,9 @@ class Membership:
         return raft.commit_index >= raft.leader.term_start and not records
 
     async def _change(self, make: Callable[[float], Configuration]) -> None:
-        """Make and commit one change. Raises what the core does, and OutcomeUnknown."""
+        """Propose and commit one change. Raises like `Raft.change`, and OutcomeUnknown."""
         raft = self.replica.raft
-        # What a leader records by itself, and its first entry, are committed in a moment.
+        # The leader's own changes and its first entry commit in a moment, so wait for them.
         await self.until(lambda: self._may_change, self.replica.apply_timeout)
         self.replica.require_leader()
         index, term = await self.replica.ask(lambda now: (raft.change(now, make(now)), raft.term))
@@ -561,7 +568,7 @@ class Membership:
             raise entry_replaced()
 
     async def until(self, done: Callable[[], bool], seconds: float) -> bool:
-        """Wait for `done()`, looked at whenever `Replica.changed`."""
+        """Wait up to `seconds` for `done()`, checking it whenever `changed` is set."""
         with self.clock.deadline_scope(self.clock.now() + seconds):
             while not done():
                 await self.replica.changed.wait()

@@ -1,4 +1,4 @@
-"""The other nodes: whom to dial, how they differ, and requests that are passed to the leader."""
+"""Decides which nodes the mesh keeps links to."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from nefia.raft.configuration import Configuration
 from nefia.state.limits import MAX_LEVELS
 
 MAX_GUESTS = 16
-"""Whom this node is linked to besides the members."""
+"""The limit on links to non-members."""
 MAX_CLOCK_DIFFERENCE_MS = 100
-"""Between wall clocks: WireGuard refuses a handshake that is older than the last (SPEC 9)."""
+"""The tolerated skew. WireGuard refuses a handshake whose timestamp is older than the last one."""
 CLOCK_LOOKS = 2
-"""A clock has to differ so often running: one welcome may have been slow on its way."""
+"""The skew must show this many times in a row, because a single welcome may have been delayed."""
 
 T = TypeVar("T")
 
@@ -37,11 +37,11 @@ _log = structlog.get_logger("nefia.node")
 
 
 class AddressBook:
-    """Whom to dial: the members, and those who speak to this node without being members.
+    """Tracks the members, and the guests: non-members that have contacted this node.
 
-    A candidate may know a configuration that this node does not know yet, a new learner has no
-    configuration at all, and a removed node has to be told so: all of them are answered (4.1), so
-    a link to them is kept while they are there. Tells `set_peers` whenever the answer changes.
+    Non-members have to be answered too (4.1). A candidate may have a newer configuration than this
+    node, a new learner has no configuration at all, and a removed node has to be told of its
+    removal. `set_peers` is called after every change.
     """
 
     def __init__(self, node_id: str, set_peers: Callable[[Mapping[str, PeerTarget]], None]) -> None:
@@ -51,7 +51,7 @@ class AddressBook:
         self._guests: dict[str, PeerTarget] = {}
 
     def follow(self, configuration: Configuration) -> None:
-        """Whoever is no longer a member stays as a guest, to be told of its removal."""
+        """Adopt a configuration. A former member stays as a guest, to be told of its removal."""
         members = {
             member.id: PeerTarget(member.address, member.instance)
             for member in configuration.members
@@ -72,7 +72,7 @@ class AddressBook:
         self._tell()
 
     def drop_guest(self, peer: str) -> None:
-        """It has gone; if it comes again it will say so."""
+        """Forget a guest that has gone. It announces itself again if it returns."""
         if self._guests.pop(peer, None):
             self._tell()
 
@@ -81,14 +81,14 @@ class AddressBook:
 
 
 class WallClocks:
-    """Those of others, which should go as this node's does. Tells of each once, until it does."""
+    """Logs a warning, once for each episode, if a peer's wall clock differs from this node's."""
 
     def __init__(self) -> None:
         self._times_off: dict[str, int] = {}
-        """How often running the clock of each peer was found to differ."""
+        """How many times in a row each peer's clock has differed."""
 
     def heed(self, welcome: Welcome, *, utc_ms: int) -> None:
-        """`utc_ms`: by this node's wall clock."""
+        """Compare the time in `welcome` with `utc_ms`, which is this node's wall clock."""
         peer, by_ms = welcome.node_id, welcome.utc_ms - utc_ms
         times = self._times_off.pop(peer, 0) + 1
         if welcome.utc_ms and abs(by_ms) > MAX_CLOCK_DIFFERENCE_MS:
@@ -97,10 +97,9 @@ class WallClocks:
                 _log.warning("clocks_differ", peer=peer, by_ms=by_ms, hint="let NTP set both")
 
 
-# Passing a request on to the leader (SPEC 4, `forward`).
-
 LAST_WORD_SECONDS = 0.5
-"""What a leader may take to answer once another leads: one that hands over has still to say so."""
+"""How long to wait for the old leader's answer after a new leader is known. The old leader of a
+transfer has yet to report its result."""
 _NONSENSE = "the leader's answer cannot be understood"
 
 
@@ -111,11 +110,10 @@ async def forward(
     request: dict[str, Any],
     timeout_seconds: float,
 ) -> dict[str, Any]:
-    """The leader's result for `request`; raises its error, NoLeader, or OutcomeUnknown.
+    """Send `request` to the leader and return its result. `ask` is `Mesh.ask`.
 
-    `ask(peer, line, seconds)` is the peer's answer to a line of the admin protocol (`Mesh.ask`).
-
-    The latter also soon after another leads, since the old leader may be silent for ever.
+    Raises the leader's error, NoLeader or OutcomeUnknown. The last also follows soon after a leader
+    change, because the old leader may never answer.
     """
     leader_id = replica.raft.leader_id
     if leader_id is None or leader_id == replica.raft.node_id:
@@ -137,7 +135,10 @@ async def forward(
 
 
 def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
-    """Of a leader's answer; it can be put into JSON again. Raises its error, or OutcomeUnknown."""
+    """Decode the leader's answer to a result that is safe to encode as JSON again.
+
+    Raises the leader's error, or OutcomeUnknown.
+    """
     try:
         if len(line) > MAX_ASK_BYTES or nesting(line) > 2 * MAX_LEVELS:
             raise ValueError("it is too long, or has too many levels")
@@ -150,7 +151,7 @@ def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
 
 
 def part_of(result: dict[str, Any], name: str, kind: type[T]) -> T:
-    """What a node itself goes by, of a leader's result. Raises OutcomeUnknown."""
+    """Return a field of the leader's result, checked against `kind`. Raises OutcomeUnknown."""
     try:
         return msgspec.convert(result.get(name), kind)
     except (msgspec.ValidationError, UnicodeError) as error:
@@ -164,12 +165,12 @@ def _finite(digits: str) -> float:
 
 
 def passed_on(request: dict[str, Any]) -> bytes:
-    """A line that says who asks, and that of the request, whose values may be JSON as `Raw`."""
+    """Encode the caller's name and the request, whose values may be `Raw` JSON, as two lines."""
     return f"{user_who_asks()}\n".encode() + msgspec.json.encode(request)
 
 
 def received_from(peer: str, request: bytes) -> bytes:
-    """The request in what `passed_on` has made; the present task works for its asker from now."""
+    """Undo `passed_on`: return the request, and make its caller that of the current task."""
     user, _, line = request.rpartition(b"\n")
     now_asks(user.decode(errors="replace"), peer)
     return line
@@ -196,10 +197,9 @@ def _while_it_leads(
 
 
 def refusal_to(peer: str, configuration: Configuration) -> bytes:
-    """The answer to a request that `peer` passes on; empty if it is a member and gets another.
+    """Return an encoded refusal if `peer` is not a member, and b"" if it is.
 
-    A certificate outlives its node's membership, so that it alone must not be enough to have
-    something changed.
+    A certificate outlives its node's membership, so it must not be enough to request a change.
     """
     if peer in configuration.ids:
         return b""

@@ -1,7 +1,7 @@
-"""Whether the nodes that `nefia cluster recover` has left out run as a cluster after all.
+"""Detects a split brain: the nodes that `nefia cluster recover` left out have elected a leader.
 
-Nothing here can stop them, but an operator has to know. Only the node's own peers are asked, and
-only what they say after the handshake counts, so nobody who merely comes by raises the alarm.
+This node cannot stop them, so it warns the operator. It probes only its configured peers, and
+believes only a completed handshake, so a stranger cannot raise the alarm.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from nefia.node.cluster.discovery import PeerAnswer, PeerProber
 from nefia.raft.core import Raft
 
 ASK_SECONDS = 5.0
-"""Between two questions."""
+"""The interval between two probes."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class SplitBrainDetector:
-    """For a node of a recovered cluster. `warning` is for the status; empty if all is well."""
+    """Runs on the nodes of a recovered cluster. `warning` is "" while there is no split brain."""
 
     def __init__(self, raft: Raft, clock: NodeClock, prober: PeerProber) -> None:
         self.warning = ""
@@ -41,7 +41,7 @@ class SplitBrainDetector:
             await sleep(self._clock, ASK_SECONDS)
 
     def _is_led_apart(self, answer: PeerAnswer) -> bool:
-        """Whether it knows a leader, in another lineage of this cluster."""
+        """Return whether the peer knows a leader in another lineage of this cluster."""
         me = self._prober.me()
         match answer.result:
             case Welcome(

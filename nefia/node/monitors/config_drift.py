@@ -1,7 +1,7 @@
-"""Whether this node has the settings that the leader has, and which of them differ (SPEC 1).
+"""Detects configuration drift: settings that differ between this node and the leader.
 
-Whoever introduces itself gives one digest of all that should be alike. Only where that differs is
-the leader asked for one of each key, and once only.
+Each welcome carries one digest of all settings that should be equal. Only if the leader's differs
+does a node ask the leader, once, for the digest of each key.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _log = structlog.get_logger("nefia.node")
 
 
 class DriftMonitor:
-    """`leader` is what the leader says of itself, and `ask` asks it (`Node.forward`).
+    """Compares this node's settings with the leader's.
 
-    `machine` is the name of the program's own state machine, empty for a daemon; others read it in
-    `digest` (`Welcome.machine`).
+    `leader` returns the leader's welcome, and `ask` forwards a request to it. `machine` names an
+    embedding program's state machine, or is "". Peers read it from `digest` (`Welcome.machine`).
     """
 
     def __init__(
@@ -47,13 +47,13 @@ class DriftMonitor:
         self.update(digests)
 
     def update(self, digests: Mapping[str, str]) -> None:
-        """A digest for each key, of settings that were reloaded too."""
+        """Set the digest of each key, at the start and after a reload."""
         self.digests = dict(digests)
         own = f"/{self._machine}" if self._machine else ""
         self.digest = digest_of(sorted(self.digests.items())) + own
 
     def update_files(self, files: Mapping[str, str]) -> None:
-        """Digests by absolute paths, in place of those so far."""
+        """Replace the digests of files, whose keys are absolute paths."""
         self.update({key: it for key, it in self.digests.items() if key[0] != "/"} | dict(files))
 
     async def run(self) -> None:
@@ -79,7 +79,7 @@ class DriftMonitor:
 
     @property
     def warning(self) -> str:
-        """For whoever asks for the status; empty if nothing is known to differ."""
+        """The warning for the status, or "" if no drift is known."""
         leader = self._leader()
         if leader is None or not self._keys or self._compared != (self.digest, leader.settings):
             return ""

@@ -1,8 +1,8 @@
-"""What is wrong with any member comes into the history, and so before the Reactor (SPEC 10).
+"""Records the members' problems as history events, on which the Reactor can act.
 
-Each node looks at itself and tells all others its *troubles*, with its readiness (`roster`). The
-leader adds who is silent or unfit, and writes it down. It goes by what is so, not by what has just
-changed: what one leader did not live to write, the next one finds.
+Each node checks itself and sends its problems to all members in its `HealthReport`. The leader adds
+the members that are unreachable or ineligible, and records the events. It looks at current
+conditions and not at changes, so the next leader finds whatever its predecessor failed to record.
 """
 
 from __future__ import annotations
@@ -28,23 +28,27 @@ from nefia.storage.interface import LogStore
 
 CHECK_SECONDS = 2.0
 SILENT_TIMEOUTS = 5
-"""After so many `heartbeat_timeout`s a member is unreachable: more than a restart takes."""
+"""A member is unreachable after this many heartbeat timeouts, which is longer than a restart."""
 QUIET_MS = 60_000
-"""The same of the same member is not written again within so long, by whichever leader."""
+"""No leader repeats an event for the same member within this time."""
 REMINDER_SECONDS = 24 * 3600.0
+"""A leader repeats the event of a lasting problem at this interval."""
 REPAIR_REPORT_SECONDS = 30.0
-"""For so long under a leader a node says that its log was damaged: it may have healed unseen."""
+"""A repaired node reports its corruption for this long, since no leader may have seen the
+repair.
+"""
 PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED)
-"""The kinds of events that a member can have written about itself."""
+"""The kinds of events that a member can report about itself."""
 
 
 class HealthEvents:
-    """`certificate_due` is for whoever has this node's certificates: a clause, if one is."""
+    """Reports this node's problems and, on the leader, records those of all members."""
 
     def __init__(
         self, reconciler: MemberReconciler, member_health: MemberHealth, store: LogStore
     ) -> None:
         self.certificate_due: Callable[[], str | None] = lambda: None
+        """Returns a warning if this node's certificate expires soon. A daemon with TLS sets it."""
         self.limit_troubles: Callable[[], Iterable[tuple[str, str]]] = tuple
         self.fullness: Callable[[], str] = str
         """These two are set to `StateLimiter.troubles` and `StateLimiter.fullness`."""
@@ -57,12 +61,12 @@ class HealthEvents:
         self._repair_report_left = (
             REPAIR_REPORT_SECONDS if self._replica.raft.hard_state.repair else 0.0
         )
-        """Seconds that are left of that."""
+        """The seconds that remain of `REPAIR_REPORT_SECONDS`."""
 
     # Every node.
 
     async def examine(self) -> None:
-        """For ever."""
+        """Keep this node's problems in its health report up to date, until cancelled."""
         while True:
             self._member_health.update(
                 problems={kind: _printable(text) for kind, text in self._own_problems()}
@@ -83,7 +87,7 @@ class HealthEvents:
     # The leader.
 
     async def report(self) -> None:
-        """In the leadership scope, once what earlier leaders have written is applied."""
+        """Record health events until cancelled. The predecessors' events must be applied first."""
         recorded_at: dict[tuple[str, str], float] = {}
         while True:
             changed, now = self._member_health.changed, self._clock.now()
@@ -99,7 +103,7 @@ class HealthEvents:
                 await changed.wait()
 
     def _problems(self, now: float) -> Iterator[tuple[str, str, str]]:
-        """Kind, member and detail. What a silent member said last may be so no longer."""
+        """Yield each problem's kind, member and detail. A silent member's report is ignored."""
         raft = self._replica.raft
         limit = SILENT_TIMEOUTS * raft.options.heartbeat_timeout
         if fullness := self.fullness():

@@ -1,12 +1,13 @@
-"""Members compare what they hold: the same log makes the same state, or one of them is wrong.
+"""Detects a state that has diverged from the other members', although the log is the same.
 
-That happens by a memory that forgets, or by a mistake in applying that not all of them make. Once a
-minute a node asks the voters for the digests of their states. It has to be at equal indices: a busy
-cluster's are those of every `MARK_ENTRIES`th entry, an idle one's that of the last. Only nodes of
-one version are compared, since another may count what older records lack.
+The cause may be faulty memory, or a bug in applying that only some nodes hit. Once a minute each
+node asks the voters for digests of their states. Digests are comparable only at equal indexes, so a
+node keeps one for every `DIGEST_INTERVAL_ENTRIES`th entry, and adds that of its current state for
+an idle cluster. Only nodes of the same version are compared, because another version may digest
+fields that older records lack.
 
-Whoever differs from a majority says so, hands over if it leads, and takes its state anew: its own
-snapshots do not count any more, so the next start fetches another member's (`snapshot_repair`).
+A node that differs from a majority logs it, resigns if it leads, discards its snapshots and
+restarts. It then fetches another member's snapshot (`node.snapshot.repair`).
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class StateDigest:
 
 @frozen
 class Digests:
-    """Of one node's state, at some indices. `version`: of what has made them."""
+    """One node's digests at some indexes, and the `version` of nefia that computed them."""
 
     version: str
     known: tuple[StateDigest, ...]
@@ -50,14 +51,14 @@ class Digests:
 
 
 MAX_DIGESTS_BYTES = 4 * 1024
-"""All that a node knows (`proposals.MAX_MARKS`, and the last) take less than 3 KiB."""
+"""All digests of a node (`applier.MAX_DIGESTS` and the current one) take less than 3 KiB."""
 
 _DIGESTS: Codec[Digests] = Codec({2: Digests}, MAX_DIGESTS_BYTES)
 VERSION = f"{nefia.__version__}/{FEATURES}"
 
 
 def differing(own: Digests, others: Iterable[Digests], voters: int) -> int | None:
-    """The first index at which a majority of `voters` holds one state, and this node another."""
+    """Return the first index at which at least `voters` others agree on another digest."""
     comparable = [other.by_index() for other in others if other.version == own.version]
     for mine in own.known:
         held = Counter(other.get(mine.index) for other in comparable)
@@ -69,7 +70,7 @@ def differing(own: Digests, others: Iterable[Digests], voters: int) -> int | Non
 
 
 class DigestChecker:
-    """`ask` is the mesh's. `doubts`: a clause for the status, empty if there are none."""
+    """Compares this node's digests with the voters', and answers their requests."""
 
     def __init__(
         self,
@@ -78,16 +79,17 @@ class DigestChecker:
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
     ) -> None:
         self.warning = ""
+        """Names the voters that differ from this node, for the status. It is "" if none does."""
         self._replica = history.replica
         self._snapshots = snapshots
         self._clock = history.clock
         self._ask = ask
         self._history = history
         self._others: dict[str, int] = {}
-        """Who has asked this leader with another digest, and at which index."""
+        """The members that have sent another digest, each with the index. A leader records them."""
 
     async def run(self) -> None:
-        """Until this state turns out to be wrong: then `Replica.run` ends."""
+        """Compare until this node's state proves wrong, and then make `Replica.run` fail."""
         raft, compared_index = self._replica.raft, 0
         while True:
             await sleep(self._clock, COMPARE_SECONDS)
@@ -106,7 +108,7 @@ class DigestChecker:
                 return
 
     def _own(self) -> Digests:
-        """Nothing while the state is made anew anyway."""
+        """Return this node's digests, or none while its state is being rebuilt or repaired."""
         applier = self._replica.applier
         if applier.failure is not None or self._replica.raft.hard_state.repair is not None:
             return Digests(VERSION, ())
@@ -143,11 +145,11 @@ class DigestChecker:
 
     @staticmethod
     def handles(request: bytes) -> bool:
-        """Whether it is one of `run`, and not a line of the admin protocol."""
+        """Return whether `request` is for `answer`."""
         return request[:1] == b"\x02"
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """This node's digests, for those of `peer`."""
+        """Compare the digests that `peer` has sent, and return this node's."""
         own, theirs = self._own(), _DIGESTS.decode(request)
         index = differing(own, [theirs], 1)
         if index is not None:

@@ -1,9 +1,9 @@
-"""Which state limit is in force, and whether each member has the memory for it (docs/memory.md).
+"""Sets the state limit, and checks that each member has the memory for it (docs/memory.md).
 
-The limit is replicated state (`state.memory_limit`), and only a leader proposes another. It
-takes the
-value from its nefia.yaml; the first leader of a new cluster derives one from its memory if there is
-none. An election alone never lowers the limit, or a new member with a smaller value would.
+The limit is replicated state (`state.memory_limit`), and only a leader proposes another. It takes
+the value from its nefia.yaml; without one, the first leader of a new cluster derives a limit from
+its memory. An election alone never lowers the limit, or else a new member with a smaller value
+could lower it by accident.
 """
 
 from __future__ import annotations
@@ -37,26 +37,26 @@ MEMORY_SECONDS = 10.0
 STATE_LIMIT, STATE_FULL, MEMORY_LOW = "state_limit", "state_full", "memory_low"
 """Kinds of events in the history."""
 LIMIT_DIFFERS = "state_limit_differs"
-"""A trouble (see `lookout`) by which a member tells the leader of the value in its nefia.yaml."""
+"""The problem by which a member reports another value in its nefia.yaml (`HealthReport`)."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 def needed_bytes(limit_bytes: int) -> int:
-    """The memory that a member needs under this limit."""
+    """Return the memory that a member needs under this limit."""
     return DAEMON_BYTES + 2 * limit_bytes
 
 
 def derived_limit(memory_bytes: int) -> int:
-    """The limit of a new cluster. It leaves half of the free memory to the services."""
+    """Return the limit of a new cluster. It leaves half of the free memory to the services."""
     limit_bytes = (memory_bytes - DAEMON_BYTES) // 4 // MIB * MIB
     return min(max(limit_bytes, MIN_DERIVED_BYTES), MAX_TASKS_BYTES)
 
 
 class StateLimiter:
-    """Every node has one; `lead` runs in the leadership scope.
+    """Runs on every node; `lead` runs in the leadership scope.
 
-    `configured` is the value in nefia.yaml. `read_memory` tells how much this process may use.
+    `configured` is the value in nefia.yaml. `read_memory` returns how much this process may use.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class StateLimiter:
         self._member_health = member_health
         self._configured = configured
         self._was_reloaded = False
-        """Whether an operator has changed the configured value while this node leads."""
+        """True if an operator has changed the configured value while this node leads."""
         self._read_memory = read_memory
         self._memory: int | None = None
         self._memory_read_at = -math.inf
@@ -107,7 +107,7 @@ class StateLimiter:
         self._was_reloaded = False
         while True:
             changed = self._member_health.changed
-            with suppress(NefiaError):  # the leader is busy; it is tried again
+            with suppress(NefiaError):  # The leader is busy, and retries.
                 await self._set_limit()
             with self._clock.deadline_scope(self._clock.now() + RETRY_SECONDS):
                 await changed.wait()
@@ -128,7 +128,7 @@ class StateLimiter:
             await self._history.record(STATE_LIMIT, self._replica.raft.node_id, detail)
 
     def _wanted(self) -> int | None:
-        """The limit to propose; None if the one in force stays."""
+        """Return the limit to propose, or None to keep the one in force."""
         configured, in_force = self._configured, self._in_force
         if configured is None:
             is_due = in_force is None and self._is_new_cluster and self._memory_bytes
@@ -140,8 +140,10 @@ class StateLimiter:
 
     @property
     def _is_new_cluster(self) -> bool:
-        """Whether a version with state limits has initialized it. Its first leader still has the
-        first entry, which tells."""
+        """True if a version with state limits bootstrapped the cluster.
+
+        The first entry shows that, and the cluster's first leader still has it.
+        """
         log = self._replica.raft.log
         return not log.base_index and log.configuration_at(1)[1].features >= SetStateLimit.level
 
@@ -154,10 +156,10 @@ class StateLimiter:
         report = self._member_health.report_of(node_id)
         return report.problems.get(kind, "") if report else ""
 
-    # What a node says.
+    # Reporting.
 
     def problems(self) -> Iterator[tuple[str, str]]:
-        """Kind and detail, for the other members."""
+        """Yield the kind and detail of each problem, for this node's health report."""
         if lack := self._lack_of_memory():
             yield MEMORY_LOW, lack
         if self._in_force and self._configured not in (None, self._in_force):
@@ -173,17 +175,17 @@ class StateLimiter:
         )
 
     def _usage(self) -> Usage | None:
-        """None while the state is being rebuilt."""
+        """Return the state's size, or None while the state is being rebuilt."""
         applier = self._replica.applier
         return None if applier.failure else applier.machine.budget.usage()
 
     def status(self) -> dict[str, Any] | None:
-        """The object `state_size` of a status."""
+        """Return the `state_size` object of a status."""
         usage = self._usage()
         return None if usage is None else asdict(usage) | {"memory_bytes": self._memory_bytes}
 
     def fullness(self) -> str:
-        """A clause for people if the state is nearly full; else empty."""
+        """Return a warning if the state is nearly full, and "" otherwise."""
         usage = self._usage()
         if usage is None or usage.ratio < WARNING_RATIO:
             return ""
@@ -198,7 +200,7 @@ class StateLimiter:
         )
 
     def warnings(self) -> Iterator[str]:
-        """Clauses for the status; some may be empty."""
+        """Yield the warnings for the status. Some may be empty."""
         yield self.fullness()
         raft = self._replica.raft
         for node_id in sorted(raft.log.configuration.ids):
@@ -216,14 +218,14 @@ class StateLimiter:
         if 0 < self._replica.feature_level < SetStateLimit.level:
             return f"{own}, and takes effect once all members are upgraded"
         if in_force is None and self._is_new_cluster:
-            return ""  # its first leader is about to set one
+            return ""  # The first leader is about to set one.
         return (
             f"{own}, but {format_size(in_force) if in_force else 'none'} is in force: write the "
             "same value on all nodes and reload them"
         )
 
     def _lack_of_limit(self) -> str:
-        """An upgraded cluster has only the fixed bounds, which a small machine never reaches."""
+        """Warn if an upgraded cluster has only the fixed bounds and is outgrowing this machine."""
         usage, memory_bytes = self._usage(), self._memory_bytes
         if usage is None or usage.limit_bytes or not memory_bytes:
             return ""

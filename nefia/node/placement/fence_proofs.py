@@ -1,8 +1,9 @@
-"""Proofs that the last leader's tenure is over, as guards of other members send them (SPEC 9).
+"""Receives a guard's proof that the previous leader's tenure is over (docs/fencing.md).
 
-The newest `acquired` in the state has a guard's pledge. Its secret, from whomever it comes, says
-that nothing of that tenure runs any more; the pledge itself, which is no secret, comes every few
-seconds and says that a datagram of the leader's does arrive.
+The newest `AcquireTenure` in the state holds a pledge, which is the hash of a secret that only that
+leader's guard knows. The secret, from any sender, proves that nothing of that tenure runs any more.
+The leader also sends the public pledge every few seconds as a greeting, which shows that its
+datagrams arrive.
 """
 
 from __future__ import annotations
@@ -19,30 +20,35 @@ from nefia.net.datagrams import receive_datagrams
 from nefia.node.replication.replica import Replica
 
 GREETING_SECONDS = 10.0
-"""How often a leader greets the others with its pledge."""
+"""How often a leader sends its pledge to the other members."""
 SILENCE_SECONDS = 3.5 * GREETING_SECONDS
-"""After so long without a greeting no proof will arrive either."""
+"""After this long without a greeting, a proof would not arrive either."""
 BIND_AGAIN_SECONDS = 1.0
 MAX_EARLY = 16
-"""Secrets that are kept though they fit no pledge: theirs may be in the log and not applied yet."""
+"""The limit on secrets that match no known pledge. Their pledge may be logged but not applied
+yet.
+"""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class FenceProofs:
-    """`_proven` is the newest pledge whose secret has come. Rubbish can push out only `_early`."""
+    """Listens for greetings and secrets."""
 
     def __init__(self, replica: Replica, clock: NodeClock) -> None:
         self._replica = replica
         self._clock = clock
         self._greeted_at = clock.now()
         self._problem = ""
+        """Why the UDP port cannot be bound, or ""."""
         self._proven = ""
+        """The newest pledge whose secret has arrived. Junk datagrams cannot displace it."""
         self._early: deque[str] = deque(maxlen=MAX_EARLY)
+        """The hashes of the latest secrets that matched no pledge when they arrived."""
         self._arrived = trio.Event()
 
     async def listen(self, bind_addr: str) -> None:
-        """Until cancelled. A port that cannot be had is waited for."""
+        """Receive datagrams until cancelled. Binding the port is retried until it succeeds."""
         while True:
             try:
                 await receive_datagrams(
@@ -56,7 +62,7 @@ class FenceProofs:
             await sleep(self._clock, BIND_AGAIN_SECONDS)
 
     def on_datagram(self, data: bytes) -> None:
-        """A datagram, from anybody."""
+        """Process a datagram from any sender."""
         self._problem = ""
         pledge = self._replica.applier.machine.succession.pledge
         if pledge and data == pledge.encode():
@@ -71,13 +77,13 @@ class FenceProofs:
             self._arrived = trio.Event()
 
     async def wait_for_proof(self, pledge: str) -> None:
-        """Return once its secret has come; for ever, if there is no pledge."""
+        """Wait until the secret of `pledge` has arrived. An empty pledge waits for ever."""
         while not pledge or pledge not in (self._proven, *self._early):
             await self._arrived.wait()
 
     @property
     def warning(self) -> str:
-        """Why none can arrive at this node, while it follows a leader that would send one."""
+        """Why the current leader's proof could not reach this node, or ""."""
         raft, succession = self._replica.raft, self._replica.applier.machine.succession
         may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
         if not (may_succeed and succession.pledge and succession.term == raft.term):

@@ -1,9 +1,7 @@
-"""What a leader does so that who leads can serve (SPEC 9): it hands over as
-`raft.leader_preference` says.
+"""Moves the leadership to the best node, as `raft.leader_preference` defines it.
 
-It also writes down, in the replicated state (`state.cluster.placement`), which members fail,
-and what operators
-want: a node drained, a service stopped.
+The leader also records members' failures and the operators' requests, such as a drained node or a
+stopped service, in the replicated state (`state.cluster.placement`).
 """
 
 from __future__ import annotations
@@ -46,23 +44,23 @@ from nefia.state.records import Refusal
 
 CHECK_SECONDS = 1.0
 URGENT_CHECK_SECONDS = 0.05
-"""While this node cannot serve, and others only have to become level."""
+"""The interval while this node is ineligible and a better voter only has to catch up."""
 RETRY_SECONDS = 1.0
-"""From a hand-over that failed to the next."""
+"""The pause after a failed transfer."""
 WRITE_SECONDS = 0.5
-"""What writing something down may take before the hand-over goes on without it."""
+"""The time allowed for recording something. A transfer then goes ahead without it."""
 ONE_FAULT_MS = 5_000
-"""What fails again within so long is the same fault."""
+"""Failures of one node within this time count as one."""
 MOVE_SECONDS = 30.0
-"""How long `drain` waits until the leader has handed over; services may take a while to stop."""
+"""How long `drain` waits for the leader to step down. Services may take a while to stop."""
 SUCCESSOR_WAIT_SECONDS = 1.0
-"""For so long a drained leader that runs services waits for a successor before it stops them."""
+"""How long a drained leader waits for a successor before it stops its services anyway."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class LeaderPlacement:
-    """`run` it in the leadership scope. All else is for a leader too."""
+    """Its `run` runs in the leadership scope. The other methods also need the leader."""
 
     def __init__(self, membership: Membership, member_health: MemberHealth) -> None:
         self._membership = membership
@@ -71,11 +69,11 @@ class LeaderPlacement:
         self._clock = membership.clock
         self._operator_lock = trio.Lock()
         self._steady_since: dict[str, float] = {}
-        """When each other voter was first seen fit and level, of those that have been since."""
+        """Since when each other voter has been FIT and caught up without a break."""
         self._could_serve: dict[str, bool] = {}
-        """By voter, at the last look."""
+        """For each member, whether it was eligible at the last check."""
         self._write_failed = False
-        """Whether something could not be written down since the last look."""
+        """True if a write has failed since the last check."""
 
     # The loop.
 
@@ -95,7 +93,7 @@ class LeaderPlacement:
 
     @property
     def _pause_seconds(self) -> float:
-        """Until the next look. Time alone changes something only while a better leader is there."""
+        """The time until the next check. Time alone matters only while a better voter exists."""
         raft = self._replica.raft
         own = rank(raft.node_id, raft.eligibility)
         others = raft.log.configuration.voters - {raft.node_id}
@@ -105,7 +103,7 @@ class LeaderPlacement:
 
     @property
     def _own(self) -> Eligibility:
-        """Whoever runs all services can run them, whatever became of it lately."""
+        """This node's eligibility. A leader that runs all its services is not suspect."""
         own = self._replica.raft.eligibility.get(self._replica.raft.node_id, UNKNOWN)
         if own.ability is Ability.SUSPECT and self._membership.services().all_run:
             return Eligibility(Ability.FIT, own.priority)
@@ -113,7 +111,7 @@ class LeaderPlacement:
 
     @property
     def has_better_leader(self) -> bool:
-        """Whether a voter that is heard would lead better, once it is level."""
+        """True if an answering voter would be a better leader once it has caught up."""
         heard = self._membership.counting(self._clock.now())
         others = [evolve(c, is_caught_up=c.node_id in heard) for c in self._candidates()]
         return choose_successor(self._own, others) is not None
@@ -152,7 +150,7 @@ class LeaderPlacement:
         if own.ability is to.eligibility.ability:
             reason = f"{to.node_id} has the higher priority"
         _log.info("leader_makes_way", to=to.node_id, reason=reason)
-        # If it cannot win, this node does not lead any more when that shows.
+        # Record the target first: if it cannot win, this node no longer leads when that shows.
         await self._write(Remember(SERVED, CALLED, to.node_id))
         try:
             await self._membership.transfer(to.node_id, reason)
@@ -162,7 +160,7 @@ class LeaderPlacement:
             await sleep(self._clock, RETRY_SECONDS)
 
     async def _stand_down(self) -> None:
-        """Drained, and nobody is there to take over: services end all the same."""
+        """Stop the services of a drained leader, even though it has no successor."""
         services = self._membership.services()
         if not services.is_serving:
             return
@@ -172,10 +170,10 @@ class LeaderPlacement:
             await services.stand_down("this node is drained")
             self._replica.resign("it is drained, and has stopped its services")
 
-    # What it writes down.
+    # Recording placement data.
 
     async def _write(self, *commands: Remember) -> None:
-        """Soon, or not at all: the next look finds it undone."""
+        """Commit `commands` within `WRITE_SECONDS`, or leave them to the next check."""
         is_done = False
         with self._clock.deadline_scope(self._clock.now() + WRITE_SECONDS), suppress(NefiaError):
             for command in commands:
@@ -185,7 +183,7 @@ class LeaderPlacement:
         self._member_health.reload_state()
 
     async def _commit(self, command: Remember) -> None:
-        """Raises what `Replica.change` does, and its refusal."""
+        """Commit `command`. Raises like `Replica.change`, and the command's refusal."""
         outcome = await self._replica.change(command)
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
@@ -194,8 +192,10 @@ class LeaderPlacement:
         return self._replica.cluster_ms(self._clock.now())
 
     async def _assess_predecessor(self) -> None:
-        """Whoever served last, and never said that it has stopped, has failed; so has one for whom
-        the services were stopped in vain."""
+        """Record a failure for a previous leader that never released its tenure.
+
+        A transfer target that did not become the leader has failed too.
+        """
         while True:
             with suppress(NefiaError):
                 machine = await self._replica.read()
@@ -232,8 +232,11 @@ class LeaderPlacement:
             self._could_serve[node_id] = can and self._member_health.is_examined(node_id)
 
     async def _record_services(self) -> None:
-        """Those of this node become what every node has to have: it can serve, or could until its
-        list was changed; or all that may lead have the same."""
+        """Record this node's services as those that every eligible node must have.
+
+        This requires that the node is eligible, that it was eligible until its list changed, or
+        that all voters which may lead have the same list.
+        """
         own, node_id = self._member_health.own.services, self._replica.raft.node_id
         if own == self._member_health.placement.services:
             return
@@ -247,30 +250,30 @@ class LeaderPlacement:
         is_same = faults.count and now_ms < faults.at_ms + ONE_FAULT_MS
         if is_same and (faults.suspect_until_ms > now_ms or not is_suspect):
             return
-        if is_same:  # only worse than it looked
+        if is_same:  # The same failure has turned out to be worse.
             faults = evolve(faults, count=faults.count - 1)
         more = faults.with_another(now_ms, is_suspect=is_suspect)
         commands = [Remember(FAULTS, node_id, text_of(more))]
         if node_id in (
             placement.served,
             self._replica.raft.node_id,
-        ):  # the next failure of a leader
+        ):  # A leader's failure lets the priorities of passed-over nodes count again.
             commands += [
                 Remember(PASSED_OVER, other, "") for other in sorted(placement.passed_over)
             ]
         await self._write(*commands)
 
     async def service_failed(self) -> None:
-        """One of this leader's that is better run elsewhere (`on_failure: yield`)."""
+        """Record that a service with `on_failure: yield` has failed on this leader."""
         await self._note_fault(self._replica.raft.node_id, is_suspect=True)
         self._member_health.notify()
 
-    # What operators want.
+    # Operators' requests.
 
     async def transfer(self, to: str | None, reason: str) -> dict[str, Any]:
-        """As `Membership.transfer`; the priority of who leads now does not bring it back.
+        """Run a switchover, after which this node's priority does not bring the leadership back.
 
-        To who leads already: nothing happens, and there are no phases.
+        Returns like `LeadershipTransfer.transfer`. A transfer to this node does nothing.
         """
         self._replica.require_leader()
         if to == self._replica.raft.node_id:
@@ -279,7 +282,7 @@ class LeaderPlacement:
         node_id, passed_over = self._replica.raft.node_id, self._member_health.placement.passed_over
         await self._write(Remember(PASSED_OVER, node_id, YES))
         try:
-            # Who asks for it vouches for it: else it would hand back at once.
+            # Clear the target's failures, or it would transfer the leadership back at once.
             against = (FAULTS, self._member_health.placement.faults), (PASSED_OVER, passed_over)
             await self._write(*[Remember(of, target, "") for of, who in against if target in who])
             return await self._membership.transfer(to, reason)
@@ -288,9 +291,9 @@ class LeaderPlacement:
             raise
 
     async def drain(self, node_id: str, reason: str, *, force: bool) -> dict[str, bool]:
-        """Keep services off a member, and leadership unless it alone can have it, until `resume`.
+        """Keep the services off a member until `resume`. It leads only if no other node can.
 
-        If it leads now, this returns when its services are over. Raises NotMember and CannotServe.
+        If it leads now, wait until it has stepped down. Raises NotMember and CannotServe.
         """
         self._replica.require_leader()
         self._require_member(node_id)
@@ -314,7 +317,7 @@ class LeaderPlacement:
         return {"changed": True}
 
     async def resume(self, node_id: str, reason: str) -> dict[str, bool]:
-        """Raises NotMember."""
+        """Undo `drain`. Raises NotMember."""
         self._replica.require_leader()
         self._require_member(node_id)
         async with self._operator_lock:
@@ -328,9 +331,9 @@ class LeaderPlacement:
         return {"changed": True}
 
     async def set_service_running(self, name: str, *, runs: bool, reason: str) -> dict[str, Any]:
-        """Have it stopped, or started, on whichever node leads. Committed first, and done then.
+        """Start or stop a service, on this and all later leaders. Raises NotFound.
 
-        Raises NotFound.
+        The request is committed before the service is touched.
         """
         self._replica.require_leader()
         services = self._membership.services()
@@ -347,7 +350,7 @@ class LeaderPlacement:
         return {"changed": changed, "service": services.view(name)}
 
     async def _commit_operator_change(self, command: Remember, detail: str, reason: str) -> None:
-        """Raises as `_commit` does."""
+        """Commit an operator's request and record it in the history. Raises like `_commit`."""
         await self._commit(command)
         self._member_health.reload_state()
         kind = MAINTENANCE if command.service == DRAINED else SERVICE

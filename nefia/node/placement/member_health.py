@@ -1,11 +1,9 @@
-"""How well each member would lead now, with the reason: known to all of them (SPEC 9).
+"""Exchanges health reports between all members, and derives each member's eligibility to lead.
 
-Each node finds out what it could do itself (`services.checks.eligibility`) and tells every
-other member, by a
-request of its own, whenever that changes and whenever a connection is new; the answer is what the
-other one could do. The rest is in the replicated state (`state.cluster.placement`). What
-follows for an election
-or a hand-over is for `raft.leader_preference` to say; the core has it as `Raft.fitness`.
+Each node checks itself (`services.checks.eligibility`). It sends its report to every other member
+whenever the report changes or a connection is new, and receives that member's report as the answer.
+Drains and past failures come from the replicated state (`state.cluster.placement`). The result goes
+into `Raft.eligibility`, from which `raft.leader_preference` decides who should lead.
 """
 
 from __future__ import annotations
@@ -39,18 +37,19 @@ _log = structlog.get_logger("nefia.node")
 
 @frozen(kw_only=True)
 class HealthReport:
-    """What a node says of itself. `reason`: why it could not run its services now; "" if it could,
-    or has not found out yet (`is_examined`): that is no reason to make way, nor to take over.
-
-    `services` are the names of those that it has, in order. `troubles`: see `lookout`.
-    """
+    """What a node reports about itself."""
 
     reason: str = ""
+    """Why it could not run its services now. It is "" if it could, or has not checked yet."""
     is_examined: bool = True
+    """False until its first checks have finished. Until then it neither gives up the leadership nor
+    is chosen to receive it."""
     priority: int = DEFAULT_PRIORITY
     may_lead: bool = True
     services: tuple[str, ...] = ()
+    """The names of its configured services, in order."""
     problems: dict[str, str] = field(factory=dict)
+    """The detail of each problem, by kind (`node.monitors.health_events`)."""
 
     def __attrs_post_init__(self) -> None:
         texts = (self.reason, *self.problems, *self.problems.values())
@@ -67,7 +66,7 @@ _CODEC: Codec[HealthReport] = Codec({3: HealthReport}, MAX_REPORT_BYTES)
 
 
 class MemberHealth:
-    """`ask` and `met` are the mesh's. `changed` is set, and replaced, with any news of a node."""
+    """This node's view of all members' health. `ask` and `met` are those of `Mesh`."""
 
     def __init__(
         self,
@@ -78,10 +77,13 @@ class MemberHealth:
         own: HealthReport,
     ) -> None:
         self.own = own
+        """This node's report. Change it with `update`."""
         self.placement = PlacementState()
+        """The placement data of the replicated state."""
         self.changed = trio.Event()
+        """Set, and replaced, whenever a report, an eligibility or the configuration changes."""
         self.placement_changed = trio.Event()
-        """The same for `duty`."""
+        """Set, and replaced, whenever `placement` is reloaded."""
         self.tell: Callable[[str, Eligibility], None] = lambda node_id, eligibility: None
         """Called with each member whose fitness has changed."""
         self._replica = replica
@@ -89,16 +91,17 @@ class MemberHealth:
         self._ask = ask
         self._met = met
         self._reports: dict[str, HealthReport] = {}
+        """The latest report of each other member."""
         self._sent: dict[str, HealthReport] = {}
-        """What each member has heard last of this node, on the present connection."""
+        """The report that each member last received from this node, on the current connection."""
         self._sending: set[str] = set()
         self._wake = trio.Event()
         self._seen: tuple[ServiceLease, int, Configuration] | None = None
 
-    # What happens.
+    # Inputs and queries.
 
     def update(self, **changes: Any) -> None:
-        """Something of this node's own readiness has changed."""
+        """Change fields of this node's report."""
         own = evolve(self.own, **changes)
         if own != self.own:
             if own.reason != self.own.reason:
@@ -109,17 +112,17 @@ class MemberHealth:
             self._wake.set()
 
     def peer_connected(self, peer: str) -> None:
-        """A connection to `peer` is new: it may have begun anew and know nothing."""
+        """Send the report again, because `peer` may have restarted."""
         self._sent.pop(peer, None)
         self._wake.set()
 
     def reload_state(self) -> None:
-        """Whenever something was committed: whether it matters here."""
+        """Reload `placement` if the replicated state or the configuration has changed."""
         succession = self._replica.applier.machine.succession
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
             if self._seen and self._seen[-1] is not seen[-1]:
-                self.notify()  # a learner that has become a voter is as fit as before
+                self.notify()  # A promotion changes no eligibility, but matters to the waiters.
             self._seen = seen
             self.placement = PlacementState.of(succession)
             self.placement_changed.set()
@@ -128,21 +131,21 @@ class MemberHealth:
             self._wake.set()
 
     def is_examined(self, node_id: str) -> bool:
-        """Whether it has found out since its start if it could serve, and has said so."""
+        """Return whether the member has reported the result of its checks since its start."""
         report = self.report_of(node_id)
         return report is not None and report.is_examined
 
     def missing_services(self, report: HealthReport) -> list[str]:
-        """Services that the last fit leader ran."""
+        """Return the services that the last eligible leader ran and that `report` lacks."""
         return [name for name in self.placement.services if name not in report.services]
 
     def has_failed(self, node_id: str) -> bool:
-        """Whether it says itself that something is wrong."""
+        """Return whether the member itself reports a failure."""
         report = self.report_of(node_id)
         return report is not None and bool(report.reason)
 
     def all_have(self, services: tuple[str, ...]) -> bool:
-        """Whether all voters that may lead have the same services, as far as all have said so."""
+        """Return whether all voters have reported, and all but witnesses have these services."""
         voters = self._replica.raft.log.configuration.voters
         reports = [self.report_of(voter) for voter in voters]
         return all(c is not None and (c.services == services or not c.may_lead) for c in reports)
@@ -151,7 +154,7 @@ class MemberHealth:
         is_own = node_id == self._replica.raft.node_id
         return self.own if is_own else self._reports.get(node_id)
 
-    # Telling.
+    # Exchanging reports.
 
     async def run(self) -> None:
         self._replica.observers.append(self.reload_state)
@@ -167,7 +170,7 @@ class MemberHealth:
                 self._refresh()
 
     def _outdated_peers(self) -> list[str]:
-        """The members that are there and do not know this node's readiness yet."""
+        """Return the connected members that lack this node's current report."""
         raft = self._replica.raft
         others = raft.log.configuration.ids - {raft.node_id} - self._sending
         return [p for p in sorted(others) if self._met(p) and self._sent.get(p) != self.own]
@@ -189,7 +192,7 @@ class MemberHealth:
         return request[:1] == b"\x03"
 
     def answer(self, peer: str, request: bytes) -> bytes:
-        """This node's readiness, for that of `peer`. Raises Malformed."""
+        """Store the report of `peer` and return this node's. Raises Malformed."""
         self._store(peer, _CODEC.decode(request))
         return _CODEC.encode(self.own)
 
@@ -199,7 +202,7 @@ class MemberHealth:
             self._refresh()
             self.notify()
 
-    # What follows.
+    # Deriving eligibility.
 
     def _refresh(self) -> None:
         raft = self._replica.raft
@@ -214,7 +217,7 @@ class MemberHealth:
                     self.tell(node_id, eligibility[node_id])
 
     def notify(self) -> None:
-        """Have whoever waits for a change look again."""
+        """Wake the tasks that wait for `changed`."""
         self.changed.set()
         self.changed = trio.Event()
 
@@ -241,13 +244,13 @@ class MemberHealth:
         return Ability.FIT, ""
 
     def _suspect_seconds(self, node_id: str) -> float:
-        """For how long it still is."""
+        """Return for how much longer the member is suspect."""
         faults = self.placement.faults.get(node_id)
         if faults is None:
             return 0.0
         return (faults.suspect_until_ms - self._replica.cluster_ms(self._clock.now())) / 1000
 
     def _next_change(self) -> float:
-        """When the next suspicion ends, on the node's clock."""
+        """Return when the next suspicion ends, on the node's clock."""
         left = (self._suspect_seconds(node_id) for node_id in self.placement.faults)
         return self._clock.now() + min((each for each in left if each > 0), default=math.inf)

@@ -1,8 +1,9 @@
-"""How much a leader has in its log and not applied, counted in what it will take to apply.
+"""Limits the leader's unapplied entries by the work that applying them will take.
 
-What is committed together is applied in one go, on every node, and no heartbeat comes between.
-Bytes say nothing of that: a short claim can change 1,000 tasks. So the leader estimates the effort
-of each command (`limits.effort`), and what does not fit waits until earlier entries are applied.
+Every node applies the entries that commit together in one go, with no heartbeat in between. Their
+size does not predict that work: a short claim can change 1,000 tasks. So the leader estimates each
+command's effort (`limits.effort`), and a command that does not fit waits until earlier entries are
+applied.
 """
 
 from __future__ import annotations
@@ -17,17 +18,17 @@ from nefia.state.limits import EFFORT_BYTES, MAX_ANSWER_BYTES, MAX_EXPIRIES_PER_
 from nefia.state.machine import Machine
 
 MAX_EFFORT = 2048
-"""With the last command it may be more; some tens of milliseconds."""
+"""The budget, worth some tens of milliseconds. The last command may overdraw it."""
 SESSION_EFFORT = 8
-"""Of one with all the labels that it may have."""
+"""The effort of a session with the maximum number of labels."""
 QUEUE_EFFORT = 8
-"""Of a queue or host that may be new."""
+"""The effort of a queue or host that may be new."""
 RESTORED_RECORD_BYTES = 32
-"""At least."""
+"""The minimum size of a restored record."""
 
 
 def _push(command: commands.PushTasks, task_effort: int) -> int:
-    """With a key, it may be answered with a task that is there."""
+    """Estimate a push. A task with a key may be answered with an existing task of any size."""
     total = 0
     if len(command.tasks) > 1:
         total = QUEUE_EFFORT * len({(new.queue, new.host) for new in command.tasks})
@@ -37,7 +38,7 @@ def _push(command: commands.PushTasks, task_effort: int) -> int:
 
 
 def _claim(command: Command, task_effort: int) -> int:
-    """Its tasks fit into one answer."""
+    """Estimate a claim. Its tasks fit into one answer."""
     return min(command.weight * task_effort, command.weight + effort(MAX_ANSWER_BYTES))
 
 
@@ -53,26 +54,28 @@ _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.UpdateSession: lambda _, task_effort: SESSION_EFFORT,
     commands.CloseSession: lambda _, task_effort: SESSION_EFFORT,
 }
-"""Of a command, given that of the largest task. Any other counts its `weight` in such tasks."""
+"""Estimates a command's effort from that of the largest task. Any other command counts as `weight`
+such tasks."""
 
 
 class ApplyBudget:
-    """`left`: the effort that may still be proposed; none at or below 0."""
+    """The effort of the entries that the leader has proposed but not applied."""
 
     def __init__(self) -> None:
         self.left = MAX_EFFORT
+        """The effort that may still be proposed. Nothing is proposed while it is 0 or less."""
         self._term = 0
         self._entries: deque[tuple[int, int]] = deque()
-        """Index and effort of those that are not applied."""
+        """The index and effort of each unapplied entry."""
         self._taken = 0
-        """For the entry that is being made."""
+        """The effort of the entry that is being built."""
         self._expiries = 0
-        """What each command brings with it while much is overdue."""
+        """The effort that each command adds by expiring records, while many are overdue."""
         self._task_effort = 1
-        """The effort of the largest task that there may be by the end of those entries."""
+        """The effort of the largest task that may exist once the pending entries are applied."""
 
     def slide(self, term: int, applied_index: int, machine: Machine, time_ms: int) -> bool:
-        """Whether the leader of `term` may make another entry, at this cluster time."""
+        """Release the effort of applied entries, and return whether another entry may be made."""
         entries = self._entries
         while entries and (entries[0][0] <= applied_index or term != self._term):
             self.left += entries.popleft()[1]
@@ -83,7 +86,7 @@ class ApplyBudget:
         return self.left > 0
 
     def take(self, command: Command, size_bytes: int) -> None:
-        """It goes into the next entry, where it has this size."""
+        """Charge `command`, whose encoded size is `size_bytes`, to the next entry."""
         estimate = _EFFORTS.get(type(command))
         taken = (
             estimate(command, self._task_effort) if estimate else command.weight * self._task_effort
@@ -98,6 +101,6 @@ class ApplyBudget:
         self.left -= taken
 
     def proposed(self, index: int) -> None:
-        """What was taken since the last time is the entry at `index`."""
+        """Assign the effort charged since the last call to the entry at `index`."""
         self._entries.append((index, self._taken))
         self._taken = 0

@@ -1,7 +1,7 @@
-"""What entries hold, and whether this version knows it (SPEC 5 and 6).
+"""Decodes the payloads of entries, and checks that this version supports them.
 
-An honest leader sends nothing that one of the voters does not know. So what is unknown is refused
-as it arrives: once stored and committed, it would end this node, and again at each start.
+An honest leader sends nothing that a voter does not support. So an unsupported payload is refused
+on arrival: once stored and committed, it would stop this node now and at every start.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from nefia.state.codec import Malformed, decode_batch, require_known
 from nefia.state.commands import Change, validate
 
 MAX_DECODED_BYTES = 4 * 1024 * 1024
-"""Of payloads whose changes are kept until they are applied, if there is more than one. What is
-dropped beyond it is decoded again."""
+"""The limit on payloads whose decoded changes are cached until they are applied. One payload is
+always cached. A payload that drops out of the cache is decoded again."""
 
 
 class PayloadDecoder:
-    """Decodes what entries hold: as it arrives, or else when it is applied, and mostly but once.
+    """Decodes each payload on arrival and caches the result until it is applied.
 
-    `features` is the newest feature level that this node understands.
+    `features` is the newest feature level that this node supports.
     """
 
     def __init__(self, features: int) -> None:
         self._features = features
         self._decoded: dict[int, tuple[bytes, Sequence[Change]]] = {}
-        """By the index of the entry: its payload, and the changes in it."""
+        """The payload and its changes, by entry index."""
         self._decoded_bytes = 0
 
     def why_unsupported(self, index: int, payload: Payload) -> str:
-        """A clause; empty if this node can go on with such an entry. For `Raft.why_unknown`."""
+        """Say why this node cannot apply the entry, or return "" (`Raft.why_unsupported`)."""
         try:
             if isinstance(payload, bytes):
                 self._keep(index, payload, _checked(_decode(index, payload)))
@@ -45,11 +45,11 @@ class PayloadDecoder:
         return ""
 
     def require_known(self, level: int) -> None:
-        """Raises NewerFormat."""
+        """Raise NewerFormat if this node does not support the feature level."""
         require_known(level, self._features)
 
     def changes(self, index: int, payload: bytes) -> Sequence[Change]:
-        """Those of an entry that is applied. Raises NewerFormat."""
+        """Return the changes of an entry that is being applied. Raises NewerFormat."""
         decoded = self._forget(index)
         if decoded is not None and decoded[0] == payload:
             return decoded[1]
@@ -58,7 +58,7 @@ class PayloadDecoder:
     def _keep(self, index: int, payload: bytes, changes: Sequence[Change]) -> None:
         self._forget(index)
         if self._decoded_bytes + len(payload) > MAX_DECODED_BYTES:
-            # Among them may be some that are never applied, as another leader has replaced them.
+            # Some cached entries may have been replaced by another leader, and are never applied.
             self._decoded.clear()
             self._decoded_bytes = 0
         self._decoded[index] = payload, changes
@@ -72,7 +72,7 @@ class PayloadDecoder:
 
 
 def _checked(changes: Sequence[Change]) -> Sequence[Change]:
-    """As the leader should have: what is applied is shown later, and read from snapshots."""
+    """Repeat the leader's validation, since applied values are later shown and snapshotted."""
     for change in changes:
         if not 0 <= change.time_ms <= MAX_CLUSTER_MS:
             raise InvalidArgument(f"No cluster has the time {change.time_ms} ms.")

@@ -1,9 +1,9 @@
-"""Filling a gap in the log while there is no leader to do it (SPEC 6).
+"""Fills a gap in the log from another member while there is no leader to do it.
 
-A node with a gap may be needed to elect one: where nobody else who is there has its last entries,
-only this node can lead, and it may not before it is whole. Any member that has an entry of equal
-index and term behind the gap has, up to there, just what is missing (log matching, paper 5.3).
-Entries that the members have compacted come as a snapshot instead (`snapshot_repair`).
+A node with a gap may be needed as the leader: if no other live node has its last entries, only it
+can win an election, and it may not campaign until it is repaired. A member that has an entry after
+the gap with equal index and term also has the missing entries (log matching, paper 5.3). Entries
+that all members have compacted come as a snapshot instead (`node.snapshot.repair`).
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from nefia.state.codec import Codec, Malformed, decode_entries, encode_entries
 from nefia.storage.interface import LogStore
 
 LEADER_WAIT_SECONDS = 3.0
-"""So long a leader has to come; then the members are asked, and again each time."""
+"""The time to wait for a leader before each round of requests to the members."""
 ASK_SECONDS = 5.0
 MAX_FILL_BYTES = 64 * 1024 * 1024
-"""Of entries held in memory. What is missing beyond them comes next time."""
+"""The limit on fetched entries held in memory. The rest of a larger gap is filled next time."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 @frozen
 class MissingEntries:
-    """From `first` on up to `last`, where the log of whoever is asked has `last` with `term`."""
+    """Requests the entries `first` to `last`, provided that entry `last` has `term`."""
 
     first: int
     last: int
@@ -46,9 +46,9 @@ _REQUESTS: Codec[MissingEntries] = Codec({1: MissingEntries}, MAX_REQUEST_BYTES)
 
 
 class LogRepair:
-    """Asks for what this node's log lacks, and answers others. `ask` is the mesh's.
+    """Requests the entries that this node's log lacks, and answers the requests of others.
 
-    `linked()` names the nodes that this one is connected to: its log may have lost some members.
+    `linked()` names the nodes that this one has links to, since its log may have lost some members.
     """
 
     def __init__(
@@ -68,7 +68,9 @@ class LogRepair:
         self._ask = ask
 
     async def run(self) -> None:
-        """Until there is no gap, or it was filled: then `Replica.run` ends, to read it anew."""
+        """Run until the log is repaired. After filling a gap, end `Replica.run` to reload the
+        log.
+        """
         raft = self._replica.raft
         while raft.hard_state.repair is not None:
             await sleep(self._clock, LEADER_WAIT_SECONDS)
@@ -91,15 +93,16 @@ class LogRepair:
             self.unfilled_index = end[0] + 1
 
     async def _missing(self, peer: str, gap: Gap, end: tuple[int, int]) -> list[Entry]:
-        """What `peer` has of it, from its beginning on. This log ends with `end` before the gap."""
+        """Fetch the gap's entries from `peer`. `end` is the (index, term) before the gap."""
         (last, term), first = gap.behind, end[0] + 1
-        # At the end of the log, a leader may have put other entries before the gap since it arose.
+        # If the gap is at the end of the log, a leader may have replaced the entries before it. So
+        # fetch the entry at `end` too, and compare it.
         if gap.behind == gap.place and end[0] > self._replica.raft.commit_index:
             first -= 1
         found = await self._entries(peer, first, last, term)
         if not found and last > end[0] + 1:
-            # The last lost entry proves as much. If its term is unknown, that of the next will
-            # do, because neighbouring entries of one term are of one leader.
+            # The last lost entry is an equally good anchor. If its term is unknown, that of the
+            # next entry will do, because adjacent entries of one term come from one leader.
             term = await self._store.term_before(gap.behind) or term
             found = await self._entries(peer, first, last - 1, term)
         if found and first == end[0] and found.pop(0).term != end[1]:
@@ -107,7 +110,7 @@ class LogRepair:
         return found if found and found[0].term >= end[1] else []
 
     async def _entries(self, peer: str, begin: int, last: int, term: int) -> list[Entry]:
-        """Those from `begin` on, if `peer` has entry `last` with `term`."""
+        """Fetch the entries from `begin` on, if `peer` has entry `last` with `term`."""
         found: list[Entry] = []
         size_bytes = 0
         while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= last:
@@ -127,8 +130,11 @@ class LogRepair:
         return found
 
     async def _halt(self, end: tuple[int, int]) -> bool:
-        """From here on the core writes nothing. False if it has written, so that what is missing
-        may be something else: its log no longer ends with `end`, an index and its term."""
+        """Halt the core, so that it writes nothing more.
+
+        Returns False if the log no longer ends at `end` or a write is pending, because the fetched
+        entries may then not fit.
+        """
         raft = self._replica.raft
 
         def halt(now: float) -> bool:
@@ -146,20 +152,20 @@ class LogRepair:
 
     @staticmethod
     def handles(request: bytes) -> bool:
-        """Whether it is one of `run`, and not a line of the admin protocol."""
+        """Return whether `request` is for `answer`."""
         return request[:1] == b"\x01"
 
     async def answer(self, request: bytes) -> bytes:
-        """The first of the entries that are missing there; none where this log is another."""
+        """Return the first requested entries, or none if this log does not have the anchor."""
         wanted, log = _REQUESTS.decode(request), self._replica.raft.log
         entries: tuple[Entry, ...] = ()
         try:
             entries = await self._store.read(wanted.first, wanted.last, FETCH_BYTES)
         except KeyError:
-            pass  # compacted away, or not written yet
+            pass  # They are compacted, or not written yet.
         except (DiskFailed, DataDamaged) as error:
             self._replica.fail(error)
-        # The disk may still hold what has just been replaced.
+        # The disk may still hold entries that have just been replaced.
         positions = [(wanted.last, wanted.term), *[(each.index, each.term) for each in entries]]
         is_same = all(log.term_at(index) == term for index, term in positions)
         return encode_entries(entries if is_same else ())

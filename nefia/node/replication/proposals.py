@@ -1,9 +1,8 @@
-"""Changes and reads that somebody waits for: from when they are asked for until they are answered.
+"""Queues the changes that wait for a log entry, and expires those that take too long.
 
-A change is a `Proposal`. It waits in `Proposals` until the next entry of the log is made, and then
-in `Applier` until that entry is committed and applied. All of this is on the path of every change,
-so nothing here waits or starts a task: whoever asks is called back, and what is due is looked at
-once a pass.
+A `Proposal` waits in `Proposals` until the next entry is made, and then in `applier.Applier` until
+that entry is committed and applied. Every change takes this path, so nothing here awaits or starts
+a task: the proposer is called back, and deadlines are checked once a pass.
 """
 
 from __future__ import annotations
@@ -39,11 +38,12 @@ from nefia.state.machine import CommandFailed, Machine
 from nefia.state.records import Outcome
 
 MAX_WAITING = 16_384
-"""Changes that are not in the log yet. Beyond it the greedy are refused, beyond twice that all."""
+"""The limit on queued changes. Beyond it, clients over their share are refused; at twice the limit,
+all are."""
 
 MAX_BATCH_CHANGES = 1024
 MAX_BATCH_BYTES = 1024 * 1024
-"""Of the changes of one entry; at least one is taken."""
+"""The limits on the changes of one entry. An entry always takes at least one change."""
 
 DIGEST_INTERVAL_ENTRIES = 1024
 MAX_DIGESTS = 32
@@ -56,7 +56,7 @@ _NEVER_PROPOSED = NoQuorum(
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
 
 Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
-"""Told the outcome of a change, or why there is none."""
+"""Receives the outcome of a change, or its error."""
 
 T = TypeVar("T")
 
@@ -64,10 +64,7 @@ _log = structlog.get_logger("nefia.node")
 
 
 class Promise(Generic[T]):
-    """One value that one task waits for and another brings.
-
-    Kept or broken once; what comes later is ignored, as nobody waits for it any more.
-    """
+    """A value that one task waits for and another supplies. Only the first result counts."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -79,22 +76,21 @@ class Promise(Generic[T]):
             self._event.set()
 
     async def wait(self) -> T:
-        """The value; raises the error that it was broken with."""
+        """Wait for the value, or raise the error that was supplied instead."""
         await self._event.wait()
         assert self._result is not None
         return self._result.unwrap()
 
 
 class Proposal(Struct, eq=False):
-    """One change. `settle` is called once; what comes later is ignored.
-
-    `deadline`, on the node's clock, is how long its asker waits.
-    """
+    """One proposed change."""
 
     command: Command
     request_id: str
     settle: Settle
+    """Called exactly once, by `end`."""
     deadline: float
+    """When the proposer stops waiting, on the node's clock."""
     client: Hashable
     settled: bool = False
 
@@ -105,27 +101,27 @@ class Proposal(Struct, eq=False):
 
 
 class Proposals:
-    """Those that are not in the log yet; and of all of them, when their time is up.
+    """The queued changes, and the deadlines of all unsettled ones.
 
-    Each client's wait in a line, in order, and the lines take turns: however much one has asked
-    for, another waits for one of its changes only.
+    Each client has its own FIFO queue, and the queues are served round-robin. However many changes
+    one client has queued, another waits for only one of them.
     """
 
     def __init__(self) -> None:
         self.budget = ApplyBudget()
         self._queues: OrderedDict[Hashable, deque[Proposal]] = OrderedDict()
-        """By client; none is empty, and the first has its turn."""
+        """The queue of each client. None is empty, and the first is served next."""
         self._waiting = 0
         self._unsettled: deque[Proposal] = deque()
-        """In the order of their deadlines, which is that of their coming: all wait equally long."""
+        """Ordered by deadline. That is the order of arrival, because all have the same timeout."""
 
     def __bool__(self) -> bool:
-        """Whether any is to be proposed."""
+        """Return whether any change is queued."""
         return bool(self._queues)
 
     @property
     def deadline(self) -> float:
-        """When `expire` is due next, if nothing is settled until then; infinity if it is not."""
+        """When `expire` is due next, or infinity."""
         return self._unsettled[0].deadline if self._unsettled else math.inf
 
     def add(
@@ -136,7 +132,7 @@ class Proposals:
         deadline: float,
         client: Hashable = None,
     ) -> None:
-        """Raises Overloaded, but not yet for a client that has less than its share."""
+        """Queue a change. Raises Overloaded (see `MAX_WAITING`)."""
         queue = self._queues.get(client) or deque()
         if self._waiting >= MAX_WAITING and (
             len(queue) >= MAX_WAITING // len(self._queues) or self._waiting >= 2 * MAX_WAITING
@@ -149,7 +145,7 @@ class Proposals:
         self._unsettled.append(proposal)
 
     def next_batch(self, time_ms: int) -> tuple[bytes, list[tuple[Change, Proposal]]]:
-        """Take what goes into one entry, stamped with the cluster time; its payload first."""
+        """Dequeue the changes of one entry, stamped with `time_ms`. Return its payload and them."""
         queues, budget = self._queues, self.budget
         parts: list[bytes] = []
         batch: list[tuple[Change, Proposal]] = []
@@ -170,12 +166,12 @@ class Proposals:
         return batch_of(parts), batch
 
     def fail_waiting(self, error: NefiaError) -> None:
-        """Nothing was changed: what is not in the log yet will never be."""
+        """Fail all queued changes. They are not in the log, so they have certainly not happened."""
         while self._queues:
             self._take_first(next(iter(self._queues.values()))).end(error)
 
     def expire(self, now: float) -> None:
-        """End those whose time is up, according to whether they have come into the log."""
+        """Fail the overdue changes: definitely if still queued, else with an unknown outcome."""
         self._forget_settled()
         while self.deadline <= now:
             proposal = self._unsettled.popleft()
@@ -200,44 +196,42 @@ class Proposals:
 
 @frozen
 class _Proposed:
-    """A batch of ours in the log: the entry at its index is ours if it has this term."""
+    """A batch that this node proposed. The entry at its index holds it only if it has `term`."""
 
     term: int
     batch: Sequence[tuple[Change, Proposal]]
 
 
 class Applier:
-    """Owns the machine. `applied` is an event that the next batch of entries sets.
-
-    `features` is the newest feature level that this node understands.
-    """
+    """Owns the state machine. `features` is the newest feature level that this node supports."""
 
     def __init__(self, machine: Machine, features: int) -> None:
         self.machine = machine
         self.on_applied: Callable[[float], None] = lambda seconds: None
-        """Told how long it took to apply what was committed together."""
+        """Called with the seconds that each batch of entries took to apply."""
         self.decoder = PayloadDecoder(features)
         self.applied = trio.Event()
+        """Set, and replaced, after each batch."""
         self.digests: deque[tuple[int, str]] = deque(maxlen=MAX_DIGESTS)
-        """Of the state behind each `MARK_ENTRIES`th entry, with its index: see `digests`."""
+        """The index and state digest of the latest `DIGEST_INTERVAL_ENTRIES`th entries."""
         self.failure: CommandFailed | None = None
-        """While there is one, `machine` is half changed and nothing is applied: see `mending`."""
+        """While it is set, `machine` is half changed and nothing is applied (`state_rebuild`)."""
         self.failed = trio.Event()
         self.committed_index = machine.applied_index
-        """Of the newest entry that was to be applied."""
+        """The index of the newest entry that the core has emitted."""
         self._failing: dict[int, int] = {}
-        """By the index of an entry, which of its changes fails, as far as this process knows."""
+        """The position of the change that is known to fail, by entry index."""
         self._proposed: dict[int, _Proposed] = {}
         self._reads: list[tuple[int, int, Promise[Machine]]] = []  # heap: index, order, promise
         self._read_order = 0
         self._is_closed = False
 
     def expect(self, index: int, term: int, batch: Sequence[tuple[Change, Proposal]]) -> None:
-        """The proposals get the outcomes of the entry at `index`, if it has this term."""
+        """Settle `batch` with the outcomes of the entry at `index`, if that entry has `term`."""
         self._proposed[index] = _Proposed(term, batch)
 
     def abandon_proposals(self, why: str) -> None:
-        """This node stops: tell those who wait for a change that they will not learn of it here."""
+        """Fail the proposals in the log, because this node will never learn their outcomes."""
         told = f"{why}, before the change was confirmed"
         for proposed in self._proposed.values():
             for _, proposal in proposed.batch:
@@ -245,7 +239,7 @@ class Applier:
         self._proposed.clear()
 
     def restore(self, machine: Machine) -> None:
-        """Go on with the state of a snapshot, which holds what was still to be applied here."""
+        """Switch to a snapshot's state, which covers the entries that were still to be applied."""
         self.abandon_proposals("another node leads and has sent a snapshot")
         self.committed_index = max(self.committed_index, machine.applied_index)
         self.replace_machine(machine)
@@ -256,18 +250,18 @@ class Applier:
         self._notify_applied()
 
     def close(self) -> None:
-        """Free the state of a node that has ended. Reads that are still under way fail."""
+        """Free the state of a node that has stopped. Reads that are still under way fail."""
         self._is_closed = True
         self.machine.retire()
 
     def answer_at(self, index: int, promise: Promise[Machine]) -> None:
-        """`promise` gets the machine once the entry at `index` is applied."""
+        """Settle `promise` with the machine once the entry at `index` is applied."""
         self._read_order += 1
         heapq.heappush(self._reads, (index, self._read_order, promise))
         self._answer_reads()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Raises NewerFormat at a level or an entry that this version does not know."""
+        """Apply committed entries. Raises NewerFormat if this version does not support one."""
         self.committed_index = entries[-1].index
         if self.failure is not None:
             return
@@ -282,7 +276,7 @@ class Applier:
         self._notify_applied()
 
     async def consistent_machine(self) -> Machine:
-        """The machine as it is here, once it is not half changed. Raises NoLeader after `close`."""
+        """Return the local state, waiting while it is rebuilt. Raises NoLeader after `close`."""
         while self.failure is not None:
             await self.applied.wait()
         if self._is_closed:
@@ -290,7 +284,7 @@ class Applier:
         return self.machine
 
     def fail(self, failure: CommandFailed) -> None:
-        """Until `go_on_with` nothing is applied."""
+        """Record a failed command. Nothing is applied until `replace_machine`."""
         trace = "".join(traceback.format_exception(failure.__cause__))[-MAX_TRACE_CHARACTERS:]
         _log.error("command_failed", entry=failure.index, reason=str(failure), trace=trace)
         index, known = failure.index, self._failing.get(failure.index)
@@ -300,12 +294,14 @@ class Applier:
         self.failed.set()
 
     def apply_to(self, machine: Machine, entry: Entry) -> None:
-        """As `apply`; raises CommandFailed too, after which `machine` is of no use any more."""
+        """Apply one entry. Raises NewerFormat, or CommandFailed, which leaves `machine`
+        unusable.
+        """
         proposed = self._proposed.get(entry.index)
         own = proposed is not None and proposed.term == entry.term
         outcomes: list[Outcome] = []
         if isinstance(entry.payload, bytes):
-            # What was encoded here need not be decoded again.
+            # The leader does not decode what it has encoded itself.
             changes: Sequence[Change] = (
                 [change for change, _ in proposed.batch]
                 if proposed is not None and own
@@ -342,7 +338,7 @@ class Applier:
 
 
 def entry_replaced() -> NotLeader:
-    """The error for an entry of ours at whose index another one is committed."""
+    """Return the error for a proposed entry at whose index another entry was committed."""
     return NotLeader(
         "another node took over before the change was committed, and dropped it",
         hint="repeat it on the new leader",
@@ -352,7 +348,9 @@ def entry_replaced() -> NotLeader:
 
 
 def outcome_unknown(what: str, request_id: str) -> OutcomeUnknown:
-    """The error for a change that is in the log, and that nobody here will learn the end of."""
+    """Return the error for a change that is in the log, but whose outcome this node cannot
+    learn.
+    """
     return OutcomeUnknown(
         f"{what}; it may still happen",
         hint="repeat it with the same request id: it cannot happen twice",

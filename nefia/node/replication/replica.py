@@ -1,8 +1,8 @@
-"""The driver of the pure core: inputs in, effects out, one pass for all that has gathered.
+"""The driver of the Raft core: it feeds inputs to the core and performs the core's effects.
 
-Messages, a finished write and proposals are given to the core by the task that brings them, with
-whatever else has gathered; the loop of `run` makes the passes that timers need.
-Nothing here decides anything about the protocol.
+The work is done in passes, each of which handles all inputs that have accumulated. The task that
+brings a message, a finished write or a proposal runs the pass itself, and `run` adds the passes
+that timers need. This module makes no protocol decisions.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ from nefia.storage.interface import LogStore
 MAX_PENDING_READS = 16_384
 FETCH_BYTES = 1024 * 1024
 EXIT_DELAY_SECONDS = 0.2
-"""What a node with a failed disk leaves its last message, which hands leadership over."""
+"""How long a node with a failed disk keeps running, so that its TimeoutNow can leave."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -68,11 +68,7 @@ T = TypeVar("T")
 
 
 class Replica:
-    """Runs one `Raft`. Everything but `run` is called from tasks of the same event loop.
-
-    `lead(term)` runs while this node may act as the leader, in a cancel scope whose deadline is the
-    end of the lease, moved forward with each renewal.
-    """
+    """Drives one `Raft`. All methods must be called from the event loop of `run`."""
 
     def __init__(
         self,
@@ -94,15 +90,18 @@ class Replica:
         self.cluster_clock = cluster_clock
         self.apply_timeout = apply_timeout
         self.lead = lead
+        """Runs while this node may act as the leader, given the term. Its cancel scope, the
+        leadership scope, has the end of the lease as its deadline, and each renewal extends it."""
         self.send_snapshot: SendTo
         """Brings a follower a snapshot, and tells the core how that ended. Set before `run`."""
         self.changed = trio.Event()
-        """Set, and replaced, when role, leader, configuration or commit index change."""
+        """Set, and replaced, when the role, leader, configuration or applied state changes."""
         self.renewed: Callable[[float], None] = lambda lease_end: None
         """Called with each later end of the lease."""
         self.observers: list[Callable[[], None]] = []
-        """Called then, and when a snapshot has taken the place of the state."""
+        """Called whenever `changed` is set."""
         self.notice_observers: list[Callable[[Notice], None]] = []
+        """Called with each notice of the core."""
         self.lease_monitor = LeaseMonitor(raft.options.leader_lease)
         self._store = store
         self._installer = installer
@@ -113,30 +112,34 @@ class Replica:
         self._wake = trio.Event()
         self._timer = trio.CancelScope()
         self._due = math.inf
-        """When the timer wakes the loop, at the latest."""
+        """The deadline of `_timer`."""
         self._fatal: Exception | None = None
+        """The error that `run` is to raise."""
         self._messages: list[Message] = []
         self._violation: ProtocolViolation | None = None
         self._inputs: list[Callable[[float], None]] = []
         self._proposals = Proposals()
         self._reads: dict[int, Promise[Machine]] = {}
+        """The reads that wait for a majority to confirm the leadership, by token."""
         self._next_token = 0
         self._leadership: trio.CancelScope | None = None
+        """The leadership scope, while `lead` runs."""
         self._lease_end = -math.inf
         self._configuration: Configuration | None = None
         self._failure: NefiaError | None = None
+        """A disk failure that ends `run` after `EXIT_DELAY_SECONDS`."""
 
     # Inputs of the core.
 
     def post(self, action: Callable[[float], None]) -> None:
-        """Call `action(now)`, an input of the core, in the next pass."""
+        """Call `action(now)` in the next pass, where it may give inputs to the core."""
         self._inputs.append(action)
         self._wake.set()
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Messages of one peer for the core, in their order.
+        """Give one peer's messages to the core, in order.
 
-        Raises ProtocolViolation if one was refused; the others were heard.
+        Raises ProtocolViolation if one was refused; the others were processed.
         """
         self._violation = None
         self._messages.extend(messages)
@@ -145,11 +148,11 @@ class Replica:
             raise self._violation
 
     def resign(self, reason: str) -> None:
-        """Have another node lead, if this one does."""
+        """Step down in the next pass, if this node leads."""
         self.post(lambda now: self.raft.resign(now, reason))
 
     async def ask(self, action: Callable[[float], T]) -> T:
-        """What `action(now)`, an input of the core, returns or raises in the next pass."""
+        """Like `post`, but wait for the action and return its result or raise its error."""
         promise: Promise[T] = Promise()
 
         def perform(now: float) -> None:
@@ -162,22 +165,22 @@ class Replica:
         return await promise.wait()
 
     async def pulse(self) -> None:
-        """Return once the loop has gone round: a sign that it still does."""
+        """Wait for one pass, which proves that the loop is alive."""
         await self.ask(lambda now: None)
 
-    # The shared state.
+    # Changes and reads.
 
     def propose(
         self, command: Command, request_id: str, settle: Settle, client: Hashable = None
     ) -> None:
-        """Have `command` committed and applied; `settle` is told its outcome, or why there is none.
+        """Queue `command`. `settle` receives its outcome or its error. Call `proceed` next.
 
-        That is NotLeader, NoLeader or NoQuorum if nothing was changed, and OutcomeUnknown if the
-        change was proposed and not confirmed within the apply timeout. Raises NotInitialized,
-        NotLeader, NoLeader, NewerFormat and Overloaded at once, and as `validate` does: all
-        commands come by here. To be followed by `proceed`.
+        NotLeader, NoLeader and NoQuorum mean that nothing was changed. OutcomeUnknown means that
+        the change was proposed but not confirmed within the apply timeout. The commands of one
+        `client` keep their order; None stands for nefia itself.
 
-        Those of one `client` keep their order; None is nefia itself.
+        Every command is validated here. Raises like `validate`, and NotInitialized, NotLeader,
+        NoLeader, NewerFormat and Overloaded.
         """
         validate(command, request_id)
         self.require_leader()
@@ -204,25 +207,26 @@ class Replica:
 
     @property
     def feature_level(self) -> int:
-        """That is in force for good: what it allows may be proposed (`state.codec.FEATURES`)."""
+        """The committed feature level. Commands up to it may be proposed (`codec.FEATURES`)."""
         return self.raft.log.configuration_at(self.raft.commit_index)[1].features
 
     def proceed(self) -> None:
-        """Whoever has proposed has no more that could go into the same entry."""
-        if self._proposals and not self.raft.write_in_flight:  # else its end brings the next turn
+        """Turn the queued proposals into an entry now, since the caller has no more to add."""
+        # The end of a pending write runs a pass anyway.
+        if self._proposals and not self.raft.write_in_flight:
             self._run_pass()
 
     async def change(
         self, command: Command, request_id: str = "", client: Hashable = None
     ) -> Outcome:
-        """The outcome of `propose`, whose errors are raised."""
+        """Propose `command`, wait for it and return its outcome. Raises the errors of `propose`."""
         promise: Promise[Outcome] = Promise()
         self.propose(command, request_id, promise.settle, client)
         self.proceed()
         return await promise.wait()
 
     async def read(self) -> Machine:
-        """The machine, for a linearizable read (6.4) before the next checkpoint.
+        """Return the machine for a linearizable read (6.4). Use it before the next checkpoint.
 
         Raises NotInitialized, NotLeader, NoLeader, NoQuorum and Overloaded.
         """
@@ -244,22 +248,22 @@ class Replica:
             self._reads.pop(token).settle(self.not_leader())
 
     def cluster_ms(self, now: float) -> int:
-        """Cluster time; a leader's continues what its predecessors have stamped (SPEC 8)."""
+        """Return the cluster time. A leader's never precedes the stamps of its predecessors."""
         stamped_ms = self.applier.machine.time_ms
         if self.raft.leader is not None and stamped_ms > self.cluster_clock.read(now):
             self.cluster_clock.lead(now, stamped_ms)
         return self.cluster_clock.read(now)
 
-    # Who leads.
+    # Role checks.
 
     def require_leader(self) -> None:
-        """Raises NotInitialized, NotLeader and NoLeader."""
+        """Raise NotInitialized, NotLeader or NoLeader unless this node leads."""
         if self.raft.leader is None:
             self.require_member()
             raise self.not_leader()
 
     def require_member(self) -> None:
-        """Raises NotInitialized while this node waits to be added to a cluster, or to found one."""
+        """Raise NotInitialized if this node does not belong to a cluster yet."""
         if not self.raft.is_initialized:
             raise NotInitialized(
                 "this node belongs to no cluster yet",
@@ -267,7 +271,7 @@ class Replica:
             )
 
     def not_leader(self) -> NotLeader | NoLeader:
-        """The error for what only the leader may do, naming the leader if one is known."""
+        """Return the error for a request that needs the leader. It names the leader if known."""
         leader_id = self.raft.leader_id
         if leader_id is None or leader_id == self.raft.node_id:
             return NoLeader(
@@ -286,14 +290,14 @@ class Replica:
     # The loop.
 
     async def run(self) -> None:
-        """Drive the core for ever. Raises DiskFailed or DataDamaged: the node must start anew."""
+        """Drive the core until cancelled. Raises DiskFailed or DataDamaged to reopen the node."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._store.run)
             self._nursery = nursery
             try:
                 await self._run()
             finally:
-                self._nursery = None  # a write that ends now is nobody's any more
+                self._nursery = None  # Ignore a write that completes later.
 
     async def _run(self) -> None:
         self._follow_configuration()
@@ -309,9 +313,9 @@ class Replica:
         return min(self.raft.deadline, self._proposals.deadline)
 
     def _run_pass(self) -> None:
-        """One pass, done by whoever brings news: to wake the loop for it would cost a tick of trio.
+        """Run one pass in the calling task. Waking the loop instead would cost a Trio tick.
 
-        What fails in it is nobody's fault but ours, or the disk's, and ends `run`.
+        An exception here is a bug or a disk failure. It ends `run`, and does not reach the caller.
         """
         if self._fatal is not None or self._nursery is None:
             return
@@ -326,7 +330,7 @@ class Replica:
             self._clock.move_deadline(self._timer, due)
 
     def end(self, error: Exception) -> None:
-        """Have `run` raise `error`."""
+        """Make `run` raise `error`."""
         self._fatal = error
         self._timer.cancel()
 
@@ -348,7 +352,7 @@ class Replica:
         self._perform(self.raft.take(), nursery)
         self._update_leadership(now, nursery)
         if self._proposals and self._may_propose():
-            self._wake.set()  # what was applied has made room
+            self._wake.set()  # Applying entries has freed some of the apply budget.
 
     def _step(self, now: float, message: Message) -> None:
         match message:
@@ -359,10 +363,10 @@ class Replica:
             self.cluster_clock.heard(now, message.term, message.cluster_ms)
 
     def _propose(self, now: float) -> None:
-        """What has gathered goes into one entry; while that is written, more gathers.
+        """Put the queued changes into one entry. More accumulate while that entry is written.
 
-        A flood is thus taken in doses that leave time for heartbeats. While leadership is handed
-        over, all are held until that is decided.
+        A flood is thus taken in batches that leave time for heartbeats. During a leadership
+        transfer, all changes are held until its result is known.
         """
         if self.raft.leader is None:
             self._proposals.fail_waiting(self.not_leader())
@@ -419,7 +423,7 @@ class Replica:
             self._on_configuration(configuration)
 
     def _update_leadership(self, now: float, nursery: trio.Nursery) -> None:
-        """Losing the lease cancels the leadership scope, and nothing else."""
+        """Start the leadership scope when a lease begins, and move its deadline with the lease."""
         lease_end = self.raft.lease_end
         if self.raft.leader is None:
             self._fail_reads()
@@ -452,7 +456,7 @@ class Replica:
     # Effects that wait for the disk.
 
     def _written(self, sequence: int, error: Exception | None) -> None:
-        """A write has ended. What was proposed while it was out is the next, at once."""
+        """Handle a completed write. The proposals that queued meanwhile are written at once."""
         if error is None:
             self._inputs.append(partial(self._persisted, sequence))
             self._run_pass()
@@ -462,8 +466,9 @@ class Replica:
             self.end(error)
 
     def fail(self, error: DiskFailed | DataDamaged) -> None:
-        """The disk has refused a write, of the core's or another, or gives back something else than
-        was written: this node hands over, if it leads, and must start anew."""
+        """Report a failed write or corrupt data. The node resigns, if it leads, and `run`
+        raises.
+        """
         self.post(partial(self._disk_failed, error))
 
     def _persisted(self, sequence: int, now: float) -> None:
@@ -496,7 +501,7 @@ class Replica:
             return
         self.post(lambda now: self.raft.fetched(now, fetch.node_id, entries))
 
-    # What people see.
+    # Logging.
 
     def _report(self, notice: Notice) -> None:
         for observe in self.notice_observers:

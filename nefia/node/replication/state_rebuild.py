@@ -1,9 +1,9 @@
-"""The state as it was before a committed command that cannot be applied (SPEC 5).
+"""Rebuilds the state after a committed command has raised an exception.
 
-Such a command is a mistake of ours that no check has kept out. It raises on every node, since all
-of them apply the same, and would again at each start. Half of it may be done by then, so the state
-is made anew of the newest snapshot and the log up to it, beside the half changed one; the command
-comes to nothing (`Machine.apply`), and what was committed meanwhile follows. The leader leads on.
+Such a command is a bug that validation has missed. It raises on every node, since all apply the
+same log, and would raise again at each start. It may have changed the state halfway, so a new state
+is built from the newest earlier snapshot and the log. This time the command has no effect
+(`Machine.apply`), and the entries committed meanwhile follow. The leader keeps leading throughout.
 """
 
 from __future__ import annotations
@@ -24,12 +24,14 @@ from nefia.storage.interface import LogStore
 from nefia.storage.startup import newest_sound_snapshot
 
 MAX_REPLAYED_ENTRIES = 64
-"""Read at once. Heartbeats have their turn after each."""
+"""The limit on the entries of one read. Heartbeats get a turn after each entry."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class StateRebuilder:
+    """Waits for `Applier.failed` and rebuilds the state."""
+
     def __init__(self, replica: Replica, store: LogStore, snapshotter: Snapshotter) -> None:
         self._replica = replica
         self._applier = replica.applier
@@ -49,11 +51,11 @@ class StateRebuilder:
                 self._replica.fail(error)
                 return
             _log.info("state_mended", index=applier.machine.applied_index)
-            with suppress(NefiaError):  # so that no later start has to do this again
+            with suppress(NefiaError):  # A snapshot spares later starts this rebuild.
                 await self._snapshotter.take()
 
     async def _rebuild(self, failure: CommandFailed) -> None:
-        """Unless another fails on the way, or a snapshot of the leader's comes first."""
+        """Replay the log. Stop early if another command fails or a snapshot is installed."""
         applier = self._applier
         machine = await self._state_before(failure.index)
         while applier.failure is failure:
@@ -71,14 +73,14 @@ class StateRebuilder:
                 applier.replace_machine(machine)
 
     async def _state_before(self, index: int) -> Machine:
-        """The newest state from before entry `index` that is on disk."""
+        """Load the newest state on disk that precedes entry `index`."""
         base_index = self._replica.raft.log.base_index
         build = partial(Machine.from_records, host=self._host)
         _, machine = await newest_sound_snapshot(self._store, base_index, build, before=index)
         return machine or Machine(application=hosted(self._host))
 
     async def _entries_from(self, first: int) -> tuple[Entry, ...]:
-        """Committed entries from `first` on, if there are any."""
+        """Return the next committed entries from `first` on, if there are any."""
         log, last = self._replica.raft.log, self._applier.committed_index
         if first > last:
             return ()

@@ -1,9 +1,8 @@
-"""Snapshots that come from the leader: staged, verified, made ready, and only then installed (5.3).
+"""Receives a snapshot: stages it, verifies it, loads it, and only then installs it (5.3).
 
-The state of a snapshot is built beside the present one, in a thread, while the node goes on. The
-core is told that a snapshot has arrived (`InstallSnapshot`) only when its state is ready, so that
-it can be put in place of the old one between two entries. A snapshot that this node has asked a
-member for (`snapshot_repair`) takes the same way.
+The snapshot's state is built in a thread, beside the current state, while the node keeps running.
+The core sees `InstallSnapshot` only when that state is ready, so it can replace the old one between
+two entries. A snapshot requested for a repair (`node.snapshot.repair`) takes the same path.
 """
 
 from __future__ import annotations
@@ -45,9 +44,9 @@ class _Ready:
 
 
 class Installer:
-    """One snapshot at a time is ready; the next takes its place.
+    """Holds at most one loaded snapshot; a newer one replaces it.
 
-    `host` makes a program's own machine.
+    `host` builds the state machine of an embedding program.
     """
 
     def __init__(self, raft: Raft, store: LogStore, retain: int, host: Host | None) -> None:
@@ -65,13 +64,13 @@ class Installer:
         self._build = partial(Machine.from_records, host=host)
         self._ready: _Ready | None = None
 
-    # For the mesh.
+    # Receiving.
 
     async def accept_snapshot(self, peer: str, offer: bytes) -> SnapshotSink:
-        """Where the data of the offered snapshot go.
+        """Accept an offered snapshot and return the sink for its data.
 
-        Raises NotLeader, OtherCluster, DataDamaged for an offer that makes no sense, DiskFailed,
-        and Malformed for members of a feature level that this node does not know.
+        Raises NotLeader, OtherCluster, DiskFailed, DataDamaged for an invalid offer, and Malformed
+        for a configuration whose feature level this node does not support.
         """
         try:
             info = INFOS.decode(offer)
@@ -96,9 +95,10 @@ class Installer:
         return _Sink(self, self._store.snapshots, info, staged_bytes)
 
     async def make_ready(self, info: SnapshotInfo) -> None:
-        """Raises DataDamaged, and nothing of it is kept, if it is not what the sender has.
+        """Verify and load a staged snapshot.
 
-        Raises DiskFailed, Undecodable, OtherMachine and MachineFailed too.
+        Raises DataDamaged, and sets the data aside, if it differs from the sender's. Also raises
+        DiskFailed, Undecodable, OtherMachine and MachineFailed.
         """
         if not self._is_needless(info.place):
             self._building += 1
@@ -115,7 +115,7 @@ class Installer:
         return self.may_install(place)
 
     async def _build_state(self, info: SnapshotInfo) -> None:
-        self._ready = None  # one state beside the present one is enough
+        self._ready = None  # Keep at most one state beside the current one.
         snapshots = self._store.snapshots
         with self.storing():
             await snapshots.adopt(info)
@@ -137,9 +137,9 @@ class Installer:
 
     @contextmanager
     def storing(self) -> Iterator[None]:
-        """The core knows since when the disk has been at it, as it does of its own writes.
+        """Tell the core when a snapshot write began, so that it can detect a stalled disk.
 
-        Else a follower whose disk hangs would go on keeping a leader in power that needs it.
+        Otherwise a follower with a stalled disk would keep sustaining its leader's majority.
         """
         self._raft.storing_since = self._raft.now
         try:
@@ -150,23 +150,23 @@ class Installer:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a part of a snapshot is being stored, or a whole one loaded."""
+        """True while a block of a snapshot is being stored, or a snapshot is being loaded."""
         return self._building > 0 or self._raft.storing_since is not None
 
-    # For the replica.
+    # Installing.
 
     def is_ready(self, place: SnapshotMeta) -> bool:
         return self._ready is not None and self._ready.place == place
 
     def may_install(self, place: SnapshotMeta) -> bool:
-        """Whether the core may hear of it: its state is ready, or the log has it all anyway."""
+        """Return whether the snapshot's state is loaded, or the log already has its entries."""
         if self.is_ready(place):
             return True
         log = self._raft.log
         return place.index <= self._raft.commit_index or log.term_at(place.index) == place.term
 
     def install(self, place: SnapshotMeta) -> Machine:
-        """The state to go on with, now that the core has begun its log anew behind `place`."""
+        """Return the state that belongs to the log's new base, `place`."""
         ready, self._ready = self._ready, None
         if place == EMPTY_BASE:
             _log.error("state_given_up", reason="no leader had what this node took for committed")
@@ -177,13 +177,13 @@ class Installer:
         return ready.machine
 
     async def discard_snapshots(self) -> None:
-        """Those of a state that was given up; they are kept aside. Raises DiskFailed."""
+        """Set aside the snapshots of a state that was discarded. Raises DiskFailed."""
         for info in self._store.snapshots.found:
             await self._store.snapshots.discard(info)
 
 
 class _Sink:
-    """An `SnapshotSink`."""
+    """The `SnapshotSink` of one transfer."""
 
     def __init__(
         self, installer: Installer, snapshots: SnapshotStore, info: SnapshotInfo, staged_bytes: int

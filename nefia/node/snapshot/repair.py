@@ -1,6 +1,6 @@
-"""Fetching a snapshot from any member, with or without a leader, to repair this node.
+"""Fetches a snapshot from any member, with or without a leader, to repair this node.
 
-A node needs one when it has no sound snapshot of what came before its log, or when it has lost
+A node needs one when it has no sound snapshot of the entries before its log, or when it has lost
 entries that the other members have compacted. A snapshot holds only committed entries, so any
 member's will do if it reaches far enough.
 
@@ -32,7 +32,7 @@ from nefia.state.codec import Codec, Malformed
 from nefia.storage.interface import LogStore
 
 FEATURE_LEVEL = 3
-"""Members of a lower level do not know the question, and are not asked."""
+"""Members of a lower level do not know the request, and are not asked."""
 POLL_SECONDS = 0.5
 ASK_SECONDS = 5.0
 STALLED_SECONDS = 3.0
@@ -40,7 +40,7 @@ STALLED_SECONDS = 3.0
 RECHECK_SECONDS = 30.0
 """The interval at which this node reads its own suspect files again, while there is no leader."""
 WAITING_SECONDS = 20.0
-"""For this long after its last question, a member counts as waiting for a repair."""
+"""For this long after its last request, a member counts as waiting for a repair."""
 MAX_PROBLEM_CHARACTERS = 200
 MAX_MESSAGE_BYTES = 1024
 
@@ -49,7 +49,7 @@ _log = structlog.get_logger("nefia.node")
 
 @frozen
 class SnapshotWanted:
-    """Send a snapshot that reaches `index`. `term` is that entry's if it is committed, else 0."""
+    """Requests a snapshot that reaches `index`. `term` is that entry's if committed, else 0."""
 
     index: int
     term: int
@@ -139,7 +139,7 @@ class SnapshotRepair:
         return None
 
     async def _ask_members(self) -> None:
-        """Ask until one sends. The one that is already preparing a snapshot is asked first."""
+        """Ask until a member sends. One that is already preparing a snapshot is asked first."""
         installer = self._installer
         first = (installer.source, self._raft.leader_id)
         for peer in sorted(self._mesh.status(), key=lambda peer: [peer != it for it in first]):
@@ -178,7 +178,7 @@ class SnapshotRepair:
             self._raft.snapshot_fetched(now, place)
 
     async def _recheck(self) -> None:
-        """A read error may have passed. The restart of the node then finds what was missing."""
+        """Reread the suspect files, and reopen the node if a read error was transient."""
         try:
             reinstated = (
                 self._raft.repair.lacks_snapshot and await self._store.snapshots.reinstate()
@@ -210,7 +210,7 @@ class SnapshotRepair:
                 self._sending.add(peer)
                 self._nursery.start_soon(self._send, peer, wanted.index)
             elif has_state and log.term_at(wanted.index) == wanted.term:
-                # Without a leader only the question says that these entries may be applied.
+                # Without a leader, only this request shows that the entries are committed.
                 sending = True
                 learn = partial(self._raft.learn_committed, index=wanted.index, term=wanted.term)
                 self._replica.post(learn)

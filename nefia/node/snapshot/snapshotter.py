@@ -1,24 +1,13 @@
-"""Snapshots of the state: taken while it goes on changing, and brought to followers.
+"""Takes snapshots while the state keeps changing, and compacts the log behind them (5.1).
 
-Taking one lets the log before it go (5.1). It is due when `snapshot_threshold` entries have been
-applied since the last one, which is looked at every `snapshot_interval`; when the log since then
-exceeds `max_log_bytes`; and when somebody asks. The records come from a reference to the state
-(`Machine.snapshot_records`) and are encoded in the event loop a chunk at a time, some 0.5 ms each;
-a thread compresses and writes each chunk, and meanwhile the loop does other things. Encoding in the
-thread too would be no better: it would make the loop wait for the interpreter at each of its system
-calls.
+A snapshot is due when `snapshot_threshold` entries have been applied since the last one, which is
+checked every `snapshot_interval`; when the log since the last one exceeds `max_log_bytes`; and on
+request. No change waits for a snapshot, and one that fails is retried later.
 
-Nothing waits for a snapshot: one that cannot be written is tried again when the next is due.
-
-A leader brings its newest to a follower that needs what is compacted away (5.3). The core asks for
-it once (`SendSnapshot`) and then waits: it repeats `InstallSnapshot` with each heartbeat until the
-follower answers. So whoever loses a follower on the way has to say so (`Raft.snapshot_sent` with
-None), and the core finds out anew what the follower needs. What the follower does is in
-`installer`.
-
-As long as a follower is brought a snapshot, and until it has caught up from there, the entries
-behind that snapshot stay in the log; else a cluster that is busy could compact them away before
-the follower came to ask for them, and it would be brought one snapshot after the other for ever.
+The records come from a frozen view of the state (`Machine.snapshot_records`). The event loop
+encodes them one chunk at a time, in about 0.5 ms each, and a thread compresses and writes each
+chunk. Encoding in the thread would be no better: the loop would then wait for the interpreter lock
+after each of its system calls.
 """
 
 from __future__ import annotations
@@ -56,17 +45,17 @@ from nefia.storage.snapshot.interface import SnapshotStore, read_through
 MAX_MARKS = 64
 TAKE_AGAIN_SECONDS = 30.0
 CHECK_SECONDS = 1.0
-"""How often is looked whether one is due, while there are changes."""
+"""How often to check whether a snapshot is due, while the state is changing."""
 SEND_AGAIN_SECONDS = 1.0
-"""From one failed attempt to the next."""
+"""The pause after a failed transfer."""
 WATCH_SECONDS = 0.25
-"""How often is looked whether the follower has caught up."""
+"""How often to check whether the follower has caught up."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class Snapshotter:
-    """Takes them. `run` it beside the replica."""
+    """Takes snapshots. Its `run` runs beside the replica."""
 
     def __init__(
         self,
@@ -77,7 +66,9 @@ class Snapshotter:
         cluster_id: Callable[[], str],
     ) -> None:
         self.held: dict[str, int] = {}
-        """By follower that is brought a snapshot: the index behind which it needs the entries."""
+        """For each follower that is being sent a snapshot, the index after which it needs the
+        log.
+        """
         self.replica = replica
         self.snapshots = snapshots
         self.clock = clock
@@ -86,10 +77,10 @@ class Snapshotter:
         self._taking = trio.Lock()
         self._logged_bytes = replica.raft.log.appended_bytes
         self._marks: deque[tuple[int, int]] = deque(maxlen=MAX_MARKS)
-        """Of the latest snapshots: the index, and how many bytes the log had had until then."""
+        """The index of each recent snapshot, and `Log.appended_bytes` at that time."""
 
     async def run(self) -> None:
-        """Take one whenever one is due, for ever."""
+        """Take a snapshot whenever one is due, until cancelled."""
         interval_seconds = self._settings.interval
         check_at, checked_index = self.clock.now() + interval_seconds, -1
         while True:
@@ -98,7 +89,7 @@ class Snapshotter:
                     await self._take_one()
                 check_at = self.clock.now() + interval_seconds
                 checked_index = self._applied_index
-            # An idle node has nothing to look at, and does not wake up for it.
+            # An idle node does not wake up to check.
             changed = self._applied_index != checked_index
             with self.clock.deadline_scope(check_at if changed else math.inf):
                 await self.replica.applier.applied.wait()
@@ -126,10 +117,10 @@ class Snapshotter:
         return logged_bytes > self._settings.max_log_bytes and self._entries_since > 0
 
     async def take(self) -> SnapshotInfo:
-        """A snapshot of the state as it is when this is called, or newer.
+        """Return a snapshot of the current state or a newer one, taking it if necessary.
 
-        Raises NotInitialized, ChangeInProgress during a restore, and DiskFailed or MachineFailed,
-        after which all is as it was.
+        Raises NotInitialized, ChangeInProgress during a restore or repair, DiskFailed and
+        MachineFailed. A failure changes nothing.
         """
         wanted_index = self._applied_index
         if self.replica.raft.repair.lacks_snapshot:
@@ -149,7 +140,7 @@ class Snapshotter:
                 raise ChangeInProgress("the state is being made anew; try again when that is done")
             found = self.snapshots.found
             if found and found[0].place.index >= wanted_index:
-                return found[0]  # somebody else has asked for it meanwhile, or nothing has changed
+                return found[0]  # Another caller has just taken it, or nothing has changed.
             try:
                 info = await self._write()
             except MemoryError:
@@ -159,7 +150,7 @@ class Snapshotter:
             return info
 
     async def _write(self) -> SnapshotInfo:
-        """Everything that must be of one moment comes before the first checkpoint."""
+        """Write a snapshot. All that must be consistent is captured before the first checkpoint."""
         began, machine = self.clock.now(), self.replica.applier.machine
         encoder = Encoder(machine.snapshot_records())
         place = self._place(machine.applied_index)
@@ -191,7 +182,7 @@ class Snapshotter:
         return SnapshotMeta(index, term, configuration, configuration_index)
 
     def _compact(self, index: int, now: float) -> None:
-        """Entries are kept for slow followers, but a few large ones make a long log too."""
+        """Compact the log, keeping `trailing_logs` entries but at most about `max_log_bytes`."""
         limit_bytes = self._logged_bytes - self._settings.max_log_bytes
         old = [mark for mark, logged_bytes in self._marks if logged_bytes <= limit_bytes]
         enough = max([index - self._settings.trailing_logs, *old])
@@ -201,16 +192,13 @@ class Snapshotter:
 
 
 class SendFile(Protocol):
-    """`Mesh.send_snapshot`."""
+    """The signature of `Mesh.send_snapshot`."""
 
     async def __call__(self, peer: str, offer: bytes, total_bytes: int, read: Read) -> None: ...
 
 
 class SnapshotSender:
-    """Brings them to followers.
-
-    `patience_seconds`: how long a follower may stand still before it is given up.
-    """
+    """Sends snapshots. It gives up on a follower that makes no progress for `patience_seconds`."""
 
     def __init__(
         self, snapshotter: Snapshotter, send_file: SendFile, patience_seconds: float
@@ -224,7 +212,7 @@ class SnapshotSender:
         self._scopes: dict[str, trio.CancelScope] = {}
 
     async def send(self, order: SendSnapshot) -> None:
-        """Bring `order.node_id` a snapshot and tell the core; an earlier attempt ends."""
+        """Send the snapshot, cancelling an earlier attempt, and report the result to the core."""
         leader, peer = self._replica.raft.leader, order.node_id
         if leader is None:
             return
@@ -240,7 +228,7 @@ class SnapshotSender:
                     self._snapshotter.held.pop(peer, None)
 
     def is_sending(self, peer: str) -> bool:
-        """Whether `send` is under way for `peer`."""
+        """Return whether `send` is under way for `peer`."""
         return peer in self._scopes
 
     async def _send(self, leader: Leader, peer: str, minimum_index: int) -> None:
@@ -256,9 +244,10 @@ class SnapshotSender:
     async def transfer(
         self, peer: str, minimum_index: int, leader: Leader | None = None
     ) -> SnapshotInfo:
-        """Bring `peer` a snapshot that reaches `minimum_index`. Raises NefiaError.
+        """Send `peer` a snapshot that reaches `minimum_index`. Raises NefiaError.
 
-        With `leader`, the entries behind it are held, and the transfer ends with that leadership.
+        With `leader`, the entries after it are retained, and the transfer ends with that
+        leadership.
         """
         info: SnapshotInfo | None = None
         try:
@@ -284,7 +273,7 @@ class SnapshotSender:
         found = self._snapshots.found
         if found and found[0].place.index >= minimum_index:
             return found[0]
-        return await self._snapshotter.take()  # the newest was damaged
+        return await self._snapshotter.take()  # The newest snapshot was corrupt.
 
     async def _transfer(self, leader: Leader | None, peer: str, info: SnapshotInfo) -> None:
         reader = await self._snapshots.reader(info)
@@ -300,7 +289,7 @@ class SnapshotSender:
             reader.close()
 
     async def _verify_local_copy(self, info: SnapshotInfo) -> None:
-        """The follower says that the data are damaged. If they are so here, take another."""
+        """Check a snapshot that the receiver found corrupt. If it is corrupt here, replace it."""
         with suppress(NefiaError):  # The next attempt meets the same error and reports it.
             try:
                 await self._snapshots.restore(info, read_through)
@@ -309,7 +298,7 @@ class SnapshotSender:
                 await self._snapshotter.take()  # Until then the state is only in memory.
 
     async def _await_catch_up(self, leader: Leader, peer: str, index: int) -> None:
-        """Until it has installed the snapshot and caught up, or stands still."""
+        """Retain the log until the follower has caught up, or has stopped making progress."""
         reached_index, reached_at = -1, self._clock.now()
         while self._replica.raft.leader is leader and peer in leader.progress:
             match_index = leader.progress[peer].match_index
