@@ -161,6 +161,7 @@ def under_wg_quick(host):
 def test_a_file_does_the_same_as_under_wg_quick(twins, file):
     hub = twins.hub
     twins.reset(file.read_text())
+    failures = twins.service()["failures"]
     with ThreadPoolExecutor() as threads, ExitStack() as stack:
         expected = threads.submit(under_wg_quick, twins.plain)
         check = threads.submit(hub.cli, "config", "check")
@@ -168,7 +169,7 @@ def test_a_file_does_the_same_as_under_wg_quick(twins, file):
         hub.call("service_start", name="wg0")
         until(lambda: twins.service()["state"] not in ("stopped", "starting"), "it has started")
         assert hub.runs_services(), hub.log_text[-3000:]
-        assert twins.service()["failures"] == 0, hub.log_text[-3000:]
+        assert twins.service()["failures"] == failures, hub.log_text[-3000:]
         up, down = expected.result()
         assert any(line.startswith("wg: wg0") for line in up)
         assert_state(hub.host, up)

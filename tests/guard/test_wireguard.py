@@ -444,10 +444,12 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
 ) -> None:
     """The kernel takes 20 s to delete a link with 1,000 peers."""
     calls: list[str] = []
+    its_files: list[str] = []
     began, may_return = threading.Event(), threading.Event()
 
     def delete_slowly(_netlink: Netlink, _message: bytes) -> None:
         calls.append("deletion begins")
+        its_files.extend(os.listdir("/proc/thread-self/fd"))
         began.set()
         may_return.wait(SOON_SECONDS)
         calls.append("deletion ends")
@@ -462,6 +464,7 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
     assert began.wait(SOON_SECONDS)
     plan.fence()
     assert calls == ["silence", "silence", "deletion begins", "silence"]
+    assert len(its_files) == 2, "its socket and the listing, so that it keeps no lock of the guard"
     may_return.set()
 
 

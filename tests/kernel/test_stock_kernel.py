@@ -1,6 +1,10 @@
 """Three hubs on the kernel's WireGuard, from the shipped units. `Vpn.fail_over` has most checks."""
 
+import fcntl
 import subprocess
+import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -8,7 +12,9 @@ import pytest
 from tests.end_to_end.floating import on_one_host
 from tests.end_to_end.vpn import FAULTS, Vpn, address_service
 from tests.end_to_end.vpn_network import IPV4, VpnNetwork
+from tests.hosts import Host
 from tests.kernel.unit_hub import UnitHub, needs_guest
+from tests.waiting import as_soon_as
 
 pytestmark = needs_guest
 
@@ -29,6 +35,42 @@ def apparmor():
 def denials():
     log = subprocess.run(["dmesg"], capture_output=True, text=True, check=True).stdout
     return [line for line in log.splitlines() if 'apparmor="DENIED"' in line]
+
+
+KILLED_WHILE_DELETING = """
+import base64, fcntl, os, subprocess, sys, time
+from nefia.guard.kinds.wireguard import _Link
+subprocess.run("ip link add wg0 up type wireguard".split(), check=True)
+keys = [base64.b64encode(os.urandom(32)).decode() for _ in range(500)]
+subprocess.run(["wg", "set", "wg0", *(word for key in keys for word in ("peer", key))], check=True)
+lock = open(sys.argv[1], "w")
+fcntl.flock(lock, fcntl.LOCK_EX)
+link = _Link("wg0")
+link.delete()
+while link.is_present():
+    time.sleep(0.01)
+print("deleting", flush=True)
+os.kill(os.getpid(), 9)
+"""
+
+
+def test_a_guard_that_is_killed_while_it_deletes_a_link_releases_its_locks(tmp_path):
+    """The fence units of systemd services wait for such locks."""
+
+    def is_free():
+        with suppress(BlockingIOError), (tmp_path / "lock").open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return True
+        return False
+
+    with (
+        Host() as host,
+        host.start(sys.executable, "-c", KILLED_WHILE_DELETING, str(tmp_path / "lock")) as guard,
+    ):
+        assert guard.stdout.readline() == "deleting\n"
+        as_soon_as(is_free, "the lock is free")
+        time.sleep(0.5)
+        assert guard.poll() is None, "the lock was held until the deletion ended"
 
 
 def test_a_new_hub_calls_idle_clients(tmp_path):

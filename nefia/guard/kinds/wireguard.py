@@ -26,6 +26,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.guard.ipc import HubFacts
 from nefia.guard.kinds.wireguard_lease import KernelLease, remove_lease
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, delete_link
+from nefia.guard.linux.syscalls import detach_thread_from_files
 from nefia.guard.plan import Do, Plan, Run, Step
 
 CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
@@ -183,6 +184,10 @@ class _Link:
 
 
 def _delete(name: str) -> None:
+    # Not even SIGKILL interrupts the deletion. A guard that is killed meanwhile must still release
+    # its locks at once, because that is what fences its systemd units.
+    with suppress(OSError):
+        detach_thread_from_files()
     # A link that is still there afterwards is fenced again.
     with suppress(OSError), closing(Netlink(NETLINK_ROUTE)) as netlink:
         netlink.request_gone(delete_link(name))
