@@ -31,6 +31,7 @@ TEST_TIMEOUT_SECONDS = 2.0
 
 _SIGEVENT_HEAD, _SIGEVENT_BYTES = struct.Struct("Pii"), 64
 
+_CLONE_FILES = 0x400
 _libc = ctypes.CDLL(None, use_errno=True)
 
 # On 32-bit machines the plain names take times as `long`. glibc from 2.34 and musl from 1.2 also
@@ -168,3 +169,17 @@ def raise_priority() -> None:
     if os.getsid(0) == os.getpid():
         with suppress(OSError), open("/proc/self/autogroup", "wb") as session:
             session.write(b"%d" % NICENESS)
+
+
+def detach_thread_from_files() -> None:
+    """Give the calling thread a table of file descriptors of its own, which is empty.
+
+    A killed process keeps its files, and so its locks and sockets, until the last thread that
+    shares them has left the kernel. Raises OSError.
+    """
+    # Python's signal handler would write to a wakeup descriptor that this thread no longer has.
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    checked(_libc.unshare(_CLONE_FILES))
+    for fd in map(int, os.listdir("/proc/thread-self/fd")):
+        with suppress(OSError):  # One of them was the directory's.
+            os.close(fd)
