@@ -8,7 +8,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -89,6 +89,17 @@ def open_new(path: Path) -> int:
     except IsADirectoryError:
         _set_aside(path)
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+
+
+def write_new(path: Path, parts: Iterable[bytes]) -> None:
+    """Create a file as `open_new` does, and write its content durably."""
+    fd = open_new(path)
+    try:
+        for part in parts:
+            append(fd, part)
+        sync(fd)
+    finally:
+        os.close(fd)
 
 
 def open_end(path: Path) -> int:

@@ -45,10 +45,10 @@ def described(index: int, term: int = 2) -> Described:
 
 
 async def make(
-    store: SnapshotStore, index: int, records: list[tuple[str, Record]] | None = None
+    store: SnapshotStore, index: int, records: list[tuple[str, Record]] | None = None, term: int = 2
 ) -> SnapshotInfo:
     encoder = Encoder(records or state(index))
-    writer = await store.create(described(index))
+    writer = await store.create(described(index, term))
     while chunk := encoder.next_chunk():
         await writer.add(chunk)
     return await writer.finish(encoder.kinds)

@@ -40,10 +40,7 @@ LAST = 30
 ALONE = act.RecoveryRequest(lost=("node-2",))
 
 
-@pytest.fixture(autouse=True)
-def _small_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "PART_BYTES", 64 * 1024)
-    monkeypatch.setattr("nefia.storage.wal.log_files.SEGMENT_BYTES", 64 * 1024)
+pytestmark = pytest.mark.usefixtures("small_files")
 
 
 async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:

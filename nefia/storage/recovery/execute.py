@@ -17,11 +17,10 @@ from nefia.base.streams import TcpNetwork
 from nefia.config import Config
 from nefia.raft.configuration import Member
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, RepairState
-from nefia.raft.repair import GENERATION_BITS
 from nefia.storage import files
 from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.recovery.plan import RecoveryPlan, Summary, Ticket, from_json, make_plan
+from nefia.storage.recovery.rollback import KeptLog, discard_log, kept_names, read_kept, roll_back
 from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY
 from nefia.storage.snapshot.format import SnapshotInfo
 from nefia.storage.snapshot.interface import read_through
@@ -56,6 +55,8 @@ class RecoveryRequest:
     summaries: Sequence[Path] = ()
     """The summary files of other survivors."""
     reason: str = ""
+    from_log: str | None = None
+    """A set-aside log of this node to continue from, instead of its current log."""
 
 
 @frozen
@@ -98,7 +99,16 @@ async def recover(
     others += [_read_file(path) for path in request.summaries]
     store = await _open(config)
     try:
-        me = await _summary(store, config.cluster.data_dir)
+        data_dir, kept = config.cluster.data_dir, None
+        if request.from_log is not None:
+            read = partial(read_kept, data_dir, request.from_log, store.identity)
+            kept = await store.snapshots.do(read)
+        me = await _summary(store, data_dir, kept)
+        if kept and me.needs_index and not me.uses_discarded:
+            raise RecoveryRefused(
+                f"{kept.name} needs a snapshot of entry {me.needs_index}, and none is left",
+                hint="These entries cannot be used. Nothing was changed.",
+            )
         show((me, *others))
         plan = make_plan(
             me,
@@ -119,7 +129,7 @@ async def recover(
                 f"{first.id} and keep it off",
             )
         # This is what a start does. If the rest fails, the node is repaired in the old cluster.
-        if await _repair(store) != me:
+        if await _repair(store, kept) != me:
             raise RecoveryRefused(
                 f"the disk of {me.node_id} gave other data at the second reading",
                 hint="check the disk, and run this again",
@@ -129,7 +139,7 @@ async def recover(
             if me.uses_discarded and (last_resort := await _last_resort(store)):
                 await store.snapshots.reinstate_discarded(last_resort)
             elif not me.uses_discarded:
-                await _discard_log(store)
+                await discard_log(store)
             await begin_behind_snapshot(store, read_through)
         lineage = secrets.token_hex(LINEAGE_BYTES)
         await store.recover(lineage, plan.write)
@@ -155,7 +165,7 @@ async def follow(config: Config, ticket: Ticket) -> Summary:
             await _repair(store)
             await store.snapshots.discard_beyond(ticket.last_index)
             if summary.needs_index:
-                await _discard_log(store)
+                await discard_log(store)
             stored = await store.load(0)
             if summary.last_index < stored.last_index:
                 raise RecoveryRefused(
@@ -178,7 +188,7 @@ async def _open(config: Config) -> FileStore:
     return await open_store(cluster.data_dir, cluster.node_id)
 
 
-async def _summary(store: FileStore, data_dir: Path) -> Summary:
+async def _summary(store: FileStore, data_dir: Path, kept: KeptLog | None = None) -> Summary:
     """Return what `_repair` would, from a scratch copy, so that the node's files do not change.
 
     The copy consists of hard links, which is safe because a store writes only to files that it has
@@ -189,7 +199,11 @@ async def _summary(store: FileStore, data_dir: Path) -> Summary:
         await store.snapshots.do(partial(_link_data, data_dir, scratch))
         copy = await open_store(scratch, node_id=None)
         try:
-            return await _repair(copy)
+            return await _repair(copy, kept)
+        except DataDamaged as error:
+            if kept is None and (names := kept_names(data_dir)):
+                error.hint = f"To use a set-aside log, add --from-log {' or '.join(names)}."
+            raise
         finally:
             await copy.close()
     finally:
@@ -208,13 +222,16 @@ def _link_data(data_dir: Path, scratch: Path) -> None:
         write_identity(scratch / DIRECTORY, identity)
 
 
-async def _repair(store: FileStore) -> Summary:
+async def _repair(store: FileStore, kept: KeptLog | None = None) -> Summary:
     """Repair what a start would, using the set-aside files, and summarize the result.
 
-    Raises DataDamaged if no data are left.
+    With `kept`, the log is rolled back to that first. Raises DataDamaged if no data are left.
     """
     missing = missing_from(await store.load(0))
     await note_damage(store, Random())
+    if kept is not None:
+        await roll_back(store, kept)
+        missing = f"it was rolled back to {kept.name}"
     await store.snapshots.reinstate()
     has_snapshot = True
     try:
@@ -246,13 +263,6 @@ async def _last_resort(store: FileStore) -> SnapshotInfo | None:
     """Return the newest discarded snapshot whose last entry is in the log."""
     log, discarded = log_of(await store.load(0)), await store.snapshots.discarded()
     return next((it for it in discarded if log.term_at(it.place.index) == it.place.term), None)
-
-
-async def _discard_log(store: FileStore) -> None:
-    """Set the log aside. The node then has no vote until it is repaired."""
-    stored = await store.load(0)
-    healing = RepairState(secrets.randbits(GENERATION_BITS) + 1)
-    await store.write(Write(0, evolve(stored.hard_state, repair=healing), snapshot=EMPTY_BASE))
 
 
 async def _read_directory(data_dir: Path) -> Summary:

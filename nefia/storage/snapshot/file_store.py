@@ -385,12 +385,7 @@ def _is_whole(data: Path, info: SnapshotInfo) -> bool:
 
 
 def _write_metadata(path: Path, info: SnapshotInfo) -> None:
-    fd = files.open_new(path / METADATA_FILE)
-    try:
-        files.append(fd, encode_metadata(info))
-        files.sync(fd)
-    finally:
-        os.close(fd)
+    files.write_new(path / METADATA_FILE, [encode_metadata(info)])
 
 
 class FileSnapshots:

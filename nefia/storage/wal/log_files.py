@@ -209,8 +209,7 @@ class LogFiles:
         path = self._path / name_of(number)
         fd = files.open_new(path)
         try:
-            head = f"nefia log {FORMAT_VERSION}\nsegment {number} of {self.identity.node_id}\n"
-            files.append(fd, head.encode().ljust(BLOCK_BYTES, b"\0"))
+            files.append(fd, self._segment_header(number))
             files.append_zeros(fd, size_bytes - BLOCK_BYTES, gently=gently)
         except OSError:
             files.remove(path)  # Free its space for other writes.
@@ -219,6 +218,10 @@ class LogFiles:
             os.close(fd)
         files.sync_directory(self._path)
         return _Open(segment, open_file(path))
+
+    def _segment_header(self, number: int) -> bytes:
+        text = f"nefia log {FORMAT_VERSION}\nsegment {number} of {self.identity.node_id}\n"
+        return text.encode().ljust(BLOCK_BYTES, b"\0")
 
     def _change(self, **changes: Any) -> None:
         """Durably apply `changes` to the stable state."""
@@ -317,6 +320,7 @@ class LogFiles:
                 if changes:
                     self._change(**changes)
                 if write.entries:
+                    self._keep_replaced(write.entries[0].index)
                     self._append(write.entries)
             if write.compact is not None:
                 self._compact(write.compact)
@@ -328,6 +332,18 @@ class LogFiles:
         self._state_files = None
         self._runs.cut(self._runs.log.first_index)
 
+    def _keep_replaced(self, first: int) -> None:
+        """Set aside any entries from `first` on, with the one before that says where they fit."""
+        log = self._runs.log
+        if first > log.last_index:
+            return
+        entries = tuple(self._reader.entries(log.spans(max(first - 1, log.first_index))))
+        self._reader.forget()
+        body = codec.encode_entries(entries)
+        head = pieces.head_of(entries, 1, (0, 0), len(body))
+        frame = pieces.seal(head, body, pieces.seed_of(self.identity.instance_id, 1), FIRST_SECTOR)
+        set_aside.keep_replaced(self._path, name_of(1), self._segment_header(1) + frame)
+
     def addition(self, write: Write) -> Addition | None:
         """Return the one append that makes `write` durable, or None if it needs the method `write`.
 
@@ -337,6 +353,7 @@ class LogFiles:
             self._failure is not None
             or self._open is None
             or not write.entries
+            or write.entries[0].index <= self._runs.log.last_index
             or write.hard_state is not None
             or write.snapshot is not None
             or write.compact is not None

@@ -1,11 +1,13 @@
-"""Logs that a repair replaces are kept beside `raft.db`, as `<data-dir>/damaged-log-<number>/`.
+"""Keeps logs, or their overwritten ends, in directories beside `raft.db`.
 
-A repair continues in new files with what it could read. The old files may hold more: a read error
-can pass, and segments stay sound when the state files that name them are lost. Their entries are
-put back by `restoring.salvage`.
+* `damaged-log-<n>/` holds the files of a corrupt log. A repair continues in new files with the
+  entries that it could read, but the old files may hold more: a read error can pass, and segments
+  stay valid when the state files that name them are lost. `startup.salvage` copies those back.
+* `discarded-log-<n>/` holds a log that contradicted the cluster's, or that `recover` gave up.
+* `replaced-log-<n>/` holds entries that a new leader overwrote, and the entry before them. They
+  were never acknowledged, unless another node's disk has lost a write without a trace.
 
-A log that is given up on purpose, because it contradicts the cluster's, is kept as
-`discarded-log-<number>/`. Nothing reads it again.
+`nefia cluster recover --from-log` continues from any of them.
 """
 
 from __future__ import annotations
@@ -19,8 +21,10 @@ import structlog
 
 from nefia.storage import files
 
+REPLACED_PREFIX = "replaced-"
+PREFIXES = (files.ASIDE_PREFIX, files.DISCARDED_PREFIX, REPLACED_PREFIX)
 MAX_LOGS = 3
-"""How many corrupt logs are kept, and how many discarded ones."""
+"""How many logs of each kind are kept."""
 
 _UNFINISHED = ".set-aside"
 _NO_HARD_LINKS = (errno.EPERM, errno.EXDEV, errno.EOPNOTSUPP, errno.EMLINK)
@@ -39,11 +43,27 @@ def keep_log(log: Path, prefix: str) -> None:
     unfinished = log.with_name(_UNFINISHED)
     files.remove(unfinished)
     link_files(log, unfinished)
+    _log.warning("log_set_aside", kept_as=str(_publish(log, prefix)))
+
+
+def keep_replaced(log: Path, name: str, segment: bytes) -> None:
+    """Durably keep a segment with entries of `log` that will be overwritten. Raises OSError."""
+    unfinished = log.with_name(_UNFINISHED)
+    files.remove(unfinished)
+    files.make_directory(unfinished)
+    files.write_new(unfinished / name, [segment])
+    _log.info("entries_set_aside", kept_as=str(_publish(log, REPLACED_PREFIX)))
+    prune_logs(log, REPLACED_PREFIX)
+
+
+def _publish(log: Path, prefix: str) -> Path:
+    """Give the unfinished directory the next name with this prefix, and return that."""
+    unfinished, earlier = log.with_name(_UNFINISHED), kept_logs(log, prefix)
     files.sync_directory(unfinished)
     kept = log.with_name(f"{prefix}log-{_number(earlier[0]) + 1 if earlier else 1}")
     files.rename(unfinished, kept)
     files.sync_directory(log.parent)
-    _log.warning("log_set_aside", kept_as=str(kept))
+    return kept
 
 
 def prune_logs(log: Path, prefix: str) -> None:
@@ -93,10 +113,4 @@ def _link_or_copy(source: Path, target: Path) -> None:
     except OSError as error:
         if error.errno not in _NO_HARD_LINKS:
             raise
-        fd = files.open_new(target)
-        try:
-            for part in files.read_past_cache(source):
-                files.append(fd, part)
-            files.sync(fd)
-        finally:
-            os.close(fd)
+        files.write_new(target, files.read_past_cache(source))
