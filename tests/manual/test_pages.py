@@ -28,6 +28,7 @@ TOP_LEVEL = ("nefia", "tests", "tools", "fixtures", "packaging", "scripts", "ben
 PACKAGES = tuple(path.name for path in (ROOT / "nefia").iterdir() if path.is_dir())
 WITH_OTHER_NAMES = {
     "CHANGELOG.md",  # of earlier versions
+    "docs/admin-api.md",  # generated from the source
     "docs/from-keepalived.md",
     "docs/testing.md",
     "docs/monitoring.md",  # tests/daemon/http/ compares its metrics with the real ones
