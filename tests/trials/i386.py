@@ -19,7 +19,7 @@ import pytest
 from tests import ROOT
 from tools.debian_system import system
 
-TESTS = ("kill_timer", "frozen_guard", "cgroups", "guard_loop", "address", "kernel_lease")
+TESTS = ("kill_timer", "frozen_guard", "cgroups", "loop", "address", "kernel_lease")
 PACKAGES = "python3,python3-attr,libpython3-dev,libc6-dev,gcc"
 PYTHON = """#!/bin/sh
 lib={root}/lib/i386-linux-gnu
