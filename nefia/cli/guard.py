@@ -49,7 +49,7 @@ def become_guard(setup: Setup) -> NoReturn:
     os.write(services, msgspec.json.encode(settings.services))
     os.lseek(services, 0, os.SEEK_SET)
     os.environ[NODE_ID] = settings.node_id
-    # # The exec frees the memory that reading the configuration took.
+    # The exec frees the memory that reading the configuration took.
     options = ["--state-dir", settings.state_dir, "--services", str(services)]
     os.execv(sys.executable, [*own_program("nefia.guard"), *options])
 
@@ -68,6 +68,6 @@ def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
             raise mistake from None
         note(f"The guard starts with its earlier settings. Fix this: {mistake.message}")
     else:
-        with suppress(OSError):  # # A full /run is no reason to stay down either.
+        with suppress(OSError):  # A full /run is no reason to stay down either.
             kept.write_bytes(msgspec.json.encode(settings))
     return settings

@@ -16,7 +16,7 @@ it stays small and in memory, and it never blocks. See docs/guarantees.md.
 
 from __future__ import annotations
 
-# # The environment variables that every command of a service gets.
+# The environment variables that every command of a service gets.
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
 FOLLOWER = "follower"

@@ -26,7 +26,13 @@ import msgspec
 from nefia.base.errors import EXIT_FAILED, EXIT_USAGE
 from nefia.base.system import notify_manager
 from nefia.config import ServiceConfig
-from nefia.guard.ipc import LOCK_NAME, PATIENCE_SECONDS, SOCKET_NAME, FencingSupport, Section
+from nefia.guard.ipc import (
+    LOCK_NAME,
+    PREDECESSOR_TIMEOUT_SECONDS,
+    SOCKET_NAME,
+    FencingSupport,
+    Section,
+)
 from nefia.guard.kinds import systemd
 from nefia.guard.kinds.factory import from_section
 from nefia.guard.linux import cgroups
@@ -93,7 +99,7 @@ def main(arguments: Sequence[str]) -> int:
 def _connection(fd: str | None) -> socket.socket | None:
     if fd is None:
         return None
-    # # If a service inherited the socket, the daemon would not notice the guard's death.
+    # If a service inherited the socket, the daemon would not notice the guard's death.
     os.set_inheritable(int(fd), False)
     return socket.socket(fileno=int(fd))
 
@@ -132,7 +138,7 @@ def _prepare(state_dir: Path, log: GuardLog, connection: socket.socket | None) -
         left = kill_leftovers(mark, group)
         return not left and (time.monotonic() >= awaits_exits_until or not exiting())
 
-    # # On a busy machine some process is always exiting, so a short wait deserves no warning.
+    # On a busy machine some process is always exiting, so a short wait deserves no warning.
     problem = "processes that an earlier guard left do not end"
     _wait_until(leftovers_are_gone, problem, log, connection, quiet_seconds=EXIT_SECONDS)
     if group is not None:
@@ -169,7 +175,7 @@ def _wait_until(
         if waited >= quiet_seconds and not has_warned:
             log.warning("guard_waits", reason=problem)
             has_warned = True
-        if waited >= PATIENCE_SECONDS:
+        if waited >= PREDECESSOR_TIMEOUT_SECONDS:
             raise PredecessorRemains(problem)
         if has_warned and connection and _has_ended(connection):
             raise PredecessorRemains(f"{problem}, and the daemon has gone meanwhile")
@@ -197,7 +203,7 @@ def _listen(path: Path) -> socket.socket:
 
 
 def _make_responsive(log: GuardLog) -> None:
-    """Lock the memory and raise the priority. Without privileges the guard runs anyway, but may be
+    """Lock the memory and raise the priority. Without privileges the guard runs, but may be
     late."""
     gc.collect()
     gc.freeze()

@@ -36,9 +36,7 @@ class Spawn:
     environment: Mapping[str, str]
     not_after: float
     is_main: bool = False
-    """The command is the service's long-running process. `TenureMachine.executed` reports its
-    exec.
-    """
+    """This is the service's long-running process. `TenureMachine.executed` reports its exec."""
     account: Account | None = None
 
 
@@ -73,9 +71,7 @@ class KillAll:
 
 @frozen
 class SetKillTimer:
-    """Have the kernel kill the guard at `when`, unless the timer is set again. Infinity disarms
-    it.
-    """
+    """Have the kernel kill the guard at `when`, unless it is set again. Infinity disarms it."""
 
     when: float
 
@@ -164,9 +160,7 @@ class Census:
 
 @define(eq=False)
 class EffectQueue:
-    """The state that `TenureMachine` shares with `Lifecycles`: the time, and the pending
-    effects.
-    """
+    """The state that `TenureMachine` shares with `Lifecycles`: the time and the effects."""
 
     now: float
     """The time of the latest input."""

@@ -11,9 +11,7 @@ MAX_PEERS = 64
 
 
 class FenceNotifier:
-    """Sends datagrams that get no answer. It never blocks: a datagram that cannot be sent is
-    lost.
-    """
+    """Sends datagrams that get no answer. It never blocks: unsendable ones are lost."""
 
     def __init__(self, log: GuardLog) -> None:
         self._log = log

@@ -41,8 +41,7 @@ class TenureProof:
     _pause: float = FIRST_PAUSE_SECONDS
 
     def daemon_comes(self) -> None:
-        """Note a new daemon. The previous one's exit cannot be observed any more, so its proof is
-        dropped."""
+        """Note a new daemon. The last one's exit is no longer observed, so its proof is dropped."""
         self.discard()
         self._has_daemon = True
 

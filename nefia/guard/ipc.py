@@ -18,12 +18,12 @@ VERSION = 7
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
-PATIENCE_SECONDS = 60.0
+PREDECESSOR_TIMEOUT_SECONDS = 60.0
 """How long a new guard waits for its predecessor and that one's processes to end. It says hello
 only afterwards."""
 MAX_MESSAGE_BYTES = 128 * 1024
 """This is less than a Unix socket takes at once by default (net.core.wmem_default), and more than
-any service of nefia.yaml needs."""
+any service needs. The largest part is a tunnel's hooks, at most `MAX_HOOK_BYTES`."""
 MAX_LEASE_SECONDS = 120.0
 """A lease that ends further ahead is a bug, since `leader_lease` is at most a minute."""
 
@@ -128,8 +128,7 @@ class Finish(_Message, frozen=True, tag="finish"):
 
 
 class Stop(_Message, frozen=True, tag="stop"):
-    """Stop a service gracefully, within its `stop_timeout`. The answer comes when nothing is left
-    of it."""
+    """Stop a service gracefully, within `stop_timeout`. The answer comes when it is gone."""
 
     seq: int
     name: str

@@ -223,7 +223,7 @@ class Lifecycles:
         else:
             self._step_done(service, failed, detail)
 
-    # # Inputs for all services.
+    # Inputs for all services.
 
     def renew(self) -> None:
         for service in self._services.values():
@@ -389,7 +389,7 @@ class Lifecycles:
         self._out.log(
             "service_failed", service=service.name, phase=service.phase.value, detail=detail
         )
-        service.environment[REASON] = detail.replace("\0", "")  # # A variable cannot hold NUL.
+        service.environment[REASON] = detail.replace("\0", "")  # A variable cannot hold NUL.
         if service.phase is Phase.RUNNING:
             self._out.send(Failed(service.name, detail))
         self._out.answer(service.start_seq, detail)
@@ -436,7 +436,7 @@ class Lifecycles:
         """Advance a service according to what the census has found of it."""
         match service.phase:
             case Phase.STOPPING if service.run not in census.running:
-                self._fence(service)  # # A graceful stop may leave more than processes.
+                self._fence(service)  # A graceful stop may leave more than processes.
             case Phase.FENCED | Phase.CLEANING if census.has(service.run):
                 self._out.add(Kill(service.run), FenceResources(service.run, service.plan))
             case Phase.FENCED if not self.cleaning_waits:

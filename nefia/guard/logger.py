@@ -47,7 +47,7 @@ class GuardLog:
         if self._dropped:
             fields["lines_lost_before"] = self._dropped
         try:
-            # # A write of up to PIPE_BUF bytes is atomic.
+            # A write of up to PIPE_BUF bytes is atomic.
             os.write(
                 self._pipe,
                 self._line(fields).encode(errors="replace")[: MAX_LINE_BYTES - 1] + b"\n",
@@ -91,10 +91,10 @@ def _start_writer() -> int:
     read_end, write_end = os.pipe()
     child = os.fork()
     if child == 0:
-        # # An inherited connection would stay open, and its peer would not see the guard's death.
+        # An inherited connection would stay open, and its peer would not see the guard's death.
         os.closerange(_STDERR + 1, read_end)
         os.closerange(read_end + 1, os.sysconf("SC_OPEN_MAX"))
-        # # The double fork detaches the writer, so that all of the guard's children are services.
+        # The double fork detaches the writer, so that all of the guard's children are services.
         if os.fork() == 0:
             _copy_to_stderr(read_end)
         os._exit(0)
@@ -112,7 +112,7 @@ def _copy_to_stderr(read_end: int) -> None:
             while data:
                 data = data[os.write(_STDERR, data) :]
     except OSError:
-        pass  # # Nobody reads stderr, so the guard goes on without a log.
+        pass  # Nobody reads stderr, so the guard goes on without a log.
     finally:
         sys.stderr = None
         os._exit(0)

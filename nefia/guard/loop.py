@@ -122,7 +122,7 @@ class GuardLoop:
             if self._first_connection is not None:
                 self._attach(self._first_connection)
             while True:
-                # # Tick only once a turn: a slow census is due again at once, and would starve
+                # Tick only once a turn: a slow census is due again at once, and would starve
                 # events.
                 if (now := boottime()) >= self._machine.deadline:
                     self._machine.tick(now)
@@ -131,7 +131,7 @@ class GuardLoop:
                     return
                 self._timer.set(self._machine.deadline)
                 for fd, _ in self._epoll.poll(None if is_done else 0):
-                    # # An earlier handler may have closed this descriptor.
+                    # An earlier handler may have closed this descriptor.
                     if handler := self._handlers.get(fd):
                         handler()
         except BaseException:
@@ -165,7 +165,7 @@ class GuardLoop:
     def _accept(self) -> None:
         assert self._listener is not None
         if self._daemon is not None:
-            self._receive()  # # The previous daemon may just have disconnected.
+            self._receive()  # The previous daemon may just have disconnected.
         try:
             connection, _ = self._listener.accept()
         except OSError as error:
@@ -193,10 +193,10 @@ class GuardLoop:
     def _daemon_ended(self) -> None:
         assert self._daemon_pidfd is not None
         if not has_ended(self._daemon_pidfd):
-            return  # # The event was for the previous daemon, whose pidfd had this number.
+            return  # The event was for the previous daemon, whose pidfd had this number.
         self._close_daemon_pidfd()
         if self._daemon is not None:
-            self._receive()  # # Read its last messages, and the end of its connection.
+            self._receive()  # Read its last messages, and the end of its connection.
         self._machine.daemon_ended(boottime())
 
     def _close_daemon_pidfd(self) -> None:
@@ -209,7 +209,7 @@ class GuardLoop:
         try:
             self._daemon.send_waiting()
             for message in self._daemon.receive():
-                if self._daemon is not None:  # # A failed reply disconnects it.
+                if self._daemon is not None:  # A failed reply disconnects it.
                     self._handle(message)
         except (DaemonGone, GuardMessageMalformed) as error:
             self._disconnect(str(error))
@@ -294,10 +294,10 @@ class GuardLoop:
             try:
                 plans[config.name] = with_env(removal_of(config), config)
             except OSError as error:
-                # # The service cannot start either, and reports the reason then.
+                # The service cannot start either, and reports the reason then.
                 self._log.warning("no_plan", service=config.name, reason=str(error))
         for name, plan in map(demotion_of, unfinished):
-            # # A service of another kind may have taken the name.
+            # A service of another kind may have taken the name.
             plans[f"{name}+" if plans.get(name, Plan()).leftovers else name] = plan
         self._machine.clean(boottime(), seq, plans)
 
@@ -308,7 +308,7 @@ class GuardLoop:
         until = boottime() + MAX_EFFECTS_SECONDS
         for _ in range(MAX_ROUNDS):
             if boottime() >= self._machine.lease_end:
-                self._reap()  # # Do not waste time on processes that died during a freeze.
+                self._reap()  # Do not waste time on processes that died during a freeze.
             effects = self._machine.take()
             if not effects:
                 return True
@@ -380,7 +380,7 @@ class GuardLoop:
 
     def _ended(self, child: Child, code: int) -> None:
         if child.output != CLOSED:
-            self._read(child)  # # Later output of its background processes is lost.
+            self._read(child)  # Later output of its background processes is lost.
             self._close(child.output)
         self._close(child.execed)
         detail = describe_exit(code, child.tail)
@@ -407,7 +407,7 @@ class GuardLoop:
     def _fence(self, plan: Plan) -> None:
         try:
             plan.fence()
-        except Exception as error:  # # The other services must be fenced whatever happens.
+        except Exception as error:  # The other services must be fenced whatever happens.
             self._log.warning("fence_failed", reason=repr(error))
 
     def _is_present(self, plan: Plan) -> bool:

@@ -57,8 +57,8 @@ def _no_status() -> dict[str, Any]:
 
 @frozen(kw_only=True)
 class Plan:
-    """The plan of one service in one tenure. Its functions run in the guard's only thread, and must
-    not block."""
+    """One service in one tenure. Its functions run in the guard's only thread and must not
+    block."""
 
     leftovers: Iterable[Step] = ()
     """Steps that remove what an earlier guard may have left. They run before `start`, and also when
@@ -70,9 +70,7 @@ class Plan:
     finish: tuple[Step, ...] = ()
     """Steps of the start that wait for the daemon's `Finish`."""
     stop: tuple[Step, ...] = ()
-    """Steps of a graceful stop. Afterwards all processes get SIGTERM, and SIGKILL at the
-    deadline.
-    """
+    """Steps of a graceful stop. Then all processes get SIGTERM, and SIGKILL at the deadline."""
     fence: Callable[[], None] = _nothing
     """Removes by force the parts that are not processes, such as an interface; processes are killed
     separately.
@@ -81,8 +79,7 @@ class Plan:
     allocation. It is called after a graceful stop too, and is repeated while `is_present` is true.
     """
     after: tuple[Step, ...] = ()
-    """Clean-up steps, which always come last. If the tenure's end interrupts them, they begin
-    again."""
+    """Clean-up steps, always the last. If the tenure's end interrupts them, they begin again."""
     is_present: Callable[[], bool] = _never
     """Returns True while something other than a process is left."""
     renew: Callable[[float], None] = _no_lease

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-# # Each pattern matches an error text of libc, and maps to the settings that cause it:
+# Each pattern matches an error text of libc, and maps to the settings that cause it:
 # systemd.exec(5).
 _SIGNS = {
     r"Read-only file system": "ProtectSystem=strict; add ReadWritePaths=",
@@ -17,9 +17,7 @@ _SIGNS = {
 
 
 def hint(output: str, unit: str) -> str:
-    """Return a clause to append to the error; empty if `output` has no sign or there is no
-    `unit`.
-    """
+    """Return a clause to append to the error; empty without a sign in `output`, or a `unit`."""
     for sign, settings in _SIGNS.items() if unit else ():
         if re.search(sign, output, re.MULTILINE):
             return (

@@ -88,7 +88,7 @@ class TenureMachine:
         self._last_seq = 0
         """The `seq` that the next `Over` carries."""
 
-    # # Queries.
+    # Queries.
 
     @property
     def deadline(self) -> float:
@@ -117,16 +117,14 @@ class TenureMachine:
 
     @property
     def may_exit(self) -> bool:
-        """True once the guard was told to exit, nothing is left, and no proof remains to be
-        sent.
-        """
+        """True once the guard was told to exit, nothing is left, and no proof is pending."""
         return self.leaving and self.is_idle and self._proof.due == math.inf
 
     def take(self) -> list[Effect]:
         """Return the effects since the last call."""
         return self._out.take()
 
-    # # Inputs from the daemon.
+    # Inputs from the daemon.
 
     def connect(self, now: float) -> str:
         """Accept a new daemon, or return the reason for refusing it."""
@@ -137,7 +135,7 @@ class TenureMachine:
             return "another daemon has this guard"
         self._out.connected = True
         self._last_seq = 0
-        self.newest_term = -1  # # Its data directory may belong to another cluster by now.
+        self.newest_term = -1  # Its data directory may belong to another cluster by now.
         self._proof.daemon_comes()
         return ""
 
@@ -149,8 +147,7 @@ class TenureMachine:
         self._end("the daemon has gone")
 
     def daemon_ended(self, now: float) -> None:
-        """Note that the last daemon's process has ended, and with it the services that ran inside
-        it."""
+        """Note that the last daemon's process has ended, and with it its own services."""
         self._advance_time(now)
         self._proof.daemon_ended(now)
 
@@ -183,7 +180,7 @@ class TenureMachine:
     def end(self, now: float, seq: int, reason: str) -> None:
         self._advance_time(now)
         self._last_seq = seq
-        self._proof.discard()  # # A daemon that can say this can also commit `released`.
+        self._proof.discard()  # A daemon that can say this can also commit `released`.
         self._end(reason)
         if self.is_idle:
             self._out.send(Over(seq))
@@ -222,7 +219,7 @@ class TenureMachine:
         self.leaving = True
         self._end(reason)
 
-    # # Results of effects.
+    # Results of effects.
 
     def executed(self, now: float, number: int) -> None:
         """Note that the main process with this number has executed its program."""
@@ -258,7 +255,7 @@ class TenureMachine:
         if now >= self._proof.due:
             self._out.add(*self._proof.tick(now))
 
-    # # Every input first lets the passing of time take effect.
+    # Every input first lets the passing of time take effect.
 
     def _advance_time(self, now: float) -> None:
         assert now >= self._out.now, "time never goes back"
@@ -311,9 +308,7 @@ class TenureMachine:
             self._out.log("fenced", term=tenure.term, services=left)
 
     def _close_tenure(self, census: Census) -> None:
-        """Begin the clean-up once all services are gone, and close the tenure after the
-        clean-up.
-        """
+        """Begin the clean-up once all services are gone, and close the tenure after it."""
         tenure = self._tenure
         if tenure is None or not tenure.has_ended:
             return
@@ -329,12 +324,10 @@ class TenureMachine:
             self._proof.tenure_over(self._out.now)
             self._tenure = None
         elif tenure.is_fenced and not (tenure.is_cleaning and self._services):
-            self._out.add(KillAll())  # # A clean-up may have left unattributed processes.
+            self._out.add(KillAll())  # A clean-up may have left unattributed processes.
 
     def _clean(self) -> None:
-        """Begin the pending removal of leftovers. Without one, tell the daemon that nothing
-        runs.
-        """
+        """Begin the pending removal of leftovers. Without one, send `Over`."""
         assert self.is_idle
         plans, self._pending_removal = self._pending_removal, None
         if plans:

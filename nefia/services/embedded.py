@@ -80,7 +80,7 @@ class EmbeddedService:
 
     async def start(self, tenure: Tenure) -> None:
         assert self._running is None or self._running.ended.is_set()
-        await trio.lowlevel.checkpoint()  # # Start nothing if the lease has already ended.
+        await trio.lowlevel.checkpoint()  # Start nothing if the lease has already ended.
         try:
             timer = KillTimer()
         except OSError as error:

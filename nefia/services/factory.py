@@ -89,8 +89,7 @@ class ServiceFactory:
             each.must_be_gone_by(gone_by)
 
     async def reload(self, services: Sequence[ServiceConfig]) -> None:
-        """Apply a new list of services. External kinds need a guard, and embedding programs cannot
-        reload."""
+        """Apply a new list of services, in a daemon. External kinds need a guard."""
         assert not self._own
         self.addresses.configure(services)
         if not self._node.may_lead:
@@ -105,7 +104,7 @@ class ServiceFactory:
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):
-            from nefia.services.reactor.service import Reactor  # # The import is slow and large.
+            from nefia.services.reactor.service import Reactor  # The import is slow and large.
 
             return Reactor(
                 config,
@@ -146,7 +145,7 @@ def strays(services: Iterable[ServiceConfig]) -> list[str]:
     tunnels = [each for each in services if isinstance(each, WireguardConfig)]
     if not tunnels:
         return []
-    from nefia.guard.kinds.factory import removal_of  # # The guard's client has imported it by now.
+    from nefia.guard.kinds.factory import removal_of  # The guard's client has imported it by now.
 
     return [
         f"{each.interface} is up on this node, which does not lead; find out who brings it "

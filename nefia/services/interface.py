@@ -85,13 +85,10 @@ class Service(Protocol):
         """Wait until the started service ends by itself, which may be never."""
 
     async def stop(self, reason: str) -> None:
-        """Stop gracefully, and return when the service is gone. The call is cancelled on a
-        timeout.
-        """
+        """Stop gracefully, and return when the service is gone. A timeout cancels the call."""
 
     def fence(self) -> None:
-        """End the service by force, without waiting. It is safe to call at any time, and
-        repeatedly."""
+        """End the service by force, without waiting. It is safe to call at any time."""
 
     def set_config(self, config: ServiceConfig) -> None:
         """Set a configuration of the same name and kind, for the next `reload` or `start`."""

@@ -214,8 +214,7 @@ class Supervisor:
         return error
 
     async def _await_check(self, each: Supervised, tenure: Tenure) -> None:
-        """Repeat the check until it passes. Raises ServiceFailed if the service ends or is stopped
-        first."""
+        """Repeat the check until it passes. Raises ServiceFailed if the service ends first."""
         failures: list[ServiceFailed] = []
         async with trio.open_nursery() as nursery:
 
@@ -262,7 +261,7 @@ class Supervisor:
             async def await_check_failure() -> None:
                 reason = await self._health.failure(each.service.config, tenure)
                 failures.append(ServiceFailed(f"{each.name} does not work: {reason}"))
-                each.service.fence()  # # A broken service gets no graceful stop.
+                each.service.fence()  # A broken service gets no graceful stop.
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(await_failure)

@@ -44,9 +44,7 @@ _log = structlog.get_logger("nefia.services")
 
 
 def drop_in(state_dir: Path, unit: str) -> str:
-    """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=
-    settings.
-    """
+    """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=."""
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
     return f"""{_heading(state_dir)}
 # This unit starts only while nefia holds the lease for it.
@@ -149,7 +147,7 @@ class Units:
                 if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
-            # # If systemd does not answer, as during its upgrade, the units may still be fine.
+            # If systemd does not answer, as during its upgrade, the units may still be fine.
             with suppress(ServiceFailed):
                 await self._poll()
             with clock.deadline_scope(
@@ -268,8 +266,7 @@ async def why_cannot_run(units: Sequence[str]) -> str:
 
 
 async def why_ended(*units: str) -> list[str]:
-    """Return for each unit why it has ended; "" while it is active or restarting. Raises
-    ServiceFailed."""
+    """Return why each unit has ended; "" while it is active or restarting. Raises ServiceFailed."""
     return [
         f"{each['Id']} is {each['ActiveState']} ({each['Result']}); see journalctl -u {each['Id']}"
         if each["ActiveState"] in ("inactive", "failed") and not each["Job"]
@@ -298,9 +295,7 @@ async def reload(unit: str) -> str | None:
 
 
 async def show(units: Sequence[str], *names: str) -> list[dict[str, str]]:
-    """Return properties of each unit. The lines of one property are joined. Raises
-    ServiceFailed.
-    """
+    """Return properties of each unit. Their lines are joined. Raises ServiceFailed."""
     if not units:
         return []
     output = await systemctl("show", f"--property={','.join(names)}", *units)

@@ -105,8 +105,7 @@ class TenureManager(LeaderServices):
         self._gone_by = math.inf
         """The deadline for the services inside this process; see `SetDeadline`."""
         self._scope: trio.CancelScope | None = None
-        """The scope of the current tenure. Its deadline is the end of the lease as the guard knows
-        it."""
+        """The current tenure's scope. Its deadline is the lease's end as the guard knows it."""
         self._begun = False
         """The guard has accepted the current tenure, and so needs its renewals."""
         self._stop_reason: str | None = None
@@ -125,7 +124,7 @@ class TenureManager(LeaderServices):
         if guard is not None:
             guard.on_lease = self._acknowledged
 
-    # # Calls from the node.
+    # Calls from the node.
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
@@ -240,7 +239,7 @@ class TenureManager(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._adopt()
-        self._pending_events.clear()  # # They would be recorded with the wrong term and time.
+        self._pending_events.clear()  # They would be recorded with the wrong term and time.
         self._stop_reason = None
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:
@@ -259,7 +258,7 @@ class TenureManager(LeaderServices):
         end = _End.NO_GUARD
         while end is _End.NO_GUARD:
             await self._await_guard()
-            while self._is_drained:  # # Checked last, since the wait for a guard may be long.
+            while self._is_drained:  # Checked last, since the wait for a guard may be long.
                 await self._await_resume()
                 await self._await_guard()
             if self._stop_reason is not None:
@@ -270,7 +269,7 @@ class TenureManager(LeaderServices):
         if self._stop_reason is None:
             self._replica.resign(end.value)
 
-    # # Before a tenure.
+    # Before a tenure.
 
     async def _await_previous_tenures(self) -> None:
         raft = self._replica.raft
@@ -328,8 +327,7 @@ class TenureManager(LeaderServices):
             await self._node.placement.service_failed()
 
     async def _commit(self, command: Command) -> None:
-        """Retry until the command is committed. If it never is, the loss of leadership cancels
-        this."""
+        """Retry until the command is committed. Losing the leadership cancels this."""
         while True:
             try:
                 outcome = await self._replica.change(command)
@@ -347,7 +345,7 @@ class TenureManager(LeaderServices):
         reason = raft.campaign_reason or "it was elected"
         tenure = Tenure(raft.node_id, self._node.cluster_id, term, reason)
         self._stopped = trio.Event()
-        self._node.member_health.notify()  # # The cluster records which node serves.
+        self._node.member_health.notify()  # The cluster records which node serves.
         end = _End.EXPIRED
         try:
             if not await self._begin(tenure):
@@ -369,8 +367,7 @@ class TenureManager(LeaderServices):
         return end
 
     async def _begin(self, tenure: Tenure) -> bool:
-        """Have the guard accept the tenure, and commit `acquired`. Return False if the guard
-        refuses."""
+        """Have the guard accept the tenure, and commit `acquired`. Return False if it refuses."""
         acquired: Command = AcquireTenure(tenure.term)
         if self._guard is not None:
             budget = self._replica.raft.options.stop_budget
@@ -380,7 +377,7 @@ class TenureManager(LeaderServices):
                 _log.warning("tenure_refused", term=tenure.term, error=error.message)
                 return False
             self._begun = True
-            self._guard.renew(self._lease_end)  # # The lease may have been extended meanwhile.
+            self._guard.renew(self._lease_end)  # The lease may have been extended meanwhile.
             if self._node.replica.feature_level >= PledgeTenure.level:
                 acquired = PledgeTenure(tenure.term, pledge)
         await self._commit(acquired)
@@ -434,8 +431,7 @@ class TenureManager(LeaderServices):
                 await self._guard.over()
 
     async def _await_guard(self) -> None:
-        """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over the
-        leadership."""
+        """Wait for a guard that has cleaned up. Meanwhile an eligible node may take over."""
         if self._guard is not None:
             self._waits_for = NO_GUARD
             try:

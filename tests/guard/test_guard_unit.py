@@ -21,7 +21,7 @@ from nefia.config.schema.services import AddressConfig
 from nefia.guard.ipc import (
     MAX_LEASE_SECONDS,
     MAX_MESSAGE_BYTES,
-    PATIENCE_SECONDS,
+    PREDECESSOR_TIMEOUT_SECONDS,
     SOCKET_NAME,
     Begin,
     Configure,
@@ -125,7 +125,9 @@ def test_the_units_fit_together() -> None:
     assert guard["Type"] == "notify"
     assert guard["KillMode"] == "mixed"
     assert guard["LimitMEMLOCK"] == "infinity"
-    assert parse_duration(guard["TimeoutStartSec"].replace("min", "m")) > PATIENCE_SECONDS
+    assert (
+        parse_duration(guard["TimeoutStartSec"].replace("min", "m")) > PREDECESSOR_TIMEOUT_SECONDS
+    )
     assert "CAP_IPC_LOCK" in guard["CapabilityBoundingSet"].split()
 
 

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.linux import cgroups
+from nefia.guard.linux.syscalls import is_locked
 from nefia.guard.plan import Do, Plan, Run
 
 GATES = Path("/run/nefia-units")
@@ -41,9 +42,7 @@ def own_unit() -> str:
 
 
 def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Sequence[str]) -> Plan:
-    """Return the plan of a unit. `environment` is for its processes; for `triggers`, see
-    `Start`.
-    """
+    """Return a unit's plan. `environment` is for its processes; for `triggers`, see `Start`."""
     unit = _Unit(config.unit)
     return Plan(
         start=(
@@ -79,9 +78,7 @@ def removal_of(config: SystemdConfig) -> Plan:
 
 
 def _removal(unit: _Unit) -> tuple[Run, Do]:
-    """Stop both units. systemctl returns when they are inactive, so no job is pending
-    afterwards.
-    """
+    """Stop both units. systemctl returns when they are inactive, so no job is left pending."""
     return (
         _systemctl("stop", unit.fence_unit, unit.name, may_fail=True),
         Do(f"remove the files of {unit.name}", unit.remove_files),
@@ -100,12 +97,12 @@ def _fence_unit(unit: _Unit) -> Run:
     name = unit.name.replace("\\", "\\\\")
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
-        "DefaultDependencies=no",  # # At a shutdown, the switchover comes first.
+        "DefaultDependencies=no",  # At a shutdown, the switchover comes first.
         "KillSignal=SIGKILL",
         "Nice=-20",
         "StandardOutput=null",
         f"Environment=PATH={SYSTEM_PATH}",
-        # # The script comes first: on a busy machine each systemctl takes much of the stop budget.
+        # The script comes first: on a busy machine each systemctl takes much of the stop budget.
         f"ExecStopPost=-sh {GATES}/{name}.kill",
         f"ExecStopPost=-systemctl stop --no-block {name}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
@@ -150,7 +147,7 @@ class _Unit:
         lines = (f'{name}="{_escaped(value)}"\n' for name, value in environment.items())
         self._environment_file.write_text("".join(lines), encoding="utf-8")
         self.kill_script.write_text(_kill_script(self))
-        # # The file is locked before it gets its name, since a test of the gate briefly locks it
+        # The file is locked before it gets its name, since a test of the gate briefly locks it
         # too.
         unnamed = GATES / f"{self.name}.new"
         self._lock = os.open(unnamed, os.O_RDONLY | os.O_CREAT, 0o600)
@@ -165,10 +162,8 @@ class _Unit:
     def has_guard(self) -> bool:
         """Return True if a living guard runs the unit, or is stopping it."""
         for path in (self.gate, self._closed_gate):
-            with suppress(OSError), path.open("rb") as file:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:
+            with suppress(OSError):
+                if is_locked(path):
                     return True
         return False
 
@@ -189,8 +184,7 @@ class _Unit:
             path.unlink(missing_ok=True)
 
     def _find_cgroup(self) -> Path | None:
-        """Return the unit's cgroup, or None if it has none. Without cgroup v2 only systemd kills
-        it."""
+        """Return the unit's cgroup, or None. Without cgroup v2 only systemd kills it."""
         if self._cgroup is None:
             with suppress(OSError):
                 self._cgroup = _find_below(cgroups.directory_of(1).parent, self.name)
@@ -198,9 +192,7 @@ class _Unit:
 
 
 def _find_below(slice_: Path, unit: str) -> Path | None:
-    """Search the slices. systemd prefixes "_" to a name that could clash with a file of the
-    kernel.
-    """
+    """Search the slices. systemd prefixes "_" to a name that could clash with a kernel file."""
     with suppress(FileNotFoundError):
         for name in os.listdir(slice_):
             if name in (unit, f"_{unit}"):

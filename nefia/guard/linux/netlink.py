@@ -223,9 +223,7 @@ def add_address(address: Address, *, prefix_route: bool) -> bytes:
 
 
 def delete_address(address: Address, *, exact: bool = False) -> bytes:
-    """Delete an address. Unless `exact`, an IPv4 address matches with any prefix, and with a
-    peer.
-    """
+    """Delete an address. Unless `exact`, an IPv4 address matches with any prefix or peer."""
     prefix = attribute(_ADDRESS, address.ip) if exact else b""
     return message(_DELETE_ADDRESS, ACK, _address_body(address), prefix)
 
@@ -236,9 +234,7 @@ def _address_body(address: Address) -> bytes:
 
 
 def add_route(route: Route) -> bytes:
-    """Add a route before others of the same metric, replacing none. Fails with EEXIST if it
-    exists.
-    """
+    """Add a route before others of the same metric, replacing none. EEXIST if it exists."""
     source = attribute(_SOURCE, route.source) if route.source else b""
     link = attribute(_OUTGOING_LINK, _NUMBER.pack(route.link))
     return message(_NEW_ROUTE, ACK | CREATE, _route_body(route), source, link)
@@ -280,7 +276,7 @@ class Netlink:
         self._socket.close()
 
     def __del__(self) -> None:
-        # # Plans hold these sockets, and are dropped without being closed.
+        # Plans hold these sockets, and are dropped without being closed.
         self.close()
 
     def request(self, content: bytes | bytearray) -> None:
@@ -333,9 +329,7 @@ class Netlink:
         return [(each.link, ip_interface((each.ip, each.prefix))) for each in self.dump_addresses()]
 
     def dump_addresses(self) -> list[Address]:
-        """Return all addresses of this machine, primaries before their secondaries. Raises
-        OSError.
-        """
+        """Return all addresses, primaries before their secondaries. Raises OSError."""
         header = _ADDRESS_HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
         self._socket.send(message(_GET_ADDRESS, DUMP, header))
         found = []
@@ -343,7 +337,7 @@ class Netlink:
             if kind == _NEW_ADDRESS and self._answer[start] in (socket.AF_INET, socket.AF_INET6):
                 _, prefix, flags, _, link = _ADDRESS_HEADER.unpack_from(self._answer, start)
                 values = attributes_in(bytes(self._answer[start + _ADDRESS_HEADER.size : end]))
-                # # If both are present, IFA_ADDRESS may be the peer's address.
+                # If both are present, IFA_ADDRESS may be the peer's address.
                 ip = values.get(_LOCAL) or values[_ADDRESS]
                 _, lifetime, created = _LIFETIME.unpack(values[_LIFETIMES])
                 is_secondary = len(ip) == IPV4_BYTES and bool(flags & _SECONDARY)

@@ -151,7 +151,7 @@ def delete_table(table: Table) -> None:
     try:
         netlink = Netlink(NETLINK_NETFILTER)
     except OSError:
-        return  # # A kernel without netfilter has no tables.
+        return  # A kernel without netfilter has no tables.
     with closing(netlink):
         if table.exists(netlink):
             netlink.request_gone(batch(table.delete()))

@@ -88,8 +88,7 @@ class Children:
         """The cached scan for `send` and `kill`: each process with its run."""
 
     def begin(self, spawn: Spawn) -> Child:
-        """Fork and execute a command, unless `not_after` has passed. Raises OSError if it cannot
-        fork."""
+        """Fork and execute a command, unless `not_after` has passed. Raises OSError."""
         for group in self._death_signals.keys() - self.by_pid.keys():
             if _is_empty(group):
                 self._death_signals.pop(group).close()
@@ -98,7 +97,7 @@ class Children:
         exec_read, exec_write = os.pipe()
         death_signal = GroupDeathSignal()
         environment = {
-            # # Commands without an account, such as a tunnel's script, inherit everything.
+            # Commands without an account, such as a tunnel's script, inherit everything.
             **(environment_for(spawn.account) if spawn.account else os.environ),
             **spawn.environment,
             MARK: f"{self._mark}/{spawn.run}",
@@ -173,7 +172,7 @@ class Children:
             self._groups.kill(run)
 
     def kill_all(self) -> None:
-        # # Attributing processes to runs is needless here, and might take long.
+        # Attributing processes to runs is needless here, and might take long.
         killed = {*self.by_pid, *(-pid for pid in self.by_pid)}
         for pid in killed:
             _signal(pid, signal.SIGKILL)
@@ -193,7 +192,7 @@ class Children:
         runs = set(self._attributed().values())
         if self._groups:
             runs |= self._groups.populated(keep={each.spawn.run for each in self.by_pid.values()})
-        # # A scan misses a process that is forked meanwhile. Only waitid can say that none is left.
+        # A scan misses a process that is forked meanwhile. Only waitid can say that none is left.
         has_unattributed = None in runs if runs else procfs.has_children()
         return frozenset(run for run in runs if run is not None), has_unattributed
 
@@ -206,10 +205,10 @@ class Children:
         """Yield the descendants outside the services' cgroups, parents before their children."""
         children_of = procfs.children_finder()
         seen = {self._pid}
-        parents = [self._pid, self._pid]  # # The second visit finds orphans adopted meanwhile.
+        parents = [self._pid, self._pid]  # The second visit finds orphans adopted meanwhile.
         while parents:
             for process in children_of(parents.pop()):
-                # # A process that was reaped since the listing has no parent, or its PID was
+                # A process that was reaped since the listing has no parent, or its PID was
                 # reused.
                 if process.parent in seen and process.pid not in seen:
                     seen.add(process.pid)
@@ -245,14 +244,13 @@ class Children:
         return self._run_in_environment(process) if known is None else known
 
     def _run_in_environment(self, process: Process) -> int | None:
-        # # Reading the environment takes the process's memory lock, which a hung process may hold.
+        # Reading the environment takes the process's memory lock, which a hung process may hold.
         guard, _, run = ("" if process.hangs else mark_of(process.pid)).rpartition("/")
         return int(run) if guard == self._mark and run.isdecimal() else None
 
 
 def guard_mark(state_dir: Path) -> str:
-    """Return an ID of the state directory, whatever its path. It tells apart the guards of a
-    machine."""
+    """Return an ID of the state directory, whatever its path. It tells guards apart."""
     status = state_dir.stat()
     return f"{status.st_dev:x}:{status.st_ino:x}"
 
@@ -307,7 +305,7 @@ def _with_groups(processes: Collection[Process]) -> set[int]:
     Killing a group also kills a process that is just being forked. The guard's own group, which a
     child has until `setsid`, is left out.
     """
-    # # To kill(2), 0 means the guard's own group, and -1 every process of the machine.
+    # To kill(2), 0 means the guard's own group, and -1 every process of the machine.
     groups = {process.group for process in processes if process.group > 1} - {os.getpgrp()}
     return {process.pid for process in processes} | {-group for group in groups}
 
@@ -351,9 +349,9 @@ def _execute(
             with suppress(OSError):  # Then it is found in /proc.
                 cgroups.join(cgroup)
         if spawn.account is not None:
-            os.fchown(output, spawn.account.uid, -1)  # # It may want to open /dev/stdout.
+            os.fchown(output, spawn.account.uid, -1)  # It may want to open /dev/stdout.
             _become(spawn.account)
-        die_with(parent)  # # A change of user would reset this.
+        die_with(parent)  # A change of user would reset this.
         for number in _RESET_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())

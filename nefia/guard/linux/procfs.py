@@ -34,8 +34,7 @@ class Process:
 
 
 def still_runs(pid: int) -> bool:
-    """Return True if the process exists and is not exiting. This turns false before its files
-    close."""
+    """Return True if the process exists and is not exiting. An exit closes its files later."""
     return any(not process.exits for process in _read_processes([str(pid)]))
 
 
@@ -66,9 +65,7 @@ def children_finder() -> Callable[[int], Iterable[Process]]:
 
 
 def has_children() -> bool:
-    """Return True if this process has a child. A subreaper without one has no descendants at
-    all.
-    """
+    """Return True if this process has a child. A subreaper without one has no descendants."""
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     except ChildProcessError:
@@ -88,9 +85,7 @@ def _children_of(pid: int) -> Iterable[Process]:
 
 
 def _children_by_scan() -> Callable[[int], Iterable[Process]]:
-    """Index all processes by parent. Each thousand processes cost about 30 ms of the stop
-    budget.
-    """
+    """Index all processes by parent. A thousand processes cost about 30 ms of the stop budget."""
     below: dict[int, list[Process]] = {}
     for process in all_processes() if has_children() else ():
         below.setdefault(process.parent, []).append(process)
@@ -115,7 +110,7 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
                     group=int(fields[2]),
                     session=int(fields[3]),
                     started=int(fields[19]),
-                    # # An ended main thread shows as a zombie while other threads still run.
+                    # An ended main thread shows as a zombie while other threads still run.
                     has_ended=state in b"ZX" and threads <= 1,
                     hangs=state == b"D",
                     exits=bool(int(fields[6]) & _PF_EXITING),
@@ -123,9 +118,7 @@ def _read_processes(names: Iterable[str]) -> Iterator[Process]:
 
 
 def _stat_of(pid: str) -> bytes:
-    """Read /proc/PID/stat. Raises OSError. File objects would cost more than the system calls
-    do.
-    """
+    """Read /proc/PID/stat. Raises OSError. File objects would cost more than the calls."""
     fd = os.open(f"{_PROC}/{pid}/stat", os.O_RDONLY)
     try:
         return os.read(fd, _MAX_STAT_BYTES)

@@ -11,6 +11,7 @@ import signal
 import struct
 import time
 from contextlib import suppress
+from pathlib import Path
 
 from nefia.base.linux import checked
 
@@ -91,7 +92,7 @@ class KillTimer:
 
 
 def _once_at(when: float) -> bytes:
-    # # A time of 0 disarms the timer.
+    # A time of 0 disarms the timer.
     at = 0 if when == math.inf else math.ceil(max(when * NANOSECONDS, 1))
     return _ITIMERSPEC.pack(0, 0, *divmod(at, NANOSECONDS))
 
@@ -127,7 +128,7 @@ def die_with(parent: int) -> None:
     """Have the kernel kill this child when its parent dies, however it dies."""
     checked(_libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
     if os.getppid() != parent:
-        os._exit(1)  # # The parent died before the prctl.
+        os._exit(1)  # The parent died before the prctl.
 
 
 class GroupDeathSignal:
@@ -154,6 +155,14 @@ class GroupDeathSignal:
             os.close(end)
 
 
+def is_locked(path: Path) -> bool:
+    """Return True if a process holds an exclusive flock on the file. Raises OSError."""
+    with suppress(BlockingIOError), path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return False
+    return True
+
+
 def lock_memory() -> None:
     """Lock all memory, so that paging from a hung disk cannot block the guard. Raises OSError."""
     checked(_libc.mlockall(_MCL_CURRENT | _MCL_FUTURE))
@@ -164,7 +173,7 @@ def raise_priority() -> None:
     policy = os.SCHED_OTHER | _SCHED_RESET_ON_FORK
     os.sched_setscheduler(0, policy, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
-    # # With autogroups, niceness counts only within a session, and each service has its own
+    # With autogroups, niceness counts only within a session, and each service has its own
     # session: sched(7), "The autogroup feature".
     if os.getsid(0) == os.getpid():
         with suppress(OSError), open("/proc/self/autogroup", "wb") as session:

@@ -29,8 +29,7 @@ _log = structlog.get_logger("nefia.services")
 
 
 class Checks:
-    """The client of the helper process. Start `run` in a nursery; the first check starts the
-    helper."""
+    """The helper's client. Start `run` in a nursery; the first check starts the helper."""
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock

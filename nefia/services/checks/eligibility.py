@@ -75,7 +75,7 @@ class EligibilityCheck:
             self._reconfigured = trio.Event()
             async with trio.open_nursery() as nursery:
                 checks = dict(self._checks())
-                # # The previous reason stands until every check has a new result.
+                # The previous reason stands until every check has a new result.
                 self._reasons = dict.fromkeys(checks, self._member_health.own.reason)
                 self._pending = {*checks}
                 for check in checks.values():

@@ -62,9 +62,7 @@ class Health(HealthSource):
         return f"{config.name} could not run: {error}" if error else ""
 
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
-        """Run the checks under the keys `name`, `name_tcp` and `name_http`. Return the first
-        error.
-        """
+        """Run the checks `name`, `name_tcp` and `name_http`. Return the first error."""
         return (
             await self._run(config, name, config.check_timeout, environment)
             or await self._connect(check_tcp, getattr(config, f"{name}_tcp"), config)

@@ -76,7 +76,7 @@ class _Slot:
                 return "the previous check still hangs, and cannot be killed"
             self.kill()
         results = SimpleQueue[str]()
-        # # The exec and the user look-up may hang too, so another thread than this one does them.
+        # The exec and the user look-up may hang too, so another thread than this one does them.
         threading.Thread(target=self._perform, args=(request, results), daemon=True).start()
         try:
             return results.get(timeout=request["timeout"])
@@ -143,12 +143,12 @@ def _read_until_exit(pid: int, output: int) -> bytes:
 
 
 def _reply(seq: int, error: str) -> None:
-    with suppress(BrokenPipeError):  # # The daemon has gone.
+    with suppress(BrokenPipeError):  # The daemon has gone.
         os.write(sys.stdout.fileno(), json.dumps([seq, error]).encode() + b"\n")
 
 
 def main() -> None:
-    # # A vfork would block all threads until the exec, which waits for the disk.
+    # A vfork would block all threads until the exec, which waits for the disk.
     setattr(subprocess, "_USE_VFORK", False)  # noqa: B010
     slots = defaultdict[str, _Slot](_Slot)
     _reply(READY, "")
@@ -160,7 +160,7 @@ def main() -> None:
     finally:
         for slot in slots.values():
             slot.kill()
-    os._exit(0)  # # Do not wait for threads that hang in the kernel.
+    os._exit(0)  # Do not wait for threads that hang in the kernel.
 
 
 if __name__ == "__main__":

@@ -62,9 +62,7 @@ class Links:
         self.changed = trio.Event()
 
     async def run(self) -> None:
-        """Follow the kernel's events until cancelled. If some were lost, list the interfaces
-        again.
-        """
+        """Follow the kernel's events until cancelled. After a loss, list all interfaces."""
         while True:
             with trio.socket.from_stdlib_socket(
                 socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_ROUTE)

@@ -101,9 +101,7 @@ class GuardClient:
         self._over = trio.Event()
         """Set while there is a guard that runs nothing."""
         self._over_seq = 0
-        """The `seq` that the awaited `Over` carries. An `Over` with an earlier one is out of
-        date.
-        """
+        """The `seq` that the awaited `Over` carries. An earlier one is out of date."""
         self._services: dict[str, ExternalService] = {}
         self.started: dict[str, ServiceConfig] = {}
         """The services that the guard was asked to run since its last `Over`, by name."""
@@ -122,7 +120,7 @@ class GuardClient:
         self._message_due = math.inf
         """A guard that has sent no expected message by this time is frozen."""
 
-    # # The `Guard` protocol.
+    # The `Guard` protocol.
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
         connection = self._connected()
@@ -195,7 +193,7 @@ class GuardClient:
         self._fence_peers = addresses
         self.send(Recipients(list(addresses)))
 
-    # # The `GuardLink` protocol.
+    # The `GuardLink` protocol.
 
     async def ask(self, make: Callable[[int], ToGuard]) -> str:
         """Send a request, and return the error of its answer, or "". Raises GuardLost."""
@@ -208,7 +206,7 @@ class GuardClient:
         if self._connection is not None:
             self._connection.send(message)
 
-    # # Finding, watching and replacing the guard.
+    # Finding, watching and replacing the guard.
 
     async def run(self) -> None:
         """Keep a guard available until cancelled."""
@@ -231,9 +229,7 @@ class GuardClient:
                     await sleep(self._clock, RETRY_SECONDS)
 
     async def _fence_in_its_place(self) -> None:
-        """Fence before the next guard exists, whose services could be mistaken for the dead
-        one's.
-        """
+        """Fence before the next guard exists, whose services would look the same."""
         ran = list(self.started.values())
         await trio.to_thread.run_sync(
             fence_without_guard, self._state_dir, ran, abandon_on_cancel=True
@@ -270,7 +266,7 @@ class GuardClient:
                 connection.kill_guard(signal.SIGTERM)
             raise
         finally:
-            # # Otherwise the guard would wait to prove the daemon's exit.
+            # Otherwise the guard would wait to prove the daemon's exit.
             self.end("the daemon ends")
             self._connection = None
             connection.close("the daemon ends")
@@ -300,16 +296,16 @@ class GuardClient:
             self._watchdog = self._clock.deadline_scope(self._message_due)
             with self._watchdog:
                 await trio.sleep_forever()
-            # # The guard may have sent a message while this daemon was frozen itself.
+            # The guard may have sent a message while this daemon was frozen itself.
             await sleep(self._clock, RECEIVE_SECONDS)
             if self._clock.now() >= self._message_due + (1 - FENCE_AT) * self._stop_budget:
-                # # The whole budget has passed. If both were frozen, the guard only begins to fence
+                # The whole budget has passed. If both were frozen, the guard only begins to fence
                 # now.
                 await sleep(self._clock, FENCE_TAKES * self._stop_budget)
             if self._clock.now() >= self._message_due and not connection.has_unread():
                 _log.error("guard_stands_still", pid=connection.pid, then="it is killed")
                 connection.kill_guard()
-                await self._fence_in_its_place()  # # A guard that hangs on a disk dies only later.
+                await self._fence_in_its_place()  # A guard that hangs on a disk dies only later.
                 return
 
     def _expect_message_by(self, when: float) -> None:
@@ -333,7 +329,7 @@ class GuardClient:
 
     def _connected(self) -> GuardConnection:
         if self._connection is None:
-            loss = self._loss or GuardLost("it is ending")  # # during `_await_exit`
+            loss = self._loss or GuardLost("it is ending")  # during `_await_exit`
             raise GuardLost(f"there is no guard: {loss.message}", hint=loss.hint)
         return self._connection
 
@@ -351,7 +347,7 @@ class GuardClient:
             self._availability_changed.set()
             self._availability_changed = trio.Event()
 
-    # # Messages from the guard.
+    # Messages from the guard.
 
     def _handle(self, message: FromGuard) -> None:
         match message:
@@ -384,14 +380,14 @@ class GuardClient:
         now, budget = self._clock.now(), self._stop_budget
         force_at = min(self._message_due, now + FENCE_AT * budget)
         self._expect_message_by(max(now, force_at) + FENCE_TAKES * budget)
-        self.lease_end = -math.inf  # # The guard sends `Ending` once, and not again after `end`.
+        self.lease_end = -math.inf  # The guard sends `Ending` once, and not again after `end`.
         _log.info("guard_ends_services", reason=reason)
         if leaving:
             self._lose(GuardLost(f"the guard ends: {reason}"))
 
     def _handle_statuses(self, statuses: Statuses) -> None:
         if self._is_fenced:
-            self._expect_message_by(math.inf)  # # In a tenure, the lease's end sets the deadline.
+            self._expect_message_by(math.inf)  # In a tenure, the lease's end sets the deadline.
         for name, detail in statuses.services.items():
             if service := self._services.get(name):
                 kind = service.config.kind

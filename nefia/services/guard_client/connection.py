@@ -18,7 +18,7 @@ from nefia.base.errors import GuardLost
 from nefia.base.system import own_program, pid_behind
 from nefia.guard.ipc import (
     MAX_MESSAGE_BYTES,
-    PATIENCE_SECONDS,
+    PREDECESSOR_TIMEOUT_SECONDS,
     SOCKET_NAME,
     VERSION,
     Answered,
@@ -31,14 +31,14 @@ from nefia.guard.ipc import (
     encode,
 )
 
-HELLO_SECONDS = PATIENCE_SECONDS + 10.0
+HELLO_SECONDS = PREDECESSOR_TIMEOUT_SECONDS + 10.0
 """A guard says hello only after its predecessor has ended."""
 MAX_WAITING = 512
 """The most messages that may be queued. A guard reads them at once, unless it is frozen."""
 
 
 class OtherVersion(GuardLost):
-    """The guard has no daemon, and is of another release than this one."""
+    """The guard accepted this daemon, but is of another release."""
 
 
 class GuardConnection:
@@ -47,8 +47,7 @@ class GuardConnection:
     def __init__(self, connection: socket.socket, pid: int) -> None:
         connection.setblocking(False)
         self.pid = pid
-        """The guard's PID in this PID namespace, which need not be the guard's; 0 if it has none
-        here."""
+        """The guard's PID as the daemon's PID namespace sees it; 0 if it has none there."""
         self._socket = connection
         self._waiting: deque[bytes] = deque()
         self._lease: Renew | None = None
@@ -78,7 +77,7 @@ class GuardConnection:
                 )
             return message
         if not self.has_unread():
-            self.kill_guard()  # # It is frozen, and may hold the lock that the next guard needs.
+            self.kill_guard()  # It is frozen, and may hold the lock that the next guard needs.
         raise GuardLost(
             f"the guard has not become ready within {HELLO_SECONDS:g} s",
             hint="its log says what it waits for",
@@ -92,9 +91,7 @@ class GuardConnection:
     # Sending.
 
     def send(self, message: ToGuard) -> None:
-        """Send or queue a message without waiting. If the queue is full, the guard counts as
-        lost.
-        """
+        """Send or queue a message without waiting. A full queue means a lost guard."""
         if len(self._waiting) >= MAX_WAITING:
             self.close("it does not read")
         elif not self.lost_because:
@@ -122,7 +119,7 @@ class GuardConnection:
     def _flush(self) -> None:
         try:
             while self._waiting or self._lease:
-                # # A renewal goes last: it can wait, whereas the order of the others matters.
+                # A renewal goes last: it can wait, whereas the order of the others matters.
                 if self._waiting:
                     self._socket.send(self._waiting[0])
                     self._waiting.popleft()
@@ -185,15 +182,13 @@ class GuardConnection:
                 raise GuardLost(f"the connection to the guard has failed: {error}") from error
 
     def _answered(self, message: Answered) -> None:
-        # # The caller may have been cancelled meanwhile.
+        # The caller may have been cancelled meanwhile.
         if answer := self._answers.get(message.seq):
             answer.error = message.error
             answer.arrived.set()
 
     def close(self, reason: str) -> None:
-        """Close the connection, upon which the guard ends all services. The first reason is
-        kept.
-        """
+        """Close the connection, so the guard ends all services. The first reason is kept."""
         if self.lost_because:
             return
         self.lost_because = reason

@@ -34,7 +34,7 @@ from nefia.services.tunnel.hook_script import build_hook_script
 T = TypeVar("T")
 
 POLL_SECONDS = 3.0
-"""The pause between checks that a tunnel's interface or a virtual IP is still there."""
+"""The pause between checks of a tunnel's interface, and of the guard's last status."""
 MAX_READS = 2
 """The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
 
@@ -150,7 +150,7 @@ class ExternalService:
             await self._guard.ask(lambda seq: Stop(seq, self.config.name, reason))
             self._guard.undemoted.pop(self.config.name, None)
         except GuardLost:
-            await self._guard.over()  # # The lost guard stops it unasked, or the next guard does.
+            await self._guard.over()  # The lost guard stops it unasked, or the next guard does.
 
     def fence(self) -> None:
         self._guard.send(Fence(self.config.name))

@@ -29,8 +29,8 @@ _log = structlog.get_logger("nefia.guard")
 def fence_without_guard(state_dir: Path, services: Sequence[ServiceConfig]) -> None:
     """Remove the virtual IPs and kill the processes. One failure does not stop the rest. Blocks.
 
-    A tunnel is silenced by its lease in the kernel; its interface stays, so that the next guard
-    runs PostDown. A systemd unit is killed by its fence unit.
+    A tunnel is silenced by its lease in the kernel; the next guard removes its interface and runs
+    PostDown. A systemd unit is killed by its fence unit.
     """
     steps = [partial(_remove, each) for each in services if isinstance(each, AddressConfig)]
     steps.append(partial(_kill_processes, state_dir))
@@ -48,7 +48,7 @@ def _remove(address: AddressConfig) -> None:
 def _kill_processes(state_dir: Path) -> None:
     mark, group = guard_mark(state_dir), recorded_cgroup(state_dir)
     if group is not None and not os.access(group, os.W_OK):
-        group = None  # # It is gone, or the daemon is sandboxed and systemd empties it.
+        group = None  # It is gone, or the daemon is sandboxed and systemd empties it.
     for _ in range(MAX_KILL_PASSES):
         if not kill_leftovers(mark, group):
             return

@@ -48,15 +48,13 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
 
 
 async def _resolved(addresses: Iterable[str]) -> list[tuple[str, int]]:
-    """Resolve to all IP addresses, as a member may listen at only one. Unknown names are
-    skipped.
-    """
+    """Resolve to all IP addresses, as a member may listen at only one. Skip unknown names."""
     found: list[tuple[str, int]] = []
     for address in addresses:
         try:
             host, port = parse_address(address)
             known = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-        except (OSError, ValueError) as error:  # # A faulty leader can commit any address.
+        except (OSError, ValueError) as error:  # A faulty leader can commit any address.
             _log.info("recipient_not_found", address=address, reason=str(error))
         else:
             found += [(str(at[0]), port) for *_, at in known]

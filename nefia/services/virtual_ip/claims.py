@@ -53,9 +53,7 @@ class Claim(NamedTuple):
 
 
 def claimed_in(protocol: int, packet: bytes) -> bytes:
-    """Return the address that the sender of an ARP or neighbour discovery packet uses as its
-    own.
-    """
+    """Return the sender's own address from an ARP or neighbour discovery packet."""
     if protocol == ETH_ARP:
         return packet[14:18] if packet.startswith(_ARP_OVER_ETHERNET) else b""
     if len(packet) < _HEAD_BYTES:

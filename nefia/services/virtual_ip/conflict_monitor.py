@@ -84,9 +84,7 @@ class AddressMonitor:
         """For each service that runs here, when each of its addresses was created."""
         self._wanted = {ETH_ARP: trio.Event(), ETH_IPV6: trio.Event()}
         self._suspects: set[tuple[bytes, int]] = set()
-        """The copies with a short lifetime in the last scan. The guard may have been removing
-        them.
-        """
+        """Short-lived copies in the last scan. The guard may have been removing them."""
         self._chosen: dict[str, list[int] | str] = {}
         """For each service without an `interface`: the indexes of its interfaces, or why none."""
 

@@ -55,8 +55,7 @@ class AddressTable:
                     yield each
 
     def link_for(self, address: Address) -> int:
-        """Return the index of the interface in the address's network. Raises OSError unless there
-        is exactly one."""
+        """Return the index of the only interface in the address's network. Raises OSError."""
         ranks: dict[int, int] = {}
         # An address from DHCP or SLAAC may be about to expire, and so look like one of nefia's.
         for own in _neighbours(address, self.own) or _neighbours(address, self._expiring):

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from nefia.config.schema.services import AddressConfig, RouteConfig
+from nefia.guard.linux.syscalls import is_locked
 
 DIRECTORY = Path("/run/nefia-addresses")
 
@@ -40,7 +41,7 @@ class Record:
         """Write and lock the record. `lease_key` names the nftables tables. Raises OSError."""
         self.delete()
         DIRECTORY.mkdir(mode=0o700, exist_ok=True)
-        # # The file gets its name only when it is locked and complete.
+        # The file gets its name only when it is locked and complete.
         draft = DIRECTORY / f"new-{self._path.name}"
         self._fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -82,11 +83,9 @@ def in_use() -> set[str]:
     found: set[str] = set()
     with suppress(OSError):
         for path in DIRECTORY.glob(f"{_prefix()}*"):
-            with suppress(FileNotFoundError, msgspec.DecodeError), path.open("rb") as file:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    content = msgspec.json.decode(file.read(), type=_Content)
+            with suppress(FileNotFoundError, msgspec.DecodeError):
+                if is_locked(path):
+                    content = msgspec.json.decode(path.read_bytes(), type=_Content)
                     found.update(AddressConfig(name="", addresses=content.addresses).ips)
                     found.add(content.lease_key)
     return found

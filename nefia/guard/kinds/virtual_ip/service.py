@@ -156,8 +156,7 @@ class _Resources:
         return bool(self._present(self._table())) and not self._has_guard()
 
     def _has_guard(self) -> bool:
-        """Return True if a living guard has them, as a leader on the same machine as this standby
-        does."""
+        """Return True if a living guard has them, such as a leader's on the same machine."""
         return not in_use().isdisjoint((self._key, *self._config.ips))
 
     def _table(self) -> AddressTable:
@@ -223,8 +222,7 @@ class _Service(_Resources):
         self._longest_lease = 0.0
         self._rotation: Iterator[Address] = iter(())
         self._refreshed_until = math.inf
-        """The addresses are renewed in rotation at an even pace. All turns up to this time are
-        done."""
+        """Addresses are renewed in turn at an even pace. All turns up to this time are done."""
         self._routes_at = self._scanned_at = -math.inf
         self._announce_at: list[float] = []
         """The times of the coming announcements, with the next one last."""
@@ -405,8 +403,7 @@ class _Service(_Resources):
         return self._has_routes or bool(self._in_kernel)
 
     def release(self) -> None:
-        """Drop the lease and the record once the addresses are gone. Until then the lease silences
-        them."""
+        """Drop lease and record once the addresses are gone. Until then the lease silences them."""
         if not self.is_present():
             if self._lease is not None:
                 self._lease.leave(self._key)
