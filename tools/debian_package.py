@@ -19,7 +19,7 @@ ROOT = Path(__file__).parent.parent
 RELEASES = {"bookworm": "deb12", "trixie": "deb13"}
 NEEDED = "ca-certificates,debhelper,dpkg-dev,make,python3-venv"
 NETWORK = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
-"""Files by which this machine reaches PyPI: a network may have an authority of its own."""
+"""Files by which this machine reaches PyPI: a network may have a CA of its own."""
 BUILD = "cd /root/nefia && env -u TMPDIR PATH=/usr/sbin:/usr/bin DH_QUIET=1 debian/rules binary"
 CHANGELOG = """\
 nefia ({version}) {release}; urgency=medium

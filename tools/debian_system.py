@@ -1,6 +1,6 @@
 """Small systems of Debian, made once by mmdebstrap and kept in the user's cache directory.
 
-Whoever uses one writes into a layer above it, and so finds it fresh each time. As root.
+Each user writes into a layer above one, and so finds it fresh each time. It needs root.
 """
 
 from __future__ import annotations

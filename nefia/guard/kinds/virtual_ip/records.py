@@ -1,4 +1,4 @@
-"""A record of what each address service has added, for whoever has to remove it after a crash.
+"""A record of what each address service has added, so that it can be removed after a crash.
 
 nefia.yaml may have changed by then, and routes and nftables tables do not expire. The records are
 in /run, which is memory and is lost together with what they describe. A guard locks its record, so
