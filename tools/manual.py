@@ -1,4 +1,4 @@
-"""The manual page, from the commands: `python -m tools.manual > packaging/nefia.1`."""
+"""Generates the man page from the commands: `python -m tools.manual > packaging/nefia.1`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nefia.cli.framework import commands_of
 from nefia.cli.root import root
 
 GLOBAL_OPTIONS = frozenset({"config", "state_dir", "help"})
-"""Taken by every command, and shown once."""
+"""The options that every command accepts. The page lists them once."""
 BEGINNING = """\
 .\\" Made by `python -m tools.manual`.
 .TH NEFIA 1 "" "nefia {version}" "User Commands"
@@ -24,16 +24,17 @@ nefia \\- {purpose}
 .I command
 .RI [ options "] [" arguments ]
 .SH DESCRIPTION
-A few nodes form a cluster on the Raft protocol. One of them leads: it alone runs the services and
-applies changes to the shared state. When it fails, another takes over by itself.
+A few nodes form a Raft cluster and elect a leader. Only the leader runs the services, such as
+virtual IPs and WireGuard tunnels, and accepts changes to the replicated state. When it fails,
+another node takes over (failover). A lease and fencing prevent split brain.
 .PP
-Every node can be asked: what is for the leader is passed on to it. Only
+Commands work on any node, which forwards them to the leader if needed. Only
 .B nefia cluster add\\-peer
 and
 .B remove\\-peer
-have to run there. Results go to stdout, everything else to stderr.
+must run on the leader. Results go to stdout, and everything else to stderr.
 .SH OPTIONS
-Taken by all commands, before them or after. \\-\\-help shows what a command does and takes.
+These options may come before or after any command. \\-\\-help describes a command.
 """
 ENDING = """\
 .SH FILES
@@ -48,38 +49,42 @@ this file.
 .I /var/lib/nefia
 The state directory of root's daemon, with
 .IR admin.sock ,
-the log and the snapshots. Else
+the log and the snapshots. It is overridden by
 .BR \\-\\-state\\-dir ,
 .BR $NEFIA_STATE_DIR ,
+or
 .B state_dir
-in the configuration, or
+in the configuration. For other users it is
 .IR $XDG_STATE_HOME/nefia .
+.TP
+.I /usr/share/doc/nefia/README.md
+The manual.
 .SH ENVIRONMENT
 .TP
 .BR NEFIA_CONFIG ", " NEFIA_STATE_DIR
 See above.
 .TP
 .B NO_COLOR
-No colours on a terminal either.
+Turns off colours.
 .SH EXIT STATUS
 """
 EXITS = (
-    ("0", "Done."),
+    ("0", "Success."),
     ("1", "Failed."),
-    ("2", "Wrong usage or configuration."),
+    ("2", "Invalid usage or configuration."),
     ("3", "Degraded (cluster status --check)."),
-    ("4", "No leader, no majority, or no cluster."),
+    ("4", "No leader, no quorum, or no cluster."),
     ("5", "Refused by a safety check."),
-    ("6", "Permission, or TLS."),
+    ("6", "Permission denied, or a TLS error."),
     ("7", "Outcome unknown: repeat it with the request id."),
     ("8", "No daemon answers."),
-    ("130", "Ctrl-C."),
+    ("130", "Interrupted by Ctrl-C."),
 )
 
 
 def render() -> str:
-    """In the man macros of troff."""
-    purpose = (root.help or "").rstrip(".").lower()
+    """Return the page in troff's man macros."""
+    purpose = (root.help or "").partition(".")[0]
     lines = [BEGINNING.format(version=__version__, purpose=purpose).rstrip()]
     for parameter in root.params:
         if parameter.name in GLOBAL_OPTIONS:
@@ -93,7 +98,7 @@ def render() -> str:
 
 
 def _commands(group: click.Group, path: str) -> Iterator[str]:
-    """A section for each command, those of groups in place of the groups."""
+    """Yield a section for each command, and for each subcommand of a group."""
     for name, command in commands_of(group).items():
         if command.hidden:
             continue
@@ -133,7 +138,7 @@ def _metavar(parameter: click.Parameter) -> str:
 
 
 def _text(text: str) -> str:
-    """As troff takes it: hyphens that are hyphens, backslashes, and paragraphs."""
+    """Escape hyphens, backslashes and leading dots for troff, and mark paragraphs."""
     escaped = text.replace("\b\n", "").replace("\\", "\\e").replace("-", "\\-")
     lines = [line.strip() for line in escaped.splitlines()]
     whole = re.sub(r"\n{2,}", "\n.PP\n", "\n".join(lines).strip())

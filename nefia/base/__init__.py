@@ -1,1 +1,9 @@
-"""What every other package may use: errors, text forms, clocks, streams, customs of the machine."""
+"""Small building blocks that every other package may import.
+
+* Errors and their codes: `errors`. The cause in a failed program's output: `program_output`.
+* Text: `text` (durations, sizes, times, addresses), `encodings`, `log_format`.
+* Injected time and network: `clock`, `streams`. Sharing the event loop: `fairness`.
+* The machine: `system`, `linux`, `memory`.
+* `caller` tracks who made a request, `commitment` hashes the guard's secret, and `build` identifies
+  the installed code.
+"""

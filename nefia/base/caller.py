@@ -1,7 +1,7 @@
-"""On whose behalf a task works: which local user, and which member of the cluster (SPEC 7).
+"""Tracks the caller of the current request: a local user, and the member that forwarded it.
 
-It is a context variable, as those whom it concerns, history, log and the order of proposals, are
-several calls away from where it is known.
+The caller is kept in a context variable because its readers (the history, the log and the ordering
+of proposals) are several calls away from the code that knows it.
 """
 
 from __future__ import annotations
@@ -17,32 +17,35 @@ MAX_USER_CHARACTERS = 64
 
 @frozen(eq=False)
 class Caller:
-    """`user`: as its node names it. `node_id`: the member that has passed it on; empty: none."""
-
     user: str = ""
+    """The user, as named by the node that received the request."""
     node_id: str = ""
+    """The member that forwarded the request. It is empty for a local request."""
 
 
-_ASKER: ContextVar[Caller] = ContextVar("asker", default=Caller())  # noqa: B039 - it is frozen
+_CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it is frozen
 
 
 def now_asks(user: str, node_id: str = "") -> None:
-    """For the present task, and those that it starts from now on."""
-    _ASKER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id))
+    """Set the caller for the current task and for the tasks that it starts afterwards."""
+    _CALLER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id))
 
 
 def client_who_asks() -> Caller | str:
-    """Stands for one connection to the admin socket, or for all that one member passes on."""
-    asker = _ASKER.get()
-    return asker.node_id or asker
+    """Return a key for one admin connection, or for all requests that one member forwards."""
+    caller = _CALLER.get()
+    return caller.node_id or caller
 
 
 def user_who_asks() -> str:
-    return _ASKER.get().user
+    return _CALLER.get().user
 
 
 def who_asks(here: str) -> str:
-    """For people, such as "uid 1000 on node-2"; `here` is this node. Empty: nobody but nefia."""
-    asker = _ASKER.get()
-    where = asker.node_id or here
-    return f"{asker.user} on {where}" if asker.user else asker.node_id
+    """Return text such as "uid 1000 on node-2", or "" if nefia acts by itself.
+
+    `here` is this node's id.
+    """
+    caller = _CALLER.get()
+    where = caller.node_id or here
+    return f"{caller.user} on {where}" if caller.user else caller.node_id

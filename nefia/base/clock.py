@@ -1,8 +1,8 @@
-"""Time as nodes see it. Everything in `net`, `storage`, `node` and `services` asks a `NodeClock`.
+"""The clock that `net`, `storage`, `node` and `services` use for all time and timeouts.
 
-The simulator gives each node a clock with its own rate and pauses, which trio's MockClock cannot;
-a test over the source keeps `trio.current_time`, `trio.sleep` and trio's timeouts out of those
-packages, so that nothing escapes it.
+The simulator gives each node a clock with its own rate and pauses, which trio's MockClock cannot
+do. tests/test_layers.py keeps `trio.current_time`, `trio.sleep` and trio's timeouts out of those
+packages, so that no code bypasses the injected clock.
 """
 
 from __future__ import annotations
@@ -17,22 +17,24 @@ from trio.abc import Clock
 
 NEWS_SECONDS = 60.0
 MAX_NEWS = 64
-"""In `NEWS_SECONDS`."""
+"""The most messages that a `LogThrottle` lets through in `NEWS_SECONDS`."""
 
 
 class NodeClock(Protocol):
-    """Seconds on a clock that never goes back and counts suspended time too."""
+    """A monotonic clock, in seconds, that also counts the time in which the machine is
+    suspended.
+    """
 
     def now(self) -> float: ...
 
     async def sleep_until(self, when: float) -> None:
-        """Return at `when` or soon after. A checkpoint even if `when` is past."""
+        """Return at `when` or soon after. This is a checkpoint even if `when` has passed."""
 
     def deadline_scope(self, when: float) -> trio.CancelScope:
-        """A cancel scope that is cancelled at `when` on this clock."""
+        """Return a cancel scope that is cancelled at `when` on this clock."""
 
     def move_deadline(self, scope: trio.CancelScope, when: float) -> None:
-        """Set another deadline for a scope that `deadline_scope` made."""
+        """Change the deadline of a scope from `deadline_scope`."""
 
 
 async def sleep(clock: NodeClock, seconds: float) -> None:
@@ -40,27 +42,31 @@ async def sleep(clock: NodeClock, seconds: float) -> None:
 
 
 class LogThrottle:
-    """The same thing is news only once in a while, and not more than so many things are.
-
-    For a log that others could fill: `worth_telling` says whether to write a line.
+    """Keeps remote parties from flooding the log, by limiting repeats and the number of
+    messages.
     """
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
-        self._told: dict[str, float] = {}
-        """When, in the last `NEWS_SECONDS`."""
+        self._logged_at: dict[str, float] = {}
+        """The time at which each message of the last `NEWS_SECONDS` was logged."""
 
     def worth_telling(self, what: str) -> bool:
+        """Return whether to log the message `what`, and count it if so."""
         now = self._clock.now()
-        self._told = {w: at for w, at in self._told.items() if now - at < NEWS_SECONDS}
-        if what in self._told or len(self._told) >= MAX_NEWS:
+        self._logged_at = {w: at for w, at in self._logged_at.items() if now - at < NEWS_SECONDS}
+        if what in self._logged_at or len(self._logged_at) >= MAX_NEWS:
             return False
-        self._told[what] = now
+        self._logged_at[what] = now
         return True
 
 
 class BootClock(Clock):
-    """trio's clock on CLOCK_BOOTTIME: unlike CLOCK_MONOTONIC it runs on during suspend (SPEC 5)."""
+    """A trio clock on CLOCK_BOOTTIME.
+
+    CLOCK_MONOTONIC stops during suspend, so a leader that resumed would believe in an expired
+    lease.
+    """
 
     def start_clock(self) -> None:
         pass
@@ -73,14 +79,14 @@ class BootClock(Clock):
 
 
 class TrioNodeClock:
-    """The `NodeClock` of a running daemon: trio's own time, which `BootClock` provides.
+    """The `NodeClock` of a real daemon, which reads trio's clock, normally a `BootClock`.
 
-    For one run of trio.
+    An instance is valid for one `trio.run` only.
     """
 
     @cached_property
     def now(self) -> Callable[[], float]:
-        """Asked for each change: the clock itself, without trio's three calls to it."""
+        """The clock's own method. It is called for every write, so it skips trio's wrappers."""
         return trio.lowlevel.current_clock().current_time
 
     async def sleep_until(self, when: float) -> None:

@@ -1,8 +1,9 @@
-"""A guard's pledge for one tenure: the hash of a secret that it keeps until the tenure is over.
+"""The guard's commitment for one tenure: the hash of a secret that it reveals afterwards.
 
-The hash is committed with `acquired`; whoever is shown the secret knows that no service of that
-tenure runs any more, nor the daemon that had it (SPEC 9). It travels by UDP, as it is: it needs no
-trust, as nobody else can have it, and may come late, twice, or never.
+The hash is replicated with the `acquired` command. The guard reveals the secret only when the
+tenure's services and its daemon have ended, so the secret proves to the other nodes that they may
+take over. It is sent by plain UDP: nobody else can know it, so it needs no authentication, and it
+may arrive late, twice or never. See docs/fencing.md.
 """
 
 from __future__ import annotations
@@ -14,5 +15,5 @@ PLEDGE_CHARACTERS = 64
 
 
 def pledge_of(secret: bytes) -> str:
-    """64 hex digits."""
+    """Return the SHA-256 of `secret` as 64 hex digits."""
     return sha256(secret).hexdigest()

@@ -1,18 +1,27 @@
-"""Text files as editors and shells save them: UTF-8, or UTF-16 or UTF-32 with a byte order mark."""
+"""Decodes text as editors and shells save it, and names the stray characters that they leave.
+
+Every reader of a file that a person wrote uses this module: nefia.yaml, wg-quick files, token
+files, certificates and JSON payloads.
+"""
 
 from __future__ import annotations
 
-import codecs
+import re
+import unicodedata
 
-_BY_MARK = (
-    # The mark of UTF-32 begins with that of UTF-16, so it comes first.
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+_ENCODINGS = (
+    # The byte order mark of UTF-32 begins with that of UTF-16, so it comes first.
+    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
+    (rb"\xff\xfe|\xfe\xff", "utf-16"),
+    # Without a mark, ASCII characters in UTF-16 show by their zero bytes.
+    (rb"(?:[\t-~]\0){4}", "utf-16-le"),
+    (rb"(?:\0[\t-~]){4}", "utf-16-be"),
 )
+TYPOGRAPHIC_QUOTES = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
 
 
 class NotText(ValueError):
-    """Bytes in another encoding, such as Windows-1252. A guess would garble them silently."""
+    """The bytes are in another encoding, such as Windows-1252. A guess could garble them."""
 
     def __init__(self, line: int) -> None:
         super().__init__("is not UTF-8 text")
@@ -20,9 +29,23 @@ class NotText(ValueError):
 
 
 def decode_text(content: bytes, errors: str = "strict") -> str:
-    """The text without its byte order mark. Raises NotText, unless `errors` is "replace"."""
-    encoding = next((name for marks, name in _BY_MARK if content.startswith(marks)), "utf-8-sig")
+    """Decode UTF-8, UTF-16 or UTF-32, and drop a byte order mark.
+
+    Raises NotText, unless `errors` is "replace".
+    """
+    encoding = next((name for start, name in _ENCODINGS if re.match(start, content)), "utf-8")
     try:
-        return content.decode(encoding, errors)
+        return content.decode(encoding, errors).lstrip("\ufeff")
     except UnicodeDecodeError as error:
         raise NotText(error.object.count(b"\n", 0, error.start) + 1) from None
+
+
+def invisible_character(text: str) -> str | None:
+    """Name the first character that a reader cannot see or tell from a space, if there is one."""
+    found = next((character for character in text if not character.isprintable()), None)
+    if found is None:
+        return None
+    if found == "\N{NO-BREAK SPACE}":
+        return "a non-breaking space"
+    name = unicodedata.name(found, "").lower()
+    return f"the invisible character U+{ord(found):04X}" + (f" ({name})" if name else "")

@@ -1,4 +1,4 @@
-"""How those who want much of the event loop let others come between."""
+"""Keeps tasks with much work from starving the others on the event loop."""
 
 from __future__ import annotations
 
@@ -11,51 +11,57 @@ MAX_REST_SECONDS = 0.25
 
 
 async def turn(line: trio.Semaphore) -> None:
-    """Wait for it, before something is done that takes long.
+    """Wait for a turn before doing something slow.
 
-    `line` has as many places as may go on in one round of the event loop, whoever they are.
+    The value of `line` is the number of tasks that may proceed in one round of the event loop.
     """
     async with line:
         await trio.lowlevel.checkpoint()
 
 
 class YieldBudget:
-    """Turns for work of any size: much that is small holds up others as one large thing does.
+    """Limits the work that all its users together do before they yield to the event loop.
 
-    So much may be done, by all together, before somebody has to let the event loop go round. Work
-    is counted in bytes, or what it is worth in them. A turn that has taken long all the same is
-    followed by a rest as long: a heartbeat and its answer need several rounds.
+    Many small jobs block the loop as long as one large job does, so work is counted in bytes, or an
+    equivalent in bytes. A turn that still took long is followed by an equally long sleep, because a
+    heartbeat and its reply need several rounds of the loop.
     """
 
     def __init__(self, round_bytes: int) -> None:
         self._round_bytes = self._left_bytes = round_bytes
-        self._line = trio.Semaphore(1)
+        self._turns = trio.Semaphore(1)
         self._renewed_at = -math.inf
 
     def covers(self, size_bytes: int) -> bool:
-        """Whether so much may be done at once; it is taken off then. If not: `renewed`."""
+        """Deduct `size_bytes` and return True if the budget covers it. Otherwise await
+        `renewed`.
+        """
         if size_bytes > self._left_bytes:
             return False
         self._left_bytes -= size_bytes
         return True
 
     def charge(self, size_bytes: int) -> None:
-        """For what has turned out to be more work than it seemed."""
+        """Deduct work that turned out larger than expected."""
         self._left_bytes -= size_bytes
 
     async def renewed(self) -> None:
-        """Wait for a turn, in which one thing of any size may be done. That one is not taken off,
-        so that who wants little does not wait behind those who want much."""
-        came_at = trio.current_time()
-        async with self._line:
+        """Yield, then refill the budget. The caller may then do one job of any size.
+
+        That job is not deducted, so that small jobs do not wait behind large ones.
+        """
+        arrived_at = trio.current_time()
+        async with self._turns:
             await trio.lowlevel.checkpoint()
-            took_seconds = trio.current_time() - max(came_at, self._renewed_at)
+            took_seconds = trio.current_time() - max(arrived_at, self._renewed_at)
             if took_seconds > LONG_TURN_SECONDS:
                 await trio.sleep(min(took_seconds, MAX_REST_SECONDS))
         self._renewed_at = trio.current_time()
         self._left_bytes = self._round_bytes
 
     async def spend(self, size_bytes: int) -> None:
-        """Return when so much may be done; no checkpoint if that is at once."""
+        """Wait until `size_bytes` of work may be done. This is no checkpoint if it need not
+        wait.
+        """
         if not self.covers(size_bytes):
             await self.renewed()

@@ -1,4 +1,4 @@
-"""Which form log lines have, for the daemon and its guard, which share no logger."""
+"""The format of log lines. The daemon and the guard share it, though they share no logger."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from enum import Enum
 from typing import Any
 
 FORM = "NEFIA_LOG"
-"""Set to `json`, it has every line be an object, also in a journal."""
+"""The environment variable that, set to `json`, selects JSON lines, even under journald."""
 HEAD = ("timestamp", "level", "event")
-"""What every event has, and what a line begins with."""
+"""The fields that every event has, in the order in which a line begins with them."""
 PRIORITIES = {"debug": 7, "info": 6, "warning": 4, "error": 3, "critical": 2}
-"""Of a line in a journal, which takes it from its first characters (sd-daemon(3))."""
+"""The syslog priorities that journald reads from the start of a line (sd-daemon(3))."""
 
 
 class LogForm(Enum):
@@ -21,7 +21,7 @@ class LogForm(Enum):
 
 
 def log_form(environ: Mapping[str, str]) -> LogForm:
-    """systemd sets JOURNAL_STREAM (systemd.exec(5))."""
+    """Choose the format. systemd sets JOURNAL_STREAM for its services (systemd.exec(5))."""
     if environ.get(FORM) == "json":
         return LogForm.JSON
     return LogForm.JOURNAL if "JOURNAL_STREAM" in environ else LogForm.PLAIN
@@ -36,5 +36,5 @@ def without_head(event: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def journal_head(event: Mapping[str, Any]) -> str:
-    """Such as `<6>leader_changed `."""
+    """Return the start of a line for journald, such as `<6>leader_changed `."""
     return f"<{PRIORITIES.get(str(event['level']), PRIORITIES['info'])}>{event['event']} "

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 _LIMIT_FILES = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}
-"""By the type of the file system. Above `memory.high` the kernel throttles a process."""
+"""The limit files for each cgroup version. Above `memory.high` the kernel throttles a process."""
 
 
 def usable_bytes(proc: Path = Path("/proc")) -> int:
-    """A source that cannot be read sets no limit."""
-    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_of_cgroups(proc)]
-    # In a container with lxcfs, only this file tells the container's share.
+    """Return the lowest of all memory limits. A source that cannot be read is ignored."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_cgroup_limits(proc)]
+    # In a container with lxcfs, only this file shows the container's share.
     limits += [1024 * kib for kib in _numbers(r"^MemTotal: +(\d+) kB$", proc / "meminfo")]
     for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA):
         soft, _ = resource.getrlimit(kind)
@@ -27,19 +27,19 @@ def usable_bytes(proc: Path = Path("/proc")) -> int:
     return min(limits)
 
 
-def _of_cgroups(proc: Path) -> Iterator[int]:
-    """The limits of this process's cgroup and of all above it."""
+def _cgroup_limits(proc: Path) -> Iterator[int]:
+    """Yield the limits of this process's cgroup and of its ancestors."""
     for kind, mount_point, own in _own_cgroups(proc):
         for directory in (own, *own.parents):
             for name in _LIMIT_FILES[kind]:
                 yield from _numbers(r"^(\d+)$", mount_point / directory / name)
-        if kind == "cgroup":  # this includes the cgroups above that a container does not see
+        if kind == "cgroup":  # This includes ancestors that a container cannot see.
             stat = mount_point / own / "memory.stat"
             yield from _numbers(r"^hierarchical_memory_limit (\d+)$", stat)
 
 
 def _own_cgroups(proc: Path) -> Iterator[tuple[str, Path, PurePosixPath]]:
-    """For each mounted hierarchy: its type, its mount point, and our cgroup relative to that."""
+    """Yield each mounted hierarchy's type, its mount point, and our cgroup relative to it."""
     paths: dict[str, PurePosixPath] = {}
     for controllers, path in re.findall(r"(?m)^\d+:([^:]*):(.*)$", _text(proc / "self/cgroup")):
         if not controllers:
@@ -54,7 +54,7 @@ def _own_cgroups(proc: Path) -> Iterator[tuple[str, Path, PurePosixPath]]:
 
 
 def _unescaped(path: str) -> str:
-    """The mount table has spaces and backslashes in octal."""
+    """Decode the octal escapes with which the mount table writes spaces and backslashes."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), path)
 
 

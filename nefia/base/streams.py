@@ -1,8 +1,8 @@
-"""Where streams come from, what is known of their other end, and shorter ways through a socket.
+"""The network interface of a node, its TCP implementation, and helpers for streams.
 
-`Network` is the one seam between nodes and the world: `TcpNetwork` is the real one, simulations
-bring their own, and `tls.network.TlsNetwork` wraps the streams of another. Nobody else asks what
-kind of stream there is.
+`Network` is the only connection between a node and the outside. `TcpNetwork` is the real one,
+simulations bring their own, and `tls.network.TlsNetwork` wraps the streams of another network. Only
+this module looks at the concrete type of a stream.
 """
 
 from __future__ import annotations
@@ -29,21 +29,21 @@ MAX_PENDING_HANDSHAKES = 64
 
 class Network(Protocol):
     async def dial(self, address: str) -> Stream:
-        """A new connection to `address` (`host:port`).
+        """Connect to `address` (`host:port`). There is no timeout.
 
-        Raises ConnectionRefusedError if the host answers and nothing listens there, another
-        OSError, whose text says why, if it cannot be reached or understood, and TLSFailed, which
-        names `address`, if one side does not accept the other's certificate. Waits without end.
+        Raises ConnectionRefusedError if the host answers but nothing listens on the port. Raises
+        another OSError, whose text gives the reason, if the address is invalid or unreachable.
+        Raises TLSFailed, which names `address`, if one side rejects the other's certificate.
         """
         ...
 
     async def listen(self, bind_addr: str) -> Sequence[Listener[Stream]]:
-        """Raises OSError whose text names `bind_addr`."""
+        """Listen on `bind_addr`. Raises an OSError whose text names the address."""
         ...
 
 
 class TcpNetwork:
-    """Names are resolved at each dial. Dead connections are noticed in `transport_timeout`."""
+    """Resolves names at each dial, and notices a dead connection within the transport timeout."""
 
     def __init__(self, transport_timeout_seconds: float) -> None:
         self._timeout_seconds = transport_timeout_seconds
@@ -53,7 +53,7 @@ class TcpNetwork:
         try:
             stream = await trio.open_tcp_stream(host, port)
         except OSError as error:
-            raise _clearest(error) from error
+            raise _most_specific(error) from error
         except UnicodeError as error:
             raise OSError(errno.EINVAL, f"{host!r} is not a host name") from error
         self._set_options(stream.socket)
@@ -69,12 +69,12 @@ class TcpNetwork:
             reason = error.strerror or str(error)
             raise OSError(error.errno, f"cannot listen on {bind_addr}: {reason}") from error
         for listener in listeners:
-            # Linux hands these options on to every connection that is accepted.
+            # Accepted connections inherit these options on Linux.
             self._set_options(listener.socket)
         return listeners
 
     def _set_options(self, sock: trio.socket.SocketType) -> None:
-        """TCP_NODELAY is set by trio; the rest makes the kernel notice a peer that vanished."""
+        """Make the kernel notice a peer that has vanished. trio already sets TCP_NODELAY."""
         probe_seconds = max(1, round(self._timeout_seconds / (KEEPALIVE_PROBES + 1)))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in (
@@ -87,7 +87,7 @@ class TcpNetwork:
 
 
 def remote_name(stream: Stream) -> str:
-    """Who is at the other end, for people; "unknown" for what is not TCP underneath."""
+    """Return the remote `host:port` for messages, or "unknown" if the stream is not over TCP."""
     inner = getattr(stream, "transport_stream", stream)
     if not isinstance(inner, trio.SocketStream):
         return "unknown"
@@ -100,28 +100,29 @@ def remote_name(stream: Stream) -> str:
 
 @frozen
 class PeerCertificate:
-    """What one end of a connection has proved in TLS: the node ids that its certificate names (none
-    if it names none), that it has the key with this fingerprint, and since when the certificate is
-    valid (UTC, seconds)."""
+    """The identity that one end of a connection has proved in the TLS handshake."""
 
     node_ids: frozenset[str]
+    """The node ids that the certificate names, if any."""
     key: str
+    """The fingerprint of the public key."""
     began_s: int = 0
+    """The start of the certificate's validity, in Unix seconds."""
 
 
 def certificate_of(end: Stream | Network) -> PeerCertificate | None:
-    """That of the other end of a stream, or our own in a network; None without TLS."""
+    """Return the peer's certificate for a stream, our own for a network, or None without TLS."""
     return getattr(end, "certificate", None)
 
 
 def without_tls(network: Network) -> Network:
-    """The one beneath TLS, for what may be told to anybody and is believed of nobody."""
+    """Return the network beneath TLS, for messages that are neither secret nor trusted."""
     inner: Network = getattr(network, "inner", network)
     return inner
 
 
 def tls_failure(error: BaseException) -> str | None:
-    """The sentence of the TLS error that `error` comes from, if it is one and not a mere end."""
+    """Return the message of the TLS error that caused `error`. A closed stream gives None."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLError):
@@ -138,25 +139,27 @@ def _split(address: str) -> tuple[str, int]:
         raise OSError(errno.EINVAL, str(error)) from error
 
 
-def _clearest(error: OSError) -> OSError:
-    """Of the errors of all addresses that a name has: refused if all refused, else the first other.
+def _most_specific(error: OSError) -> OSError:
+    """Choose one error from the attempts on all addresses of a name.
 
-    trio gathers them in a group as the cause; a name that does not resolve comes as it is.
+    The result is "connection refused" only if every address refused, and otherwise the first other
+    error. trio reports the attempts as an exception group in `__cause__`, but raises a failed name
+    lookup directly.
     """
     group = error.__cause__
     causes = group.exceptions if isinstance(group, BaseExceptionGroup) else (error,)
     others = [cause for cause in causes if not isinstance(cause, ConnectionRefusedError)]
     if not others:
         return ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
-    # trio's comment on a lone cause adds nothing; a name that does not resolve is its own cause.
+    # trio's wrapper adds nothing to the cause. A failed lookup is its own cause.
     return next((cause for cause in others if isinstance(cause, OSError)), error)
 
 
 class HandshakeLimiter:
-    """Connections that have not introduced themselves, by the scopes in which they do so.
+    """Limits the connections whose handshake is still in progress, each known by its cancel scope.
 
-    One more than `MAX_PENDING_HANDSHAKES` ends the oldest. Refusing the newest instead would let as
-    many silent strangers keep everybody out.
+    Beyond `MAX_PENDING_HANDSHAKES`, the oldest is cancelled. If the newest were refused instead,
+    that many silent connections could lock everybody out.
     """
 
     def __init__(self) -> None:
@@ -174,15 +177,15 @@ class HandshakeLimiter:
                 self._pending.remove(scope)
 
 
-# Where a stream is a plain socket.
+# Fast paths for plain sockets.
 
 
 def send_now(stream: Stream, parts: Sequence[bytes | bytearray]) -> int:
-    """Give the kernel `parts`, one behind the other; returns how many bytes it took.
+    """Write `parts` to the socket without waiting, and return how many bytes the kernel took.
 
-    To have a task send instead costs a turn of trio's loop, some 50 us, which matters where a
-    change waits for it. Only for who knows that nobody else is sending. 0 where this cannot be
-    done: TLS and memory streams, a full socket, and a broken one, which the next `send_all` meets.
+    Waking a task to send would cost a round of trio's loop, about 50 us, which adds to the latency
+    of a write. The caller must know that no other task is sending. The result is 0 for TLS and
+    memory streams, for a full socket, and for a broken one, whose error the next `send_all` raises.
     """
     if type(stream) is not trio.SocketStream:
         return 0
@@ -193,9 +196,10 @@ def send_now(stream: Stream, parts: Sequence[bytes | bytearray]) -> int:
 
 
 async def receive(stream: Stream, most_bytes: int) -> bytes | bytearray:
-    """As `stream.receive_some`, which first tries in vain: whoever reads all has to wait for more.
+    """Like `stream.receive_some`, but wait for data before the first read.
 
-    Raises BrokenResourceError and ClosedResourceError.
+    trio tries to read first, which wastes a system call for a caller that has just drained the
+    socket. Raises BrokenResourceError and ClosedResourceError.
     """
     if type(stream) is not trio.SocketStream:
         return await stream.receive_some(most_bytes)

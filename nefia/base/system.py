@@ -1,4 +1,7 @@
-"""Customs of the machine that more than one process of nefia keeps. No event loop, few imports."""
+"""Operating system conventions that several of nefia's processes share.
+
+The guard imports this module, so it must stay free of the event loop and of heavy imports.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +19,10 @@ GROUP_WRITES_OTHERS_ANY = 0o027
 
 
 def why_not_secret(path: Path, found: os.stat_result) -> str | None:
-    """Who else can read the key or token at `path`, and what helps; None if nobody can.
+    """Return why other users can read the secret at `path`, or None if they cannot.
 
-    The answer goes on after the name of the file. As PostgreSQL has it, a group may read a file of
-    root's.
+    The text is meant to follow the file's name. As in PostgreSQL, a group may read a file that root
+    owns.
     """
     mode = stat.S_IMODE(found.st_mode)
     if found.st_uid not in (0, os.geteuid()):
@@ -30,7 +33,7 @@ def why_not_secret(path: Path, found: os.stat_result) -> str | None:
 
 
 def signal_name(number: int) -> str:
-    """Such as "SIGKILL"; most real-time signals have only their number."""
+    """Return a name such as "SIGKILL". Most real-time signals have only a number."""
     try:
         return signal.Signals(number).name
     except ValueError:
@@ -38,10 +41,11 @@ def signal_name(number: int) -> str:
 
 
 def notify_manager(address: str, *assignments: str) -> None:
-    """sd_notify(3): send `READY=1` or the like to `$NOTIFY_SOCKET`; "" is nobody.
+    """Send assignments such as `READY=1` to the service manager, as sd_notify(3) does.
 
-    `address` is a path, or the name of an abstract socket after an `@`. Never waits: what the
-    manager cannot take is lost, and who cannot be told will find out by itself.
+    `address` is `$NOTIFY_SOCKET`: a path, `@` and an abstract socket's name, or "" without a
+    manager. The call never blocks. A message that the manager cannot take is dropped, since the
+    manager's own timeouts cover that case.
     """
     if not address.startswith(("/", "@")):
         return
@@ -51,26 +55,26 @@ def notify_manager(address: str, *assignments: str) -> None:
 
 
 def send_datagrams(data: bytes, addresses: Iterable[tuple[str, int]]) -> str:
-    """By UDP, to IP addresses and ports. Never waits: what does not go is lost.
+    """Send `data` by UDP to each IP address and port, without blocking.
 
-    Returns why the last of those could not be sent, empty if all were.
+    Return the last error, or "" if every datagram was sent.
     """
-    trouble = ""
+    last_error = ""
     for host, port in addresses:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
                 sender.sendto(data, (host, port))
         except OSError as error:
-            trouble = f"{host}: {error}"
-    return trouble
+            last_error = f"{host}: {error}"
+    return last_error
 
 
 def own_program(module: str) -> list[str]:
-    """The command that runs a module of nefia's in a process of its own.
+    """Return the command line that runs one of nefia's modules in a new process.
 
-    Without -P, whoever may write into the working directory would decide what it imports. Only
-    where nefia itself comes from there, as in a checkout, it has to be so.
+    Without -P, anyone who can write to the working directory could choose what the process imports.
+    -P is left out only when nefia itself comes from that directory, as in a checkout.
     """
     with suppress(OSError):
         if Path(__file__).parents[2].samefile("."):
@@ -79,6 +83,6 @@ def own_program(module: str) -> list[str]:
 
 
 def pid_behind(connection: socket.socket) -> int:
-    """Of the process that has made the other end; 0 if it has none in this PID namespace."""
-    # The first int of `struct ucred`: unix(7).
+    """Return the pid of a Unix socket's peer, or 0 if it is outside this PID namespace."""
+    # The pid is the first int of `struct ucred`: unix(7).
     return connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)

@@ -1,8 +1,8 @@
-"""Values as people write and read them: "1m30s", "64MiB", "2026-12-17T18:09:51Z", "[::1]:9700".
+"""Parses and formats the values that people read: "1m30s", "64MiB", times, "[::1]:9700".
 
-Durations are seconds in the program and Go-style text outside (SPEC 1), sizes are bytes. Both are
-parsed in whole numbers, of nanoseconds or bytes, so that what is written is what is meant. Instants
-are RFC 3339 in UTC. Of names there are two kinds: node ids, and addresses with a port.
+Durations are seconds in the program and Go-style text outside it. Sizes are bytes. Both are parsed
+with integer arithmetic, so that no rounding changes what was written. Times are RFC 3339 in UTC.
+The module also makes untrusted text safe to show, and measures the nesting of JSON text.
 """
 
 from __future__ import annotations
@@ -23,13 +23,16 @@ MAX_DURATION_NANOSECONDS = 2**63 - 1
 MAX_SIZE_BYTES = 2**63 - 1
 
 MAX_PEER_NAME_CHARACTERS = 40
-"""Shorter than any key, so that a name cannot be taken for one."""
+"""A tunnel peer's name is shorter than a WireGuard key, so that the two cannot be confused."""
 PEER_NAME_LETTERS = (
     r"A-Za-z0-9\u00c0-\u061b\u061d-\u167f\u1681-\u17ff\u1810-\u1fff\u3041-\ud7ff\uf900-\ufdcf"
     r"\U00020000-\U000323af"
 )
-"""The scripts of Unicode, without spaces and marks that change the direction of text. These are
-ranges because all nodes must agree, and `str.isalpha` differs between versions of Python."""
+"""Unicode's scripts, without spaces and text direction marks.
+
+They are explicit ranges because all nodes must agree, and `str.isalpha` differs between versions of
+Python.
+"""
 PEER_NAME = rf"[{PEER_NAME_LETTERS}][{PEER_NAME_LETTERS}._@-]{{0,{MAX_PEER_NAME_CHARACTERS - 1}}}"
 
 _NANOSECONDS = {
@@ -57,13 +60,13 @@ _BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 _QUANTITY = re.compile(r"(?P<whole>[0-9]*)(?:\.(?P<fraction>[0-9]*))?(?P<unit>[^0-9.]*)")
 
-_EPOCH = datetime(1970, 1, 1)  # In UTC, and naive so that it shows no offset.
+_EPOCH = datetime(1970, 1, 1)  # In UTC. It is naive so that it is formatted without an offset.
 
 
 def parse_duration(text: str) -> float:
-    """Seconds, never negative, of Go-style text such as "500ms", "1.5h" or "1m30s".
+    """Return the seconds, never negative, in Go-style text such as "500ms", "1.5h" or "1m30s".
 
-    Raises ValueError with a sentence that says what is wrong and what would be right.
+    Raises ValueError with a message that says what is wrong and what to write instead.
     """
     total = (
         0 if text == "0" else _sum_of(text, _NANOSECONDS, 'a duration such as "500ms" or "1m30s"')
@@ -74,7 +77,7 @@ def parse_duration(text: str) -> float:
 
 
 def format_duration(seconds: float) -> str:
-    """Text that `parse_duration` takes back, to the nanosecond: "1h30m", "1.5s", "250us"."""
+    """Return text such as "1h30m" or "250us", which `parse_duration` reads to the nanosecond."""
     assert 0 <= seconds < math.inf, seconds
     rest = round(seconds * 10**9)
     if rest < _NANOSECONDS["s"]:
@@ -89,9 +92,9 @@ def format_duration(seconds: float) -> str:
 
 
 def parse_size(text: str) -> int:
-    """Bytes of text such as "64MiB", "1.5GB" or "512B"; binary and decimal units as they say.
+    """Return the bytes in text such as "64MiB" (a binary unit), "1.5GB" (decimal) or "512B".
 
-    Raises ValueError with a sentence that says what is wrong and what would be right.
+    Raises ValueError with a message that says what is wrong and what to write instead.
     """
     total = 0 if text == "0" else _sum_of(text, _BYTES, 'a size such as "64MiB" or "2GB"')
     if total > MAX_SIZE_BYTES:
@@ -100,11 +103,11 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size_bytes: int) -> str:
-    """For people: in the largest binary unit that fits, to a tenth: "64MiB", "1.5GiB"."""
+    """Return text such as "64MiB" or "1.5GiB": the largest binary unit, with one decimal."""
     assert size_bytes >= 0, size_bytes
     amount = float(size_bytes)
     for unit in _BINARY_UNITS[:-1]:
-        # What would round up to 1024 belongs to the next unit.
+        # An amount that would round up to 1024 belongs to the next unit.
         if round(amount, 1) < 1024:
             return f"{round(amount, 1):g}{unit}"
         amount /= 1024
@@ -112,7 +115,7 @@ def format_size(size_bytes: int) -> str:
 
 
 def _sum_of(text: str, units: dict[str, int], wanted: str) -> int:
-    """The quantities that `text` consists of, added up, in the smallest unit; each rounded down."""
+    """Return the sum of the quantities in `text`, each rounded down to the smallest unit."""
     if len(text) > MAX_QUANTITY_CHARACTERS:
         raise ValueError(f'"{text[:16]}..." is too long; write {wanted}')
     if not text:
@@ -139,29 +142,29 @@ def _sum_of(text: str, units: dict[str, int], wanted: str) -> int:
 
 
 def _decimal(amount: int, scale: int) -> str:
-    """`amount / scale` in exact decimals, for a scale that is a power of ten."""
+    """Return `amount / scale` as an exact decimal. `scale` must be a power of ten."""
     whole, rest = divmod(amount, scale)
     digits = str(rest).zfill(len(str(scale)) - 1).rstrip("0") if rest else ""
     return f"{whole}.{digits}" if digits else str(whole)
 
 
-# Instants.
+# Times.
 
 
 def format_instant(utc_ms: int) -> str:
-    """Of milliseconds since 1970: "2026-12-17T18:09:51.250Z"."""
+    """Format Unix milliseconds as "2026-12-17T18:09:51.250Z"."""
     seconds, ms = divmod(utc_ms, 1000)
     return f"{_second(seconds)}.{ms:03}Z"
 
 
 def format_second(utc_seconds: float) -> str:
-    """Of seconds since 1970, rounded down: "2026-12-17T18:09:51Z"."""
+    """Format Unix seconds, rounded down, as "2026-12-17T18:09:51Z"."""
     return f"{_second(math.floor(utc_seconds))}Z"
 
 
 @lru_cache(maxsize=1024)
 def _second(seconds: int) -> str:
-    """Kept, since most instants of an answer are within a few seconds of each other."""
+    """Format a second. It is cached because the times in one response are usually close."""
     return (_EPOCH + timedelta(seconds=seconds)).isoformat()
 
 
@@ -176,11 +179,11 @@ _HOST_AND_PORT = re.compile(r"(?P<host>\[[^\]]*\]|[^\[\]:]*):(?P<port>[0-9]{1,5}
 
 
 class InvalidValue(ValueError):
-    """A sentence that says what is wrong with a value, then what would be right."""
+    """An error whose message says what is wrong with a value, then what to write instead."""
 
 
 def parse_node_id(text: str) -> str:
-    """`text`, if it may name a node; else raises ValueError."""
+    """Return `text` if it is a valid node id. Raises ValueError."""
     if not _NODE_ID.fullmatch(text):
         raise InvalidValue(
             f"{quoted(text)} is not a node id; write 1 to 63 letters, digits, dots, hyphens and "
@@ -190,9 +193,9 @@ def parse_node_id(text: str) -> str:
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Host, without brackets, and port of `host:port`, `1.2.3.4:port` or `[IPv6]:port`.
+    """Split `host:port`, `1.2.3.4:port` or `[IPv6]:port` into host, without brackets, and port.
 
-    Raises ValueError with a sentence that says what is wrong and what would be right.
+    Raises ValueError with a message that says what is wrong and what to write instead.
     """
     match = _HOST_AND_PORT.fullmatch(text)
     if match is None:
@@ -209,7 +212,7 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def format_address(host: str, port: int) -> str:
-    """The text that `parse_address` takes apart."""
+    """Join a host and a port. This is the inverse of `parse_address`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -242,44 +245,52 @@ def _is_ip(host: str, version: int) -> bool:
     return ip is not None and ip.version == version
 
 
+# Untrusted text.
+
+
 def printable(text: str, most: int = MAX_SHOWN_CHARACTERS) -> str:
-    """`text` without what could upset a terminal; cut off where it is long."""
+    """Replace the characters that could control a terminal, and truncate long text."""
     visible = "".join(c if c.isprintable() else "\N{REPLACEMENT CHARACTER}" for c in text)
     return visible if len(visible) <= most else visible[:most] + "..."
 
 
 _CONTROLS = re.compile(r"[^\n\t\x20-\x7e\xa0-\u2027\u2030-\u2065\u2070-\U0010ffff]")
-"""C0 and C1 but for line feeds, which are written as such, and what turns the direction of text."""
+"""Matches control characters other than line feed and tab, and text direction marks."""
 
 
 def without_controls(text: str) -> str:
-    """For logs: what others have said must not speak to the terminal that shows it."""
+    """Replace control characters, so that remote text in a log cannot control a terminal."""
     return text if text.isprintable() else _CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
 def quoted(text: str) -> str:
-    """`text` in quotes, for messages."""
+    """Return `text` in quotes, safe to show in a message."""
     return f'"{printable(text)}"'
 
 
+# The structure of JSON text.
+
 _NO_STRUCTURE = bytes(set(range(256)) - set(b'[{}]"'))
 _UP, _DOWN = b"\x01", b"\xff"
-"""One level, as a signed byte."""
+"""The steps +1 and -1, as signed bytes."""
 _STEPS = bytes.maketrans(b"[{}]", 2 * _UP + 2 * _DOWN)
 
 
 def nesting(text: bytes) -> int:
-    """Levels of arrays and objects in valid JSON: 0 for a scalar, 1 for an array of scalars."""
+    """Return the depth of valid JSON: 0 for a scalar, 1 for an array of scalars."""
     return max(accumulate(memoryview(_steps(text)).cast("b")), default=0)
 
 
 def containers(text: bytes) -> int:
-    """How many arrays and objects there are in valid JSON."""
+    """Return the number of arrays and objects in valid JSON."""
     return _steps(text).count(_UP)
 
 
 def _steps(text: bytes) -> bytes:
-    """In no loop of Python's own: half a million small arrays must not hold up others."""
+    """Return one step for each bracket outside strings.
+
+    There is no Python loop, so that half a million small arrays do not block other requests.
+    """
     if b"\\" in text:
         text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
     return b"".join(text.translate(_STEPS, _NO_STRUCTURE).split(b'"')[::2])

@@ -1,14 +1,24 @@
-"""The command line (SPEC 3). `main` is the entry point of the `nefia` program.
+"""The `nefia` command. `main` is its entry point, and `root` its top-level group.
 
-Commands that ask the daemon import click, json and the blocking client, nothing heavier; what the
-daemon needs is imported by `nefia daemon` alone.
+Each command or group has a module or package of its name. They share:
+
+* `framework`: global options, requests to the daemon, and errors as exit codes.
+* `options`, `completion`: common options, and shell completion of names.
+* `output`, `paging`: tables, JSON, YAML and error messages.
+* `node_client`, `processes`, `trial_tasks`: helpers for `bench`, `drill` and `dev`.
+
+A command that only asks the daemon imports nothing heavier than click and the blocking client, so
+that it starts quickly. Heavy imports are therefore inside functions.
 """
 
 import gc
 
 IMPORTED_OBJECTS = 100_000
-"""The collector looks after so many new objects. Any command imports fewer, and they last; left to
-itself, at each 700, it takes a seventh of the time of a daemon's start."""
+"""The garbage collector's threshold, which exceeds what any command's imports allocate.
+
+Those objects are never garbage. At the default of 700, collections take a seventh of the daemon's
+start-up time.
+"""
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""`nefia cert`: an authority for the cluster, certificates of its nodes, and what is in them."""
+"""`nefia cert`: create a CA and node certificates, and inspect them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nefia.base.text import format_second, parse_node_id
 from nefia.cli.framework import Group
 from nefia.cli.options import output_option
 from nefia.cli.output import STRUCTURED, line, note, show_fields
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
+from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, why_not_pem, write_files
 
 if TYPE_CHECKING:
     from nefia.tls.certificates import Description
@@ -26,69 +26,78 @@ days_option = click.IntRange(1, MAX_DAYS)
 
 @click.group(cls=Group)
 def cert() -> None:
-    """Certificates for TLS between nodes."""
+    """Create and inspect certificates for mTLS between nodes."""
 
 
 @cert.command()
-@click.option("--directory", type=click.Path(), default=".", help="Where to write it.")
-@click.option("--name", default="nefia", show_default=True, help="What it is called.")
-@click.option("--days", type=days_option, default=3650, show_default=True, help="Valid so long.")
+@click.option(
+    "--directory", type=click.Path(), default=".", help="The directory to write the CA to."
+)
+@click.option("--name", default="nefia", show_default=True, help="The CA's common name.")
+@click.option(
+    "--days", type=days_option, default=3650, show_default=True, help="The lifetime in days."
+)
 def ca(directory: str, name: str, days: int) -> None:
-    """Make an authority that signs the certificates of a cluster's nodes."""
+    """Create a certificate authority (CA) for a cluster."""
     from nefia.tls.certificates import make_authority
 
     try:
         pair = make_authority(name, timedelta(days=days), datetime.now(UTC))
     except ValueError as error:
         raise InvalidArgument(f"--name {name!r} cannot be used: {error}") from None
-    place = Path(directory)
-    # The only thing that could replace it is another authority, which no node would know.
-    write_files(place, {CA_KEY: pair.key, CA: pair.certificate})
-    line(f"Wrote {place / CA} and {place / CA_KEY}.")
+    folder = Path(directory)
+    # Never overwrite a CA: no node would trust its replacement.
+    write_files(folder, {CA_KEY: pair.key, CA: pair.certificate})
+    line(f"Wrote {folder / CA} and {folder / CA_KEY}.")
     note(
-        f"Every node needs {CA}. Whoever has {CA_KEY} can make nodes: keep it off the nodes.\n"
-        f"Next: nefia cert issue --node ID"
+        f"Every node needs {CA}. Anyone with {CA_KEY} can add nodes, so keep it off the "
+        "nodes.\nNext: nefia cert issue --node ID"
     )
 
 
 @cert.command()
 @click.option("--node", "node_id", required=True, metavar="ID", help="The node's id.")
+@click.option("--directory", type=click.Path(), default=".", help="The directory that has the CA.")
 @click.option(
-    "--directory", type=click.Path(), default=".", help="Where `nefia cert ca` wrote the authority."
+    "--out", type=click.Path(), help="The directory to write to. By default, DIRECTORY/ID."
 )
-@click.option("--out", type=click.Path(), help="Where to write; else a directory named ID there.")
-@click.option("--days", type=days_option, default=365, show_default=True, help="Valid so long.")
-@click.option("--replace", is_flag=True, help="Replace a certificate that is there already.")
+@click.option(
+    "--days", type=days_option, default=365, show_default=True, help="The lifetime in days."
+)
+@click.option("--replace", is_flag=True, help="Replace an existing certificate.")
 def issue(node_id: str, directory: str, out: str | None, days: int, replace: bool) -> None:
-    """Make a node's certificate and key: the three files that its configuration names."""
+    """Issue a node's certificate and key.
+
+    Writes the three files that tls_cert_file, tls_key_file and tls_ca_file name.
+    """
     from nefia.tls.certificates import KeyPair, make_node
 
     try:
         parse_node_id(node_id)
     except ValueError as error:
         raise InvalidArgument(f"--node: {error}") from None
-    place = Path(directory)
-    target = Path(out) if out else place / node_id
-    missing = next((name for name in (CA, CA_KEY) if not (place / name).exists()), None)
+    folder = Path(directory)
+    target = Path(out) if out else folder / node_id
+    missing = next((name for name in (CA, CA_KEY) if not (folder / name).exists()), None)
     if missing:
         raise NotFound(
-            f"there is no authority in {place.absolute()}: {missing} is missing",
-            hint="make one with `nefia cert ca`, or name its directory with --directory",
+            f"there is no CA in {folder.absolute()}: {missing} is missing",
+            hint="create one with `nefia cert ca`, or name its directory with --directory",
         )
-    authority = KeyPair(read_file(place / CA), read_file(place / CA_KEY))
+    signer = KeyPair(read_file(folder / CA), read_file(folder / CA_KEY))
     try:
-        pair = make_node(authority, node_id, timedelta(days=days), datetime.now(UTC))
+        pair = make_node(signer, node_id, timedelta(days=days), datetime.now(UTC))
     except ValueError as error:
         raise TLSFailed(
-            f"{place / CA} and {place / CA_KEY} cannot sign: {error}",
-            hint="name the directory of what `nefia cert ca` wrote with --directory",
+            f"{folder / CA} and {folder / CA_KEY} cannot sign: {error}",
+            hint="set --directory to where `nefia cert ca` wrote the CA",
         ) from None
-    files = {KEY: pair.key, CERT: pair.certificate, CA: authority.certificate}
+    files = {KEY: pair.key, CERT: pair.certificate, CA: signer.certificate}
     write_files(target, files, replace=replace)
     line(f"Wrote {target / CERT}, {target / KEY} and {target / CA}.")
     note(
-        f"Copy the three to {node_id}, such as to /etc/nefia; they are tls_cert_file, tls_key_file "
-        "and tls_ca_file there. A daemon that runs takes them up by itself."
+        f"Copy the three files to {node_id}, for example into /etc/nefia, as its tls_cert_file, "
+        "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
     )
 
 
@@ -96,7 +105,7 @@ def issue(node_id: str, directory: str, out: str | None, days: int, replace: boo
 @click.argument("files", nargs=-1, required=True, type=click.Path())
 @output_option
 def inspect(files: tuple[str, ...], form: str) -> None:
-    """What is in certificates, and whether a node can use them."""
+    """Show certificates, and whether a node can use them."""
     shown = [each for file in files for each in _inspected(Path(file))]
     if form in STRUCTURED:
         STRUCTURED[form]({"certificates": shown})
@@ -110,12 +119,13 @@ def inspect(files: tuple[str, ...], form: str) -> None:
 def _inspected(path: Path) -> Iterator[dict[str, object]]:
     from nefia.tls.certificates import describe, in_pem, untrusted
 
+    content = read_file(path)
     try:
-        for certificate in in_pem(read_file(path)):
+        for certificate in in_pem(content):
             described = untrusted(partial(describe, certificate))
             yield _fields(path, described, datetime.now(UTC))
     except ValueError:
-        raise TLSFailed(f"{path} holds no certificate in PEM form that can be understood") from None
+        raise TLSFailed(f"{path} {why_not_pem(content, 'certificate')}") from None
 
 
 def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, object]:
@@ -142,7 +152,9 @@ def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, ob
 
 
 def _label(key: str) -> str:
-    return {"sha256": "SHA-256", "node_ids": "Node IDs"}.get(key, key.replace("_", " ").title())
+    return {"sha256": "SHA-256", "authority": "CA", "node_ids": "Node IDs"}.get(
+        key, key.replace("_", " ").title()
+    )
 
 
 def _cell(value: object) -> object:

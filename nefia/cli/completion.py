@@ -1,6 +1,7 @@
-"""What a shell is told when it completes a name: the daemon knows the names.
+"""Shell completion of the names of nodes, services, queues, tasks and tunnel peers.
 
-It is asked for a moment only, and never complained about: whoever presses Tab wants no error.
+The names come from the daemon. The timeout is short and errors are ignored, since nobody wants an
+error message for pressing Tab.
 """
 
 from __future__ import annotations
@@ -14,20 +15,22 @@ from click.shell_completion import CompletionItem
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
 
-PATIENCE_SECONDS = 0.5
+TIMEOUT_SECONDS = 0.5
 
 Completion: TypeAlias = Callable[[click.Context, click.Parameter, str], list[CompletionItem]]
 Names: TypeAlias = Iterable[tuple[str, str]]
-"""Each with a word or two on it."""
+"""Names, each with a short description."""
 
 
-def _asking(action: str, names: Callable[[dict[str, Any]], Names], **params: str) -> Completion:
+def _from_daemon(
+    action: str, names: Callable[[dict[str, Any]], Names], **params: str
+) -> Completion:
     def complete(
         context: click.Context, parameter: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
         setup = context.find_object(Setup) or Setup()
         try:
-            found = names(setup.ask(action, timeout=PATIENCE_SECONDS, **params))
+            found = names(setup.ask(action, timeout=TIMEOUT_SECONDS, **params))
             return [
                 CompletionItem(name, help=about)
                 for name, about in found
@@ -59,13 +62,13 @@ def _peers(result: dict[str, Any]) -> Names:
     return ((each["name"], " ".join(each["allowed_ips"])) for each in result["peers"])
 
 
-peer_names = _asking("tunnel_list", _peers, consistency="local")
-queue_names = _asking("queue_stats", _queues, consistency="local")
-node_ids = _asking("members", _members)
-service_names = _asking("service_list", _services, consistency="local")
+peer_names = _from_daemon("tunnel_list", _peers, consistency="local")
+queue_names = _from_daemon("queue_stats", _queues, consistency="local")
+node_ids = _from_daemon("members", _members)
+service_names = _from_daemon("service_list", _services, consistency="local")
 
 
 def task_ids(state: str | None = None) -> Completion:
-    """The oldest, of those in this state."""
+    """Complete the ids of the oldest tasks, optionally only of those in `state`."""
     wanted = {"state": state} if state else {}
-    return _asking("queue_list", _tasks, consistency="local", **wanted)
+    return _from_daemon("queue_list", _tasks, consistency="local", **wanted)

@@ -1,4 +1,4 @@
-"""`nefia event`: events for the Reactor, from the command line."""
+"""`nefia event`: send events to the Reactor."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 import os
 import socket
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,7 @@ from nefia.cli.framework import Group, Json, Setup, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import line, note
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
+from nefia.tls.keystore import pem_in_memory
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -33,18 +35,36 @@ DEFAULT_TIMEOUT_SECONDS = 15.0
 
 @click.group(cls=Group)
 def event() -> None:
-    """Events for the Reactor."""
+    """Send events to the Reactor."""
 
 
 @event.command()
-@click.option("--type", "kind", required=True, help="What has happened, such as disk.usage.")
-@click.option("--host", help="Where. Else this host.")
-@click.option("--severity", type=click.Choice(SEVERITIES), help="How bad it is. Else info.")
-@click.option("--data", callback=json_value, metavar="JSON", help="An object; - for stdin.")
-@click.option("--id", "event_id", metavar="ID", help="Else a random one. The same one, to repeat.")
-@click.option("--url", "urls", multiple=True, metavar="URL", help="A Reactor; one for each node.")
-@click.option("--token-file", type=click.Path(path_type=Path), help="Has a token for the host.")
-@click.option("--ca-file", type=click.Path(path_type=Path), help="Whose certificates to trust.")
+@click.option("--type", "kind", required=True, help="The event's type, such as disk.usage.")
+@click.option("--host", help="The host that it concerns. By default, this host.")
+@click.option(
+    "--severity", type=click.Choice(SEVERITIES), help="The event's severity. By default, info."
+)
+@click.option(
+    "--data",
+    callback=json_value,
+    metavar="JSON",
+    help="The event's data: a JSON object, or - for stdin.",
+)
+@click.option(
+    "--id",
+    "event_id",
+    metavar="ID",
+    help="The event's id. By default, random. Reuse it to retry safely.",
+)
+@click.option(
+    "--url", "urls", multiple=True, metavar="URL", help="A Reactor's URL. Repeat it for each node."
+)
+@click.option(
+    "--token-file", type=click.Path(path_type=Path), help="A file with a token for the host."
+)
+@click.option(
+    "--ca-file", type=click.Path(path_type=Path), help="The CA certificates to trust for wss://."
+)
 @timeout_option
 @pass_setup
 def send(
@@ -60,9 +80,9 @@ def send(
     ca_file: Path | None,
     timeout: float | None,
 ) -> None:
-    """Send one event to the Reactor that leads, and print its id once it is acknowledged.
+    """Send an event, and print its id once it is acknowledged.
 
-    Without --url the Reactors are those of the cluster's members, as nefia.yaml configures them.
+    Without --url, the Reactors of the cluster's members are tried, as configured in nefia.yaml.
     """
     event_id = event_id or os.urandom(ID_BYTES).hex()
     message: dict[str, Any] = {"id": event_id, "type": kind, "host": host or socket.gethostname()}
@@ -115,14 +135,14 @@ def _reactor_of(setup: Setup) -> ReactorConfig:
         )
     if not reactors[0].listen:
         raise InvalidConfiguration(
-            f"the Reactor {reactors[0].name} takes no events of hosts",
-            hint="give it a `listen` in nefia.yaml",
+            f"the Reactor {reactors[0].name} does not listen for events",
+            hint="set its `listen` in nefia.yaml",
         )
     return reactors[0]
 
 
 def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
-    """Those of all members, the leader's first; without a cluster, this node's own."""
+    """Return all members' URLs, the leader's first. Without a cluster, return this node's."""
     if not setup.load().cluster.enabled:
         host, port = parse_address(reactor.listen)
         here = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
@@ -133,7 +153,7 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
 
 
 def _token_for(host: str, path: Path) -> str:
-    """The first that may speak for it."""
+    """Return the first token in the file that is valid for `host`."""
     from nefia.config.parsing.reactor_files import is_among, read_tokens
 
     try:
@@ -157,11 +177,12 @@ def _context(urls: Sequence[str], ca_file: Path | None) -> SSLContext | None:
     if not any(url.startswith("wss:") for url in urls):
         return None
     try:
-        context = ssl.create_default_context(cafile=ca_file)
+        with pem_in_memory(ca_file.read_bytes()) if ca_file else nullcontext() as path:
+            context = ssl.create_default_context(cafile=path)
     except OSError as error:
         reason = error.strerror or str(error)
         raise TLSFailed(f"the certificates in {ca_file} cannot be used: {reason}") from None
-    # From 3.13 on, Python refuses an authority without a key usage or an identifier, as many of
-    # operators' own are. What one node takes, another should.
+    # Since 3.13, Python rejects a CA without a key usage or a key identifier, as many private CAs
+    # are. The result should not depend on a node's version of Python.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

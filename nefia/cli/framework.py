@@ -1,4 +1,4 @@
-"""What all commands have in common: global options, asking the daemon, errors, exit codes."""
+"""The base of all commands: global options, requests to the daemon, and exit codes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ REQUEST_ID_BYTES = 16
 
 
 class Json:
-    """A value of any JSON type to send as it is, null too."""
+    """A parsed JSON value. The wrapper tells JSON null from an option that was not given."""
 
     def __init__(self, value: object) -> None:
         self.value = value
@@ -42,14 +42,14 @@ def new_request_id() -> str:
 
 
 class Setup:
-    """What the global options say; they are taken both before and after the command."""
+    """The global options, which may come before or after the command, and access to the daemon."""
 
     config: str | None = None
     state_dir: str | None = None
     forward: bool = False
 
     def socket_path(self) -> Path:
-        """Raises InvalidConfiguration or Permission for a file that does not say where."""
+        """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
         from nefia.config import state_dir_for_client
 
         directory = state_dir_for_client(
@@ -61,27 +61,27 @@ class Setup:
         return directory / SOCKET_NAME
 
     def load(self) -> Config:
-        """The whole configuration, checked. Raises InvalidConfiguration and Permission."""
+        """Load and validate nefia.yaml. Raises InvalidConfiguration and Permission."""
         from nefia.config import require_config
 
         return self.load_from(require_config(self.config, os.environ))
 
     def load_from(self, path: Path) -> Config:
-        """As `load`, of that file."""
+        """Like `load`, for the file at `path`."""
         from nefia.config import load
 
         is_root = os.geteuid() == 0
         return load(path, state_dir=self.state_dir, environ=os.environ, is_root=is_root)
 
     def load_cluster(self) -> Config:
-        """As `load`, for what makes sense in a cluster only. Raises NotInitialized too."""
+        """Like `load`, but raise NotInitialized if `cluster.enabled` is false."""
         config = self.load()
         if not config.cluster.enabled:
             raise NotInitialized("this node runs without a cluster, since cluster.enabled is false")
         return config
 
     def ask(self, action: str, *, timeout: float | None, **params: object) -> dict[str, Any]:
-        """The daemon's result. Parameters that are None are not sent."""
+        """Call an admin action and return its result. Parameters that are None are not sent."""
         given = {
             name: value.value if isinstance(value, Json) else value
             for name, value in params.items()
@@ -92,14 +92,16 @@ class Setup:
             return client.call(action, timeout=seconds, **given)
 
     def read(self, action: str, *, consistency: str | None, **params: Any) -> dict[str, Any]:
-        """As `ask`, of the shared state: the leader's answer, or with "local" this node's own."""
+        """Read the replicated state from the leader, or from this node if `consistency` is
+        "local".
+        """
         forward = None if consistency == "local" else True
         return self.ask(action, consistency=consistency, forward=forward, **params)
 
     def initialize(self, timeout: float | None, *, force: bool = False) -> str:
-        """The id of a new cluster: of the daemon if one answers, else on its data directory.
+        """Bootstrap a cluster and return its id. Raises AlreadyInitialized, among other errors.
 
-        Raises AlreadyInitialized, and what either way raises.
+        A running daemon does the work. Without one, this process writes the data directory itself.
         """
         try:
             return str(self.ask("init", timeout=timeout, force=force or None)["cluster_id"])
@@ -118,9 +120,9 @@ class Setup:
         forward: bool = True,
         **params: object,
     ) -> dict[str, Any]:
-        """As `ask`, under a request id with which a repetition is safe.
+        """Like `ask`, for a write. It carries a request id, which makes a retry safe.
 
-        A follower passes it on to the leader, unless `forward` is False.
+        A follower forwards the write to the leader, unless `forward` is False.
         """
         request_id = request_id or new_request_id()
         params |= {"request_id": request_id, "forward": forward or None}
@@ -128,8 +130,8 @@ class Setup:
             return self.ask(action, timeout=timeout, **params)
         except KeyboardInterrupt:
             output.note(
-                "\nInterrupted. Whether it was done is not known. "
-                f"To repeat it safely, add --request-id {request_id}."
+                "\nInterrupted. The change may or may not have been made. To repeat it safely, "
+                f"add --request-id {request_id}."
             )
             raise
 
@@ -139,7 +141,7 @@ pass_setup = click.make_pass_decorator(Setup, ensure=True)
 
 def _remember(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value is not None:
-        if context.resilient_parsing:  # a shell that completes passes words on as they were typed
+        if context.resilient_parsing:  # During completion, the shell has not expanded `~`.
             value = os.path.expanduser(value)
         setattr(context.ensure_object(Setup), str(parameter.name), value)
 
@@ -149,7 +151,7 @@ def _global_options() -> list[click.Parameter]:
         click.Option(
             ["--config"],
             metavar="FILE",
-            help="The nefia.yaml to use.",
+            help="The configuration file to use.",
             callback=_remember,
             expose_value=False,
             type=click.Path(),
@@ -157,7 +159,7 @@ def _global_options() -> list[click.Parameter]:
         click.Option(
             ["--state-dir"],
             metavar="DIRECTORY",
-            help="Where the daemon keeps its state and its socket.",
+            help="The daemon's state directory, which has admin.sock.",
             callback=_remember,
             expose_value=False,
             type=click.Path(),
@@ -166,7 +168,7 @@ def _global_options() -> list[click.Parameter]:
 
 
 class NefiaCommand(click.Command):
-    """A command that takes the global options too."""
+    """A command that also accepts the global options."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -174,7 +176,7 @@ class NefiaCommand(click.Command):
 
 
 class Group(click.Group):
-    """A group of such commands, which takes the global options as well."""
+    """A group that accepts the global options, as do its commands."""
 
     command_class = NefiaCommand
 
@@ -184,10 +186,10 @@ class Group(click.Group):
 
 
 class Root(Group):
-    """The outermost group, where every error becomes a message and an exit code.
+    """The top-level group, which turns every error into a message and an exit code.
 
-    Each of `modules` is a module of `nefia.cli` with a command of its name, and is imported when
-    that is asked for.
+    Each name in `modules` is a module of `nefia.cli` with a command of the same name. It is
+    imported when that command is needed.
     """
 
     group_class = Group
@@ -205,7 +207,7 @@ class Root(Group):
         return super().get_command(ctx, cmd_name)
 
     def main(self, *args: Any, **kwargs: Any) -> NoReturn:
-        """As click's, except for errors: no traceback for anything an operator can cause."""
+        """Run a command and exit. No error that an operator can cause prints a traceback."""
         kwargs["standalone_mode"] = False
         try:
             code = super().main(*args, **kwargs)
@@ -223,7 +225,7 @@ class Root(Group):
         except (click.Abort, KeyboardInterrupt):
             code = EXIT_INTERRUPTED
         except BrokenPipeError:
-            # Nobody reads our output any more, and Python must not complain of it at its exit.
+            # The reader of stdout has gone. Keep Python from complaining about it at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             code = EXIT_FAILED
         except (MemoryError, OSError, RuntimeError) as error:
@@ -235,7 +237,7 @@ class Root(Group):
 
 
 def commands_of(group: click.Group) -> dict[str, click.Command]:
-    """By name, in that order; those with a module of their own are imported for it."""
+    """Return a group's commands, sorted by name. This imports all of them."""
     context = click.Context(group)
     found = ((name, group.get_command(context, name)) for name in group.list_commands(context))
     return {name: command for name, command in found if command is not None}

@@ -11,29 +11,27 @@ from attrs import define
 from nefia.admin import SOCKET_NAME
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
-from nefia.cli.processes import (
-    listeners_at,
-    unix_sockets_of,
-)
+from nefia.cli.processes import listeners_at, unix_sockets_of
 
-LOOK_SECONDS = 1.0
-"""What a daemon may take to answer about itself before anything has happened to it."""
+STATUS_SECONDS = 1.0
+"""The timeout for asking a healthy daemon about itself."""
 
 
 @define
 class NodeClient:
-    """To one node, through its admin socket. For one thread; `again` makes another.
+    """A client for one node's admin socket, which reconnects after an error.
 
-    `pid` is None where it is not known which process serves there.
+    It is not thread-safe: give each thread a `copy`.
     """
 
     node_id: str
     path: str
     pid: int | None
+    """The daemon's process id, or None if it is unknown."""
     _client: AdminClient | None = None
 
     def ask(self, action: str, timeout: float, **params: Any) -> dict[str, Any]:
-        """The result. Raises NefiaError; the next call then connects anew."""
+        """Call an admin action and return its result. Raises NefiaError."""
         try:
             self._client = self._client or AdminClient(self.path)
             return self._client.call(action, timeout=timeout, **params)
@@ -42,13 +40,13 @@ class NodeClient:
             raise
 
     def status(self, timeout: float) -> dict[str, Any] | None:
-        """None if it does not answer."""
+        """Return the node's status, or None if it does not answer."""
         try:
             return self.ask("status", timeout)
         except NefiaError:
             return None
 
-    def again(self) -> NodeClient:
+    def copy(self) -> NodeClient:
         return NodeClient(self.node_id, self.path, self.pid)
 
     def close(self) -> None:
@@ -57,28 +55,28 @@ class NodeClient:
             self._client = None
 
 
-def find_ways(
+def find_clients(
     own: NodeClient, cluster_id: str, members: Iterable[Mapping[str, Any]]
 ) -> list[NodeClient]:
-    """`own`, then those of other members whose daemons run here and may be asked."""
+    """Return `own`, then a client for each other member whose daemon is accessible here."""
     others = {member["id"]: member["address"] for member in members if not member["local"]}
-    ways = [own]
+    clients = [own]
     for node_id, pid in listeners_at(others).items():
         for path in unix_sockets_of(pid):
-            way = NodeClient(node_id, path, pid)
-            if path.endswith(f"/{SOCKET_NAME}") and _leads_to(way, node_id, cluster_id):
-                ways.append(way)
-    return ways
+            client = NodeClient(node_id, path, pid)
+            if path.endswith(f"/{SOCKET_NAME}") and _is_node(client, node_id, cluster_id):
+                clients.append(client)
+    return clients
 
 
-def _leads_to(way: NodeClient, node_id: str, cluster_id: str) -> bool:
-    status = way.status(LOOK_SECONDS)
+def _is_node(client: NodeClient, node_id: str, cluster_id: str) -> bool:
+    status = client.status(STATUS_SECONDS)
     found = status is not None and (status["node_id"], status["cluster_id"])
     return found == (node_id, cluster_id)
 
 
 def poll_until(condition: Callable[[], bool], seconds: float, pause_seconds: float) -> bool:
-    """Whether it comes true within `seconds`."""
+    """Return whether `condition` becomes true within `seconds`."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() >= deadline:

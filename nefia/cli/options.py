@@ -13,20 +13,16 @@ from typing import Any, NoReturn, TypeVar, cast
 import click
 
 from nefia.admin import MAX_LINE_BYTES
-from nefia.base.encodings import NotText, decode_text
-from nefia.base.errors import (
-    InvalidArgument,
-    TooLarge,
-)
+from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
+from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import parse_duration
 from nefia.cli import output
-from nefia.cli.framework import (
-    Json,
-    Setup,
-)
+from nefia.cli.framework import Json, Setup
 
 F = TypeVar("F", bound=Callable[..., Any])
 MAX_SHOWN_DIGITS = 40
+MAX_INPUT_BYTES = 8 * MAX_LINE_BYTES
+"""The most JSON that is read from stdin. Indentation and UTF-16 make it larger than the request."""
 
 
 def _remember_forward(context: click.Context, parameter: click.Parameter, value: bool) -> None:
@@ -34,7 +30,7 @@ def _remember_forward(context: click.Context, parameter: click.Parameter, value:
 
 
 def duration(context: click.Context, parameter: click.Parameter, value: str | None) -> float | None:
-    """A callback for an option of Go-style text: seconds."""
+    """An option callback that converts a Go-style duration to seconds."""
     if value is None:
         return None
     try:
@@ -46,7 +42,7 @@ def duration(context: click.Context, parameter: click.Parameter, value: str | No
 def _finite(digits: str) -> float:
     number = float(digits)
     if math.isinf(number):
-        raise ValueError(f"{digits[:MAX_SHOWN_DIGITS]} is more than a number can be")
+        raise ValueError(f"{digits[:MAX_SHOWN_DIGITS]} is too large for a number")
     return number
 
 
@@ -55,38 +51,58 @@ def _refuse(constant: str) -> NoReturn:
 
 
 def json_value(context: click.Context, parameter: click.Parameter, text: str | None) -> Json | None:
-    """A callback: the value of a JSON text, or of stdin for `-`."""
+    """An option callback that parses JSON text, or reads it from stdin for `-`."""
     if text is None:
         return None
     name = str(parameter.name)
-    # The daemon takes no more, and an endless pipe must not fill the memory.
-    content = sys.stdin.buffer.read(MAX_LINE_BYTES + 1) if text == "-" else os.fsencode(text)
-    if len(content) > MAX_LINE_BYTES:
-        hint = "split it into several requests"
-        raise TooLarge(f"the {name} has more than {MAX_LINE_BYTES} bytes", hint=hint)
-    try:
-        return parse_json(name, decode_text(content))
-    except NotText as error:
-        hint = "convert it, as with iconv -f WINDOWS-1252 -t UTF-8"
-        raise InvalidArgument(f"the {name} {error} (line {error.line})", hint=hint) from None
+    content = sys.stdin.buffer.read(MAX_INPUT_BYTES + 1) if text == "-" else os.fsencode(text)
+    if len(content) <= MAX_INPUT_BYTES:
+        try:
+            parsed = parse_json(name, decode_text(content))
+        except NotText as error:
+            hint = "convert it, for example with iconv -f WINDOWS-1252 -t UTF-8"
+            raise InvalidArgument(f"the {name} {error} (line {error.line})", hint=hint) from None
+        if len(content) <= MAX_LINE_BYTES or _compact_size(parsed) <= MAX_LINE_BYTES:
+            return parsed
+    hint = "split it into several requests"
+    raise TooLarge(f"the {name} has more than {MAX_LINE_BYTES} bytes", hint=hint)
+
+
+def _compact_size(parsed: Json) -> int:
+    text = json.dumps(parsed.value, ensure_ascii=False, separators=(",", ":"))
+    return len(text.encode(errors="replace"))
 
 
 def parse_json(name: str, text: str) -> Json:
-    """Raises InvalidArgument, which calls it `name`."""
+    """Parse `text`. Raises InvalidArgument, whose message calls the value `name`."""
     try:
         return Json(json.loads(text, parse_float=_finite, parse_constant=_refuse))
     except (ValueError, RecursionError) as error:
-        raise InvalidArgument(
-            f"the {name} is not JSON: {error}",
-            hint="text needs quotes of its own within the shell's: '\"text\"'",
-        ) from None
+        hint = _json_hint(error) if isinstance(error, json.JSONDecodeError) else ""
+        raise InvalidArgument(f"the {name} is not JSON: {error}", hint=hint) from None
+
+
+def _json_hint(error: json.JSONDecodeError) -> str:
+    """Guess from the text at the error's position how it came to be invalid."""
+    before, rest = error.doc[: error.pos], error.doc[error.pos :]
+    if not error.doc.strip():
+        return "it is empty"
+    if stray := invisible_character(rest[:1].strip("\r\n")):
+        return f"remove {stray} at that position"
+    if rest.startswith((*TYPOGRAPHIC_QUOTES, "'")):
+        return 'use plain double quotes (") for strings'
+    if error.msg == "Extra data" and before.endswith("\n"):
+        return "it has several values; to put them into one list, use jq --slurp ."
+    if "\n" in error.doc.strip():
+        return ""
+    return "a string needs its own quotes inside the shell's: '\"text\"'"
 
 
 timeout_option = click.option(
     "--timeout",
     metavar="DURATION",
     callback=duration,
-    help="How long to wait for the daemon's answer.",
+    help="How long to wait for the daemon's answer, such as 10s.",
 )
 
 output_option = click.option(
@@ -95,42 +111,44 @@ output_option = click.option(
     "form",
     type=click.Choice(output.FORMATS),
     default="table",
-    help="How to print the answer.",
+    help="The output format.",
 )
 
-# A follower passes every change on by itself, except for a change of members, which needs this
-# flag. The other commands accept it for the scripts that give it.
+# A follower forwards every write by itself, except membership changes, which need this flag. The
+# other commands accept it so that scripts that pass it keep working.
 forward_option = click.option(
     "--forward", is_flag=True, hidden=True, expose_value=False, callback=_remember_forward
 )
 
 
 def reading(function: F) -> F:
-    """Options of a command that reads: `form`, `timeout`."""
+    """Add the options of a read: `form` and `timeout`."""
     return output_option(timeout_option(function))
 
 
 def reading_state(function: F) -> F:
-    """Options of a command that reads the shared state: `form`, `timeout`, `consistency`."""
+    """Add the options of a read of the replicated state: those of `reading`, and `consistency`."""
     local = click.option(
         "--local",
         "consistency",
         flag_value="local",
-        help="Read what this node has applied, without asking the leader.",
+        help="Read this node's copy, which may be stale, without asking the leader.",
     )
     return reading(local(function))
 
 
 def changing(function: F) -> F:
-    """Options of a command that changes something: `request_id`, `timeout`."""
+    """Add the options of a write: `request_id` and `timeout`."""
     request_id = click.option(
-        "--request-id", metavar="ID", help="Repeat a change whose outcome is not known."
+        "--request-id",
+        metavar="ID",
+        help="Retry a change whose outcome is unknown, without applying it twice.",
     )
     return forward_option(request_id(timeout_option(function)))
 
 
 def changing_state(function: F) -> F:
-    """Those of `changing`, and `form`."""
+    """Add the options of `changing`, and `form`."""
     return output_option(changing(function))
 
 
@@ -142,9 +160,10 @@ def argument_or_option(
     kind: type[str | int] = str,
     complete: Any = None,
 ) -> Callable[[F], F]:
-    """A value that may be given as an argument or as `--name`, but in one way only.
+    """Add a value that is given either as an argument or as `--name`.
 
-    The function gets it as `key`, by default as `name`. `complete`: see `nefia.cli.completion`.
+    The function receives it as `key`, or by default as `name`. `complete` is a callback from
+    `nefia.cli.completion`.
     """
     positional = f"{name}_argument"
 

@@ -1,4 +1,4 @@
-"""What commands print: tables, details, JSON and YAML to stdout, everything else to stderr."""
+"""Prints results to stdout as tables, fields, JSON or YAML, and everything else to stderr."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from typing import Any, TextIO
 from nefia.base.errors import Changed, NefiaError
 
 FORMATS = ("table", "wide", "json", "yaml")
-LEGIBLE_WIDTH = 60
-"""Where a table cuts long values; `-o json` has them whole."""
+MAX_CELL_WIDTH = 60
+"""Tables truncate longer values. `-o json` shows them in full."""
 FRAMES = "|/-\\"
 FRAME_SECONDS = 0.2
-FRAMES_PER_LOOK = 5
-PATIENCE_SECONDS = 5.0
-"""Of a `Spinner`; the last is for a look that is under way when the work is done."""
+FRAMES_PER_POLL = 5
+SPINNER_JOIN_SECONDS = 5.0
+"""How long a finished `Spinner` waits for a progress query that is still running."""
 
 _COLOURS = {
     "Leader": "32",
@@ -32,60 +32,60 @@ _COLOURS = {
 _CHANGED: dict[Changed, str] = {
     False: "Nothing was changed.",
     True: "The change was made.",
-    "unknown": "Whether it was done is not known.",
+    "unknown": "The change may or may not have been made.",
 }
 
 _NEXT_STEPS = {
     "not_leader": (
-        "run the command there",
+        "run the command on the leader",
         "make the call on the leader's machine",
     ),
     "no_daemon": (
         "see `systemctl status nefia`; or start it with `nefia daemon`, or name its directory "
         "with --state-dir",
-        "start it there with `nefia daemon`; is it the right state directory?",
+        "start it with `nefia daemon`, or check the state directory",
     ),
     "no_leader": (
         "try again in a few seconds, and see `nefia cluster why`",
-        "wait a few seconds; then look at the members for who cannot be reached",
+        "wait a few seconds, then list the members to see which are unreachable",
     ),
     "no_quorum": (
-        "see `nefia cluster why` for who cannot be reached",
-        "look at the members for who cannot be reached, and bring them back",
+        "run `nefia cluster why` to see which members are unreachable",
+        "list the members to see which are unreachable, and bring them back",
     ),
     "peer_unreachable": (
-        "see that the node's daemon runs, and that the address and the firewall are right",
-        "see that the node's daemon runs and that its address is right",
+        "check that the node's daemon is running, and check the address and the firewall",
+        "check that the node's daemon is running and that its address is right",
     ),
     "overloaded": ("try again later", "wait a moment, then repeat it"),
     "not_initialized": (
         "",
-        "look at this node's status: its hint says how it comes to a cluster",
+        "get this node's status: its hint says how to create or join a cluster",
     ),
-    "already_initialized": ("", "nothing has to be done; look at the status"),
+    "already_initialized": ("", "nothing needs to be done; check the status"),
     "change_in_progress": ("", "wait until the other change has ended, then repeat it"),
-    "not_member": ("", "look at the members for the right id"),
+    "not_member": ("", "list the members to find the right id"),
     "shutting_down": ("", "ask another node, or wait until the daemon runs again"),
-    "timeout": ("", "look at the members before repeating it: it may have happened"),
+    "timeout": ("", "list the members before repeating it: it may have happened"),
 }
-"""By the code of an error: what to do next at a shell, and with the tools that an agent has."""
+"""The next step for each error code: for a user at a shell, and for an MCP agent."""
 
 
 def next_step(error: NefiaError, *, for_agents: bool = False) -> str:
-    """What the error itself says, else what the table does; "" where nothing helps.
+    """Return the error's hint, or else the default for its code, or "".
 
-    Errors speak to somebody at a shell, so for agents the table comes first.
+    Hints are written for a user at a shell, so for agents the default comes first.
     """
     at_a_shell, with_tools = _NEXT_STEPS.get(error.code, ("", ""))
     if not for_agents:
         return error.hint or at_a_shell
     if error.code == "timeout" and error.changed is False:
-        with_tools = ""  # it was only a question
+        with_tools = ""  # The request was only a read.
     return (with_tools or error.hint).replace("--force", "force=true")
 
 
 def show_error(error: NefiaError) -> None:
-    """On stderr: the code, what happened, whether anything was changed, what to do next."""
+    """Print the error's code and message, whether anything changed, and the next step."""
     mistakes = error.details.get("mistakes")
     what = "\n  " + error.message.replace("\n", "\n  ") if mistakes else _sentence(error.message)
     note(f"{_coloured('error:', '31', sys.stderr)} {error.code}: {what}")
@@ -99,8 +99,8 @@ def show_error(error: NefiaError) -> None:
 
 
 def note(text: str) -> None:
-    """One line or more on stderr, behind what was printed, should both go to one pipe."""
-    with suppress(OSError):  # nobody reads stdout any more: that may be what is to be said
+    """Print to stderr, after any pending output, in case both streams go to one pipe."""
+    with suppress(OSError):  # The note may be about a broken stdout.
         sys.stdout.flush()
     _write(text + "\n", sys.stderr)
 
@@ -125,7 +125,7 @@ STRUCTURED: dict[str, Callable[[object], None]] = {"json": show_json, "yaml": sh
 
 
 def show_fields(fields: Mapping[str, object], narrowest: int = 0) -> None:
-    """One `Label:  value` a line, values in one column."""
+    """Print one `Label:  value` a line, with the values aligned."""
     width = max([narrowest, *(len(label) + 3 for label in fields)])
     for label, value in fields.items():
         line(f"{label + ':':<{width}}{_painted(label, cell(value), 0)}".rstrip())
@@ -134,7 +134,7 @@ def show_fields(fields: Mapping[str, object], narrowest: int = 0) -> None:
 def show_table(
     headers: Sequence[str], rows: Iterable[Sequence[object]], narrowest: Sequence[int] = ()
 ) -> None:
-    """Columns of at least the widths `narrowest`, wider for longer values, one space between."""
+    """Print a table whose columns are at least as wide as `narrowest`, and one space apart."""
     cells = [[cell(value) for value in row] for row in rows]
     widths = [0] * len(headers)
     for row in (headers, *cells):
@@ -152,13 +152,13 @@ def _painted(header: str, text: str, width: int) -> str:
 
 
 def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> None:
-    """A table of JSON objects; what is empty or missing is `-`, what is long is cut."""
+    """Print objects as a table. Empty values appear as `-`, and long ones are truncated."""
     headers = [header_of(key) for key in keys]
     show_table(headers, ([shortened(row.get(key)) for key in keys] for row in rows))
 
 
 def to_json(value: object, indent: int | None = None) -> str:
-    """JSON, escaped only where stdout could not take it as it is."""
+    """Return JSON text, with non-ASCII characters escaped only if stdout cannot encode them."""
     text = json.dumps(value, indent=indent, ensure_ascii=False)
     try:
         text.encode(sys.stdout.encoding or "ascii")
@@ -168,7 +168,7 @@ def to_json(value: object, indent: int | None = None) -> str:
 
 
 def show_changed(result: Mapping[str, Any], form: str, summary: str) -> None:
-    """The answer of a change: whole, or as `summary` for people and shell scripts."""
+    """Print the result of a write: in full for JSON and YAML, and otherwise as `summary`."""
     if form in STRUCTURED:
         STRUCTURED[form](result)
     else:
@@ -176,7 +176,9 @@ def show_changed(result: Mapping[str, Any], form: str, summary: str) -> None:
 
 
 def cell(value: object) -> str:
-    """A JSON value for people: `-` for null, true and false, text as it is, JSON for the rest."""
+    """Format a JSON value for a table: `-` for null, printable text as it is, and the rest as
+    JSON.
+    """
     match value:
         case None:
             return "-"
@@ -196,16 +198,16 @@ def joined(value: object) -> object:
 
 def shortened(value: object) -> str:
     text = cell(None if value == "" else value)
-    return text if len(text) <= LEGIBLE_WIDTH else text[: LEGIBLE_WIDTH - 3] + "..."
+    return text if len(text) <= MAX_CELL_WIDTH else text[: MAX_CELL_WIDTH - 3] + "..."
 
 
 def header_of(key: str) -> str:
-    """`run_at` as `RUN-AT`: one word, so that tools can cut columns."""
+    """Turn `run_at` into `RUN-AT`. A header is one word, so that tools can split the columns."""
     return key.upper().replace("_", "-")
 
 
 def label_of(key: str) -> str:
-    """`leader_id` as `Leader ID`."""
+    """Turn `leader_id` into `Leader ID`."""
     return " ".join(_ABBREVIATIONS.get(word, word.capitalize()) for word in key.split("_"))
 
 
@@ -230,9 +232,9 @@ def _write(text: str, stream: TextIO) -> None:
 
 
 class Spinner:
-    """While entered, and if stderr is a terminal: `| what: detail`, the detail looked up anew.
+    """Shows `| what: detail` while the context is entered, if stderr is a terminal.
 
-    `look` may raise NefiaError, which only means that there is nothing to say.
+    `look` is polled for the detail. If it raises NefiaError, no detail is shown.
     """
 
     def __init__(self, what: str, look: Callable[[], str]) -> None:
@@ -254,13 +256,13 @@ class Spinner:
     ) -> None:
         self._done.set()
         if self._shown:
-            self._thread.join(PATIENCE_SECONDS)
+            self._thread.join(SPINNER_JOIN_SECONDS)
 
     def _show(self) -> None:
         detail = ""
         frame = 0
         while not self._done.wait(FRAME_SECONDS):
-            if frame % FRAMES_PER_LOOK == 0:
+            if frame % FRAMES_PER_POLL == 0:
                 try:
                     detail = f": {self._look()}"
                 except NefiaError:

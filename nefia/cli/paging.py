@@ -8,16 +8,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from nefia.cli.framework import Setup
-from nefia.cli.output import (
-    STRUCTURED,
-    line,
-    note,
-    show_objects,
-    to_json,
-)
+from nefia.cli.output import STRUCTURED, line, note, show_objects, to_json
 
 PAGE_RECORDS = 500
-"""How many records are asked for at once, when all are wanted."""
+"""The page size when all records are wanted."""
 
 
 def show_list(
@@ -31,10 +25,10 @@ def show_list(
     cursor: str | None,
     **params: Any,
 ) -> None:
-    """`columns` are those of a table, narrow and wide.
+    """Print the list `name` from `action`. `columns` are those of the normal and the wide table.
 
-    As JSON it is one object with all records from the cursor on, or as many as `limit` says, one a
-    line and written as they come: a long list takes no memory, and a pipe can read along.
+    JSON output is one object with all records from the cursor on, up to `limit`. Records are
+    written one a line as they arrive, so a long list needs no memory and a pipe can read along.
     """
     if form != "json":
         result = setup.read(action, limit=limit, cursor=cursor, **params)

@@ -1,7 +1,6 @@
-"""The members' daemons that run on this machine: their processes, their CPU time, asking them.
+"""Finds the members' daemons that run on this machine, and their CPU time, through /proc.
 
-Linux tells by /proc. What cannot be found out is None: a member on another machine, or one that
-belongs to another user.
+The result is None for a member on another machine, and for one that belongs to another user.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _LISTENS = "0A"
 
 
 def cpu_seconds(pid: int | None) -> float | None:
-    """User and system time of all threads of the process, or None."""
+    """Return the user and system time of all threads of a process, or None."""
     try:
         fields = (_PROC / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -33,14 +32,14 @@ def cpu_seconds(pid: int | None) -> float | None:
 
 
 def server_of(connection: socket.socket) -> int | None:
-    """The process that listens at the other end of a connected Unix socket."""
+    """Return the pid of the server at the other end of a Unix socket."""
     return pid_behind(connection) or None
 
 
 def listeners_at(addresses: Mapping[str, str]) -> dict[str, int | None]:
-    """By name: the process that listens at the `host:port` of that name, if it is on this machine.
+    """Map each name to the pid of the local process that listens at its `host:port`, if any.
 
-    Only literal addresses are looked at, since a name might take long to resolve.
+    Only IP addresses are considered, since resolving a host name could be slow.
     """
     ports = {name: _local_port(address) for name, address in addresses.items()}
     inodes = {port: inode for port, inode in _listening() if port in ports.values()}
@@ -49,7 +48,7 @@ def listeners_at(addresses: Mapping[str, str]) -> dict[str, int | None]:
 
 
 def unix_sockets_of(pid: int | None) -> list[str]:
-    """The paths at which the process listens on Unix sockets; none of one that is not known."""
+    """Return the paths of the Unix sockets on which a process listens."""
     if pid is None:
         return []
     inodes = dict(_unix_listening())
@@ -58,7 +57,7 @@ def unix_sockets_of(pid: int | None) -> list[str]:
 
 
 def _unix_listening() -> Iterator[tuple[str, str]]:
-    """Inode and path of every Unix socket that listens at one."""
+    """Yield the inode and the path of every listening Unix socket."""
     for line in _UNIX_TABLE.read_text().splitlines()[1:]:
         fields = line.split(maxsplit=_UNIX_FIELDS - 1)
         if len(fields) == _UNIX_FIELDS and int(fields[3], 16) & _ACCEPTS:
@@ -79,7 +78,7 @@ def _local_port(address: str) -> int | None:
 
 
 def _listening() -> Iterator[tuple[int, str]]:
-    """Port and inode of every TCP socket that listens."""
+    """Yield the port and the inode of every listening TCP socket."""
     for table in _TCP_TABLES:
         with suppress(OSError):
             for line in table.read_text().splitlines()[1:]:
@@ -89,7 +88,7 @@ def _listening() -> Iterator[tuple[int, str]]:
 
 
 def _owners(inodes: Iterable[str]) -> Iterator[tuple[str, int]]:
-    """The inodes, as far as they are sockets of a process that may be looked at, and its pid."""
+    """Yield each of the socket inodes that an accessible process holds, with its pid."""
     wanted = {f"socket:[{inode}]": inode for inode in inodes}
     for process in _PROC.iterdir() if wanted else ():
         if process.name.isdecimal():

@@ -37,7 +37,8 @@ from nefia.cli.output import (
 from nefia.cli.paging import show_list
 
 MAX_QUOTED_CHARACTERS = 40_000
-"""Of an output that becomes a string: it fits into a result though each takes six bytes in JSON."""
+"""The limit for output that is stored as a string. It fits in a result even if JSON takes six bytes
+for each character."""
 
 STATES = ("pending", "leased", "done", "dead", "cancelled")
 LIST_COLUMNS = ("id", "queue", "state", "priority", "attempt", "host", "worker", "run_at")
@@ -66,7 +67,7 @@ WIDE_STATS_COLUMNS = (
 
 @click.group(cls=Group)
 def queue() -> None:
-    """The task queue."""
+    """Push, claim and manage tasks in the replicated queue."""
 
 
 def _show_state(result: dict[str, Any], form: str) -> None:
@@ -85,18 +86,26 @@ def _show_fields(task: dict[str, Any]) -> None:
     "--batch",
     callback=json_value,
     metavar="JSON",
-    help="Several tasks: a list of objects with payload and the like; - for stdin.",
+    help="Push several tasks: a JSON list of objects with payload, queue and so on, or - for "
+    "stdin.",
 )
-@click.option("--queue", shell_complete=queue_names, help="Which queue.")
-@click.option("--host", help="The host that it is for.")
-@click.option("--priority", type=int, help="Higher goes first.")
-@click.option("--delay", metavar="DURATION", help="Not before so long from now.")
-@click.option("--key", help="A second push under it changes nothing.")
-@click.option("--max-attempts", type=int, help="Claims before it is dead.")
+@click.option(
+    "--queue", shell_complete=queue_names, help='The queue\'s name. By default, "default".'
+)
+@click.option("--host", help="The host that the task is for.")
+@click.option("--priority", type=int, help="Tasks with a higher priority are claimed first.")
+@click.option(
+    "--delay", metavar="DURATION", help="How long the task waits before it can be claimed."
+)
+@click.option("--key", help="A deduplication key: a second push with it changes nothing.")
+@click.option("--max-attempts", type=int, help="The task is dead after this many attempts.")
 @changing_state
 @pass_setup
 def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
-    """Add a task and print its id. PAYLOAD is JSON, or - to read it from stdin."""
+    """Add a task and print its id.
+
+    PAYLOAD is JSON, or - to read it from stdin.
+    """
     if (batch is None) == (params["payload"] is None):
         raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")
     result = setup.change("queue_push", tasks=batch, **params)
@@ -110,23 +119,26 @@ def push(setup: Setup, /, form: str, batch: Json | None, **params: Any) -> None:
 
 
 @queue.command()
-@click.option("--worker", help="Who will do it. Else this host and process.")
-@click.option("--queue", shell_complete=queue_names, help="Only of this queue. Else of any.")
+@click.option("--worker", help="The worker's name. By default, this host and the parent's pid.")
+@click.option(
+    "--queue", shell_complete=queue_names, help="Claim only from this queue. By default, from any."
+)
 @click.option(
     "--order",
     type=click.Choice(["fair", "oldest"]),
-    help="Without --queue: the queues take turns (fair, the default), or the oldest task is first.",
+    help="Without --queue: take from each queue in turn (fair, the default), or take the "
+    "oldest task.",
 )
 @click.option("--host", help="Only tasks for this host.")
 @click.option(
     "--or-no-host",
     is_flag=True,
     default=None,
-    help="With --host, also tasks that are for no host; without, only those.",
+    help="With --host, also claim tasks that have no host. Alone, claim only those.",
 )
-@click.option("--lease", metavar="DURATION", help="How long the worker has.")
-@click.option("--wait", metavar="DURATION", help="Wait for a task to become ready.")
-@click.option("--limit", type=int, help="Up to so many tasks at once.")
+@click.option("--lease", metavar="DURATION", help="How long the lease lasts. By default, 30s.")
+@click.option("--wait", metavar="DURATION", help="How long to wait for a task to become ready.")
+@click.option("--limit", type=int, help="Claim up to this many tasks at once.")
 @changing_state
 @pass_setup
 def claim(
@@ -138,7 +150,10 @@ def claim(
     timeout: float | None,
     **params: Any,
 ) -> None:
-    """Lease the best ready task and show it, with the token that its worker needs."""
+    """Lease the next ready task, and show it with its token.
+
+    The worker needs the token for extend, ack and fail.
+    """
     if timeout is None:
         timeout = DEFAULT_TIMEOUT_SECONDS + _seconds("--wait", wait)
     worker = worker or f"{socket.gethostname()}:{os.getppid()}"
@@ -163,17 +178,17 @@ def _seconds(option: str, text: str | None) -> float:
 
 
 def _token(function: Any) -> Any:
-    return argument_or_option("token", "That of the claim.", kind=int)(function)
+    return argument_or_option("token", "The token from the claim.", kind=int)(function)
 
 
 @queue.command()
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option("--lease", metavar="DURATION", help="How long the worker has, from now.")
+@click.option("--lease", metavar="DURATION", help="How long the lease lasts from now.")
 @changing_state
 @pass_setup
 def extend(setup: Setup, /, form: str, **params: Any) -> None:
-    """Prolong a lease."""
+    """Extend the lease on a task."""
     result = setup.change("queue_extend", **params)
     task = result["task"]
     show_changed(result, form, f"Task {task['id']} is leased until {task['lease_expires_at']}.")
@@ -182,23 +197,28 @@ def extend(setup: Setup, /, form: str, **params: Any) -> None:
 @queue.command()
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option("--result", callback=json_value, metavar="JSON", help="What came of it; - for stdin.")
+@click.option(
+    "--result",
+    callback=json_value,
+    metavar="JSON",
+    help="The task's result as JSON, or - for stdin.",
+)
 @click.option(
     "--result-from",
     type=click.File("rb"),
     metavar="FILE",
-    help="A command's output, whatever it is; - for stdin. What is no JSON, or too large, "
-    "becomes a string, and is cut if need be.",
+    help="Read the result from a file, or - for stdin. Output that is not JSON, or is too "
+    "large, is stored as a string and truncated if needed.",
 )
 @changing_state
 @pass_setup
 def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any) -> None:
-    """Say that a task is done."""
+    """Mark a task as done."""
     if result_from is not None:
         if params.pop("result") is not None:
             raise click.UsageError("Give either --result or --result-from.")
         output = decode_text(result_from.read(MAX_LINE_BYTES), "replace")
-        # The daemon knows best what it takes, and a refusal changes nothing.
+        # Let the daemon decide whether it accepts this as JSON. A refusal changes nothing.
         with suppress(InvalidArgument, TooLarge):
             result = parse_json("result", output or "null")
             _show_state(setup.change("queue_ack", result=result, **params), form)
@@ -211,25 +231,32 @@ def ack(setup: Setup, /, form: str, result_from: BinaryIO | None, **params: Any)
 @queue.command()
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option("--error", metavar="TEXT", help="Why.")
-@click.option("--retry-after", metavar="DURATION", help="Else seconds at first, then minutes.")
+@click.option("--error", metavar="TEXT", help="The reason for the failure.")
+@click.option(
+    "--retry-after",
+    metavar="DURATION",
+    help="The delay before the next attempt. By default, 10s at first, then minutes.",
+)
 @changing_state
 @pass_setup
 def fail(setup: Setup, /, form: str, **params: Any) -> None:
-    """Say that a task has failed; it is tried again, or dead after its last attempt."""
+    """Mark an attempt as failed.
+
+    The task is retried later, or is dead if this was its last attempt.
+    """
     _show_state(setup.change("queue_fail", **params), form)
 
 
 def _one_or_all(*states: str) -> Callable[[F], F]:
-    """The parameters of a command for one task, or for all in one of `states`."""
+    """Add the parameters that select one task, or all tasks in one of `states`."""
     parameters = (
         click.argument("id", required=False, shell_complete=task_ids(states[0])),
-        click.option("--state", type=click.Choice(states), help="All tasks in this state."),
+        click.option("--state", type=click.Choice(states), help="Select all tasks in this state."),
         click.option(
-            "--queue", shell_complete=queue_names, help="With --state: only this queue's."
+            "--queue", shell_complete=queue_names, help="With --state: only tasks in this queue."
         ),
-        click.option("--host", help="With --state: only this host's."),
-        click.option("--dry-run", is_flag=True, help="With --state: only count them."),
+        click.option("--host", help="With --state: only tasks for this host."),
+        click.option("--dry-run", is_flag=True, help="With --state: only count the tasks."),
     )
 
     def decorate(function: F) -> F:
@@ -241,25 +268,27 @@ def _one_or_all(*states: str) -> Callable[[F], F]:
 
 
 def _change_one_or_all(setup: Setup, action: str, done: str, form: str, **params: Any) -> None:
-    """`done` says in a word what becomes of the tasks."""
+    """Apply `action` to the selected tasks. `done` is its participle, such as "cancelled"."""
     which = {name: params.pop(name) for name in ("state", "queue", "host", "dry_run")}
     if params["id"] is not None and not any(which.values()):
         _show_state(setup.change(action, **params), form)
         return
     if params["id"] is not None or which["state"] is None:
         raise click.UsageError("Give either the ID of one task, or --state for all in that state.")
-    if "" in which.values():  # such as a shell's variable that is not set
+    if "" in which.values():  # The cause is often an unset shell variable.
         raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
-    matched, affected = _sweep(setup, f"{action}_all", done, params | which)
-    said = f"{matched} would be {done}" if which["dry_run"] else f"{affected} {done}"
+    matched, affected = _change_in_batches(setup, f"{action}_all", done, params | which)
+    summary = f"{matched} would be {done}" if which["dry_run"] else f"{affected} {done}"
     if affected < matched and not which["dry_run"]:
-        said += f", and {matched - affected} not, since other tasks have their keys now"
+        summary += f", and {matched - affected} not, since other tasks have their keys now"
     counts = {"matched": matched, "affected": affected}
-    show_changed(counts, form, f"{which['state'].capitalize()} tasks: {said}.")
+    show_changed(counts, form, f"{which['state'].capitalize()} tasks: {summary}.")
 
 
-def _sweep(setup: Setup, action: str, done: str, params: dict[str, Any]) -> tuple[int, int]:
-    """Step by step, each a change of its own; how many matched, and how many were affected."""
+def _change_in_batches(
+    setup: Setup, action: str, done: str, params: dict[str, Any]
+) -> tuple[int, int]:
+    """Apply `action` in batches, each a separate write. Return the numbers matched and affected."""
     request_id = params.pop("request_id") or new_request_id()
     matched = affected = 0
     cursor: str | None = ""
@@ -269,7 +298,8 @@ def _sweep(setup: Setup, action: str, done: str, params: dict[str, Any]) -> tupl
                 action, cursor=cursor, request_id=f"{request_id}/{cursor}", **params
             )
         except NefiaError as error:
-            if "request_id" in error.details:  # under it, the steps before answer as they did
+            # A retry with this id replays the earlier batches' results.
+            if "request_id" in error.details:
                 error.details["request_id"] = request_id
             if affected:
                 note(f"{affected} tasks were {done}. Of the rest:")
@@ -284,7 +314,7 @@ def _sweep(setup: Setup, action: str, done: str, params: dict[str, Any]) -> tupl
 @changing_state
 @pass_setup
 def cancel(setup: Setup, /, **params: Any) -> None:
-    """Cancel a task, or all in a state."""
+    """Cancel a task, or all tasks in a state."""
     _change_one_or_all(setup, "queue_cancel", "cancelled", **params)
 
 
@@ -293,7 +323,7 @@ def cancel(setup: Setup, /, **params: Any) -> None:
 @changing_state
 @pass_setup
 def retry(setup: Setup, /, **params: Any) -> None:
-    """Give a dead or cancelled task another life, or all of them."""
+    """Requeue a dead or cancelled task, or all of them."""
     _change_one_or_all(setup, "queue_retry", "retried", **params)
 
 
@@ -311,19 +341,22 @@ def show(setup: Setup, /, form: str, **params: Any) -> None:
 
 
 @queue.command("list")
-@click.option("--queue", shell_complete=queue_names, help="Only this queue's.")
+@click.option("--queue", shell_complete=queue_names, help="Only tasks in this queue.")
 @click.option(
     "--state",
     type=click.Choice(STATES),
-    help="Only those in this state.",
+    help="Only tasks in this state.",
 )
-@click.option("--host", help="Only this host's.")
-@click.option("--limit", type=int, help="At most so many.")
-@click.option("--cursor", help="Where the page before ended.")
+@click.option("--host", help="Only tasks for this host.")
+@click.option("--limit", type=int, help="Show at most this many tasks.")
+@click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup
 def list_tasks(setup: Setup, /, form: str, **params: Any) -> None:
-    """List tasks, oldest first; with -o json all of them."""
+    """List tasks, oldest first.
+
+    A table shows one page. -o json shows all tasks.
+    """
     show_list(setup, "queue_list", "tasks", form, (LIST_COLUMNS, WIDE_COLUMNS), **params)
 
 
@@ -332,7 +365,10 @@ def list_tasks(setup: Setup, /, form: str, **params: Any) -> None:
 @reading_state
 @pass_setup
 def stats(setup: Setup, /, form: str, **params: Any) -> None:
-    """Count the tasks of each queue by state; with -o wide also what comes and goes."""
+    """Count each queue's tasks by state.
+
+    -o wide adds the rates per minute.
+    """
     result = setup.read("queue_stats", **params)
     queues = result["queues"]
     while result["cursor"] is not None:
@@ -355,6 +391,9 @@ def stats(setup: Setup, /, form: str, **params: Any) -> None:
 @changing_state
 @pass_setup
 def remove(setup: Setup, /, form: str, ids: tuple[str, ...], **params: Any) -> None:
-    """Delete tasks for good: all of them, or none if a worker has one."""
+    """Delete tasks permanently.
+
+    If one of them is leased, none is deleted.
+    """
     result = setup.change("queue_remove", ids=list(ids), **params)
     show_changed(result, form, "The tasks are removed.")

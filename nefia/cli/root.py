@@ -1,4 +1,4 @@
-"""`nefia` itself, and the commands that stand alone."""
+"""The top-level `nefia` group, and the commands that belong to no other group."""
 
 from __future__ import annotations
 
@@ -27,19 +27,23 @@ MODULES = frozenset(
         "watch",
     }
 )
-"""Commands in modules of this package with their names: a call needs one of them at most."""
+"""The commands that have a module of their name. Only the one that is called gets imported."""
 
 
 @click.group(cls=Root, modules=MODULES)
 @click.version_option(__version__, message="nefia %(version)s")
 def root() -> None:
-    """Active-passive high availability for an operator's daemon."""
+    """Active-passive high availability on Raft.
+
+    The leader of a cluster runs your services, such as virtual IPs and WireGuard tunnels, and
+    another node takes over when it fails. To see a failover on this machine, run `nefia dev`.
+    """
 
 
 @root.command()
 @pass_setup
 def daemon(setup: Setup) -> int:
-    """Run this node."""
+    """Run this node's daemon in the foreground."""
     config = setup.load()
     from nefia.daemon.runtime import start
 
@@ -49,9 +53,9 @@ def daemon(setup: Setup) -> int:
 @root.command(cls=click.Command, hidden=True)
 @pass_setup
 def guard(setup: Setup) -> None:
-    """Run the guard of this node's services, as systemd does (nefia-guard.service).
+    """Run the guard, which enforces the lease. nefia-guard.service calls this.
 
-    Without it, the daemon starts a guard by itself.
+    Without that unit, the daemon starts a guard by itself.
     """
     from nefia.cli.guard import become_guard
 
@@ -60,12 +64,25 @@ def guard(setup: Setup) -> None:
 
 @root.command()
 @click.option(
-    "--nodes", type=click.IntRange(1, MAX_DEV_NODES), default=3, show_default=True, metavar="N"
+    "--nodes",
+    type=click.IntRange(1, MAX_DEV_NODES),
+    default=3,
+    show_default=True,
+    metavar="N",
+    help="The number of nodes.",
 )
-@click.option("--directory", type=click.Path(), help="Where to keep it. Else it is temporary.")
-@click.option("--tls", is_flag=True, help="With TLS between the nodes of a new one.")
+@click.option(
+    "--directory",
+    type=click.Path(),
+    help="Keep the cluster in this directory. By default it is temporary.",
+)
+@click.option("--tls", is_flag=True, help="Use mTLS between the nodes of a new cluster.")
 def dev(nodes: int, directory: str | None, tls: bool) -> int:
-    """Run a whole cluster on this machine, to try nefia out."""
+    """Run a demo cluster on this machine and watch a failover.
+
+    The leader runs a small web service. Kill the leader to see the service move, and how long it
+    was down. Root is not needed.
+    """
     from nefia.cli.dev import main
 
     return main(nodes, directory, tls=tls)
@@ -83,13 +100,16 @@ def version() -> None:
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> None:
-    """Print what makes SHELL complete nefia's commands: eval "$(nefia completion bash)"."""
+    """Print the shell completion script.
+
+    For example: eval "$(nefia completion bash)"
+    """
     from click.shell_completion import get_completion_class
 
     kind = get_completion_class(shell)
     assert kind is not None, shell
     source = kind(root, {}, "nefia", "_NEFIA_COMPLETE").source()
-    # For fish, click's own would cut a description at its first comma.
+    # click's script for fish would cut a description at its first comma.
     source = source.replace('string split ","', 'string split --max 1 ","')
-    # For zsh, it would know only at the first Tab that it is autoloaded, and lose the second.
+    # click's script for zsh detects autoloading only at the first Tab, so the second would fail.
     line(source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia"))

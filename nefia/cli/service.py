@@ -1,4 +1,4 @@
-"""`nefia service`: what only the leader runs."""
+"""`nefia service`: list and control the services that the leader runs."""
 
 from __future__ import annotations
 
@@ -12,19 +12,22 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import STRUCTURED, line, show_table
 
-_NAME = argument_or_option("name", "The service.", complete=service_names)
+_NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
 
 @click.group(cls=Group)
 def service() -> None:
-    """The leader's services: tunnels, addresses, commands, hooks, the Reactor."""
+    """List and control the services that the leader runs."""
 
 
 @service.command("list")
 @reading_state
 @pass_setup
 def list_(setup: Setup, form: str, timeout: float | None, consistency: str | None) -> None:
-    """Show the services on the leader, in starting order; with -o wide also what fences them."""
+    """List the leader's services in start order.
+
+    -o wide adds the mechanisms that fence each service.
+    """
     result = setup.read("service_list", timeout=timeout, consistency=consistency)
     if form in STRUCTURED:
         STRUCTURED[form](result)
@@ -39,7 +42,7 @@ def list_(setup: Setup, form: str, timeout: float | None, consistency: str | Non
 
 
 def _fencing(service: dict[str, Any]) -> str | None:
-    """Such as `guard,nftables,lifetime(too_slow)`."""
+    """Format a service's fencing mechanisms, such as `guard,nftables,lifetime(too_slow)`."""
     names = (
         each["by"] if each["state"] == "ok" else f"{each['by']}({each['state']})"
         for each in service.get("detail", {}).get("fencing", ())
@@ -58,11 +61,14 @@ def _row(each: dict[str, Any], node_id: str) -> list[object]:
 @changing
 @pass_setup
 def stop(setup: Setup, /, name: str, **common: Any) -> None:
-    """Stop a service, on whichever node leads, until it is started again."""
+    """Stop a service until it is started again.
+
+    It stays stopped after a failover.
+    """
     result = setup.change("service_stop", name=name, **common)
     done = "has stopped" if result["changed"] else "was stopped already"
     if (state := result["service"]["state"]) != "stopped":
-        done = f"is to stop, and is still {state}"
+        done = f"has been told to stop, but is still {state}"
     line(f"{name} {done}: it runs on no node until nefia service start {name}.")
 
 
@@ -71,7 +77,7 @@ def stop(setup: Setup, /, name: str, **common: Any) -> None:
 @changing
 @pass_setup
 def start(setup: Setup, /, name: str, **common: Any) -> None:
-    """Have a service run that was stopped."""
+    """Start a service that was stopped."""
     result = setup.change("service_start", name=name, **common)
     state = result["service"]["state"]
     line(f"{name} {'is' if result['changed'] else 'was not stopped: it is'} {state}.")
@@ -82,7 +88,7 @@ def start(setup: Setup, /, name: str, **common: Any) -> None:
 @changing
 @pass_setup
 def restart(setup: Setup, /, name: str, **common: Any) -> None:
-    """Stop a service of the leader and start it again."""
+    """Restart a service on the leader."""
     setup.change("service_restart", name=name, **common)
     line(f"{name} is being restarted; see nefia service list.")
 
@@ -92,7 +98,7 @@ def restart(setup: Setup, /, name: str, **common: Any) -> None:
 @changing
 @pass_setup
 def reload(setup: Setup, /, name: str, **common: Any) -> None:
-    """Have a service reload its files, without dropping anyone."""
+    """Reload a service's files without dropping connections."""
     reason = setup.change("service_reload", name=name, **common).get("not_reloaded")
     if reason:
         line(f"Nothing was done: {reason}. To restart it, run nefia service restart {name}.")

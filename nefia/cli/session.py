@@ -1,4 +1,4 @@
-"""`nefia session`: the SSH sessions that the cluster keeps."""
+"""`nefia session`: replicated records of SSH sessions, which survive a failover."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ WIDE_COLUMNS = (*LIST_COLUMNS, "root", "shell", "created_at", "labels")
 
 @click.group(cls=Group)
 def session() -> None:
-    """SSH sessions. An id may be shortened to a unique prefix of 8 digits."""
+    """Manage SSH session records, which survive a failover.
+
+    A session's id may be shortened to a unique prefix of at least 8 digits.
+    """
 
 
 def _labels(
@@ -36,16 +39,16 @@ labels_option = click.option(
     multiple=True,
     metavar="NAME=VALUE",
     callback=_labels,
-    help="May be given several times.",
+    help="A label for the session. Repeat it for several.",
 )
 
 
 @session.command("open")
-@click.option("--host", required=True, help="The host that it is on.")
-@click.option("--root", help="Its root directory there.")
-@click.option("--cwd", help="Its working directory.")
-@click.option("--user", help="Who is logged in.")
-@click.option("--shell", help="What is run.")
+@click.option("--host", required=True, help="The host that the session is on.")
+@click.option("--root", help="The session's root directory on that host.")
+@click.option("--cwd", help="The session's working directory.")
+@click.option("--user", help="The user who is logged in.")
+@click.option("--shell", help="The session's shell.")
 @labels_option
 @changing_state
 @pass_setup
@@ -69,24 +72,30 @@ def show(setup: Setup, /, form: str, **params: Any) -> None:
 
 
 @session.command("list")
-@click.option("--host", help="Only those on this host.")
-@click.option("--limit", type=int, help="At most so many.")
-@click.option("--cursor", help="Where the page before ended.")
+@click.option("--host", help="Only sessions on this host.")
+@click.option("--limit", type=int, help="Show at most this many sessions.")
+@click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
 @pass_setup
 def list_sessions(setup: Setup, /, form: str, **params: Any) -> None:
-    """List sessions; with -o json all of them."""
+    """List sessions.
+
+    A table shows one page. -o json shows all sessions.
+    """
     show_list(setup, "session_list", "sessions", form, (LIST_COLUMNS, WIDE_COLUMNS), **params)
 
 
 @session.command()
 @click.argument("id")
-@click.option("--cwd", help="Its working directory.")
+@click.option("--cwd", help="The session's working directory.")
 @labels_option
 @changing_state
 @pass_setup
 def update(setup: Setup, /, form: str, **params: Any) -> None:
-    """Change a session; its labels are replaced as a whole."""
+    """Change a session's working directory or labels.
+
+    The given labels replace all previous ones.
+    """
     result = setup.change("session_update", **params)
     show_changed(result, form, f"{result['session']['id']} is updated.")
 
@@ -96,7 +105,7 @@ def update(setup: Setup, /, form: str, **params: Any) -> None:
 @changing_state
 @pass_setup
 def touch(setup: Setup, /, form: str, **params: Any) -> None:
-    """Renew a session's idle timeout."""
+    """Reset a session's idle timeout."""
     result = setup.change("session_touch", **params)
     until = result["session"]["expires_at"]
     show_changed(result, form, f"{result['session']['id']} is kept until {until}.")

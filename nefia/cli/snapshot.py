@@ -1,4 +1,4 @@
-"""`nefia snapshot`: the replicated state in a file, to keep elsewhere and to look into."""
+"""`nefia snapshot`: back up, inspect and restore the replicated state."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ if TYPE_CHECKING:
     from nefia.storage.snapshot.format import SnapshotInfo
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
-"""A million tasks take a daemon some seconds, on a busy machine."""
+"""A snapshot of a million tasks takes several seconds on a busy machine."""
 
 RESTORE_ID_BYTES = 8
-LEADER_PATIENCE_SECONDS = 30.0
-"""How long a restore waits for a leader, or for a majority, to go on."""
+LEADER_WAIT_SECONDS = 30.0
+"""How long a restore waits for a leader or a quorum before it gives up."""
 RETRY_SECONDS = 0.5
-LOOK_SECONDS = 0.02
+POLL_SECONDS = 0.02
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))
 
 
 @click.group(cls=Group)
 def snapshot() -> None:
-    """The replicated state in a file."""
+    """Back up, inspect and restore the replicated state."""
 
 
 @snapshot.command()
@@ -47,10 +47,10 @@ def snapshot() -> None:
 @timeout_option
 @pass_setup
 def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
-    """Write the state to FILE, and verify what was written.
+    """Back up the replicated state to FILE, and verify it.
 
-    It is the state that this node has applied. While no daemon runs, it is the newest snapshot on
-    the disk.
+    The backup has the state that this node has applied. If no daemon is running, it is the newest
+    snapshot on disk.
     """
     from nefia.storage.snapshot.backup import newest_in
     from nefia.storage.snapshot.backup import save as write
@@ -61,7 +61,10 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
         source = data_dir / "snapshots" / f"{taken['term']}-{taken['index']}"
     except NoDaemon:
         source = newest_in(data_dir)
-        note("No daemon runs here: this is its newest snapshot, and changes since then are not in.")
+        note(
+            "No daemon is running here, so this is its newest snapshot. Later changes are not in "
+            "it."
+        )
     info = write(source, file)
     if form in STRUCTURED:
         STRUCTURED[form](described(info))
@@ -74,7 +77,7 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
 @_FILE
 @output_option
 def inspect(file: Path, form: str) -> None:
-    """Show what FILE, a saved snapshot, holds; every checksum in it is checked."""
+    """Verify the backup in FILE, and show what it holds."""
     from nefia.storage.snapshot.backup import verify
 
     shown = described(verify(file))
@@ -90,16 +93,17 @@ def inspect(file: Path, form: str) -> None:
 @snapshot.command()
 @_FILE
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
-@click.option("--force", is_flag=True, help="Even if the snapshot is of another cluster.")
+@click.option("--force", is_flag=True, help="Restore even a snapshot of another cluster.")
 @forward_option
 @timeout_option
 @pass_setup
 def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float | None) -> None:
-    """Put the sessions, tasks and tunnels' peers of FILE in place of all that the cluster has now.
+    """Replace all sessions, tasks and tunnel peers with those in FILE.
 
-    It goes through the leader and the log, piece by piece, and takes effect on all nodes at once,
-    with the last piece. Members and history stay; request ids are forgotten. A new epoch begins:
-    every later term and task token is larger than any before. Peers that were removed stay so.
+    The data goes through the Raft log in batches, and takes effect on all nodes at once with the
+    last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
+    every later term and task token is larger than any earlier one. Tunnel peers that were removed
+    stay removed.
     """
     from nefia.state.restore import encode_step, steps
     from nefia.storage.snapshot.backup import opened, verify
@@ -111,10 +115,10 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
     counts = {each.kind: each.count for each in info.kinds}
     what = f"{counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks of {info.id}"
     if peers := counts.get("tunnel_peer"):
-        what = f"{peers} peers of tunnels, {what}"
+        what = f"{peers} tunnel peers, {what}"
     if dry_run:
-        replaced = "all sessions, tasks and peers of tunnels"
-        line(f"{file} is sound. {what} would replace {replaced}; nothing was changed.")
+        replaced = "all sessions, tasks and tunnel peers"
+        line(f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file) as (_, records):
@@ -123,22 +127,22 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
             request_id = f"restore-{restore_id}-{number}"
             _send(setup, encode_step(step), request_id, timeout)
     _await_epoch(setup, status["term"], timeout)
-    line(f"{what} are in place.")
+    line(f"Restored {what}.")
 
 
 def _await_epoch(setup: Setup, before: int, timeout: float | None) -> None:
-    """Its leader is elected anew: whatever is asked next is to find one."""
-    deadline = time.monotonic() + LEADER_PATIENCE_SECONDS
+    """Wait for the election that follows a restore, so that the next command finds a leader."""
+    deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while time.monotonic() < deadline:
         status = setup.ask("status", timeout=timeout)
         if status["term"] > before and status["leader_id"]:
             return
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
 def _send(setup: Setup, step: str, request_id: str, timeout: float | None) -> None:
-    """Another leader goes on where the one before was; under its id a step may be repeated."""
-    deadline = time.monotonic() + LEADER_PATIENCE_SECONDS
+    """Send one step, and retry it across failovers. The request id makes that safe."""
+    deadline = time.monotonic() + LEADER_WAIT_SECONDS
     while True:
         try:
             setup.change(
@@ -159,17 +163,17 @@ def _check_cluster(info: SnapshotInfo, status: dict[str, Any], force: bool) -> N
     its, ours = info.described.cluster_id, status["cluster_id"]
     if its != ours and not force:
         raise OtherCluster(
-            f"the snapshot is of the cluster {its}, and this one is {ours}",
-            hint="if you mean it, add --force",
+            f"the snapshot is from the cluster {its}, but this cluster is {ours}",
+            hint="to restore it anyway, add --force",
         )
 
 
 def _check_application(info: SnapshotInfo) -> None:
-    """Half of a state is none."""
+    """Refuse a snapshot with an embedded state machine, since restoring only part is unsound."""
     if any(each.kind == "application" for each in info.kinds):
         raise OtherMachine(
-            "the snapshot holds the state of a program's own state machine, which cannot be "
-            "restored into a cluster",
+            "the snapshot holds the state of an embedding program's state machine, which cannot "
+            "be restored into a cluster",
             hint="see the limits in docs/embedding.md",
         )
 
@@ -179,7 +183,7 @@ def _text(value: object) -> object:
 
 
 def described(info: SnapshotInfo) -> dict[str, Any]:
-    """A snapshot as JSON."""
+    """Describe a snapshot as JSON."""
     return {
         "id": info.id,
         "cluster_id": info.described.cluster_id,
@@ -200,7 +204,7 @@ def described(info: SnapshotInfo) -> dict[str, Any]:
 @timeout_option
 @pass_setup
 def take(setup: Setup, form: str, timeout: float | None) -> None:
-    """Take a snapshot on this node, so that the log before it can go."""
+    """Take a snapshot on this node, and compact its log."""
     taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
     if form in STRUCTURED:
         STRUCTURED[form](taken)

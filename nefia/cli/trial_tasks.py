@@ -1,4 +1,4 @@
-"""The tasks that `bench` and `drill` push: no worker gets one, and they are removed afterwards."""
+"""Cleans up the tasks that `bench` and `drill` push. A long delay hides them from workers."""
 
 from __future__ import annotations
 
@@ -14,38 +14,38 @@ DELAY = "8760h"
 """The longest that a task may be delayed."""
 MAX_REMOVED_TASKS = 1000
 MAX_REMOVED_BYTES = 4 << 20
-"""Of the payloads of tasks that one request removes: half of what a daemon takes."""
-PATIENCE_SECONDS = 20.0
-"""For a leader to be there again."""
+"""The limit on the payloads that one request removes: half of what a daemon accepts."""
+RETRY_SECONDS = 20.0
+"""How long to wait for a new leader."""
 PAUSE_SECONDS = 0.1
 
 
 def remove(
-    ways: Sequence[NodeClient], ids: Sequence[str], timeout: float, payload_bytes: int = 0
+    clients: Sequence[NodeClient], ids: Sequence[str], timeout: float, payload_bytes: int = 0
 ) -> Iterator[int]:
-    """Yields how many each request has removed; ends early where no leader does it.
+    """Remove tasks in batches, and yield the size of each. Stop early if no leader responds.
 
-    `timeout`: the seconds for one answer, after which the next way is tried.
+    After `timeout` seconds without an answer, the next client is tried.
     """
 
     def removed(batch: Sequence[str]) -> bool:
-        for way in ways:
+        for client in clients:
             with suppress(NefiaError):
-                way.ask("queue_remove", timeout, ids=batch, forward=True)
+                client.ask("queue_remove", timeout, ids=batch, forward=True)
                 return True
         return False
 
     count = min(MAX_REMOVED_TASKS, MAX_REMOVED_BYTES // (payload_bytes + 1))
     for start in range(0, len(ids), count):
         batch = ids[start : start + count]
-        if not patiently(partial(removed, batch)):
+        if not retry(partial(removed, batch)):
             return
         yield len(batch)
 
 
-def patiently(attempt: Callable[[], bool]) -> bool:
-    """Whether it succeeds, tried again and again for PATIENCE_SECONDS."""
-    return poll_until(attempt, PATIENCE_SECONDS, PAUSE_SECONDS)
+def retry(attempt: Callable[[], bool]) -> bool:
+    """Retry `attempt` for up to `RETRY_SECONDS`, and return whether it succeeded."""
+    return poll_until(attempt, RETRY_SECONDS, PAUSE_SECONDS)
 
 
 def note_leftovers(left: int, queue: str) -> None:

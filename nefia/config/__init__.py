@@ -1,9 +1,13 @@
-"""nefia.yaml: every key, where the file is found, and what is wrong with it (SPEC 1).
+"""nefia.yaml: its keys, its location, and its validation.
 
-`schema` is the table of keys, with `services` and `reactor`, made of what `keys` has; `reader`
-turns a file into values with their lines; `checks` compares them with each other and the machine;
-`loader` finds the file and puts it together. This package is imported by every command, so it
-imports ruamel.yaml only when a file is read.
+* `schema` defines every key, and the frozen classes that hold the values.
+* `parsing` reads and writes the file, and the token and certificate files that it names.
+* `validation` checks that the settings agree with each other and with the machine.
+* `tunnel` handles wg-quick files.
+* `loader` finds the file and runs these steps, while `report` collects the errors.
+* `diff` compares two configurations.
+
+Every command imports this package, so ruamel.yaml is imported only when a file is read.
 """
 
 from nefia.config.loader import (

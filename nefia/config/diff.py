@@ -8,10 +8,10 @@ MAX_LISTED_KEYS = 5
 
 
 def differing(one: Mapping[str, object], other: Mapping[str, object]) -> list[str]:
-    """The keys whose values differ, of `values_of`.
+    """Return the keys that differ between two results of `values_of`.
 
-    Where only one of them has a key, it has to have the whole section alone: else it is one that
-    the other's version of nefia does not know.
+    A key that only one side has counts only if the other side lacks its whole section. Otherwise it
+    is a key that the other side's version of nefia does not know.
     """
     sections = _sections(one) & _sections(other)
     return [
@@ -31,6 +31,6 @@ def _sections(values: Mapping[str, object]) -> set[str]:
 
 
 def listed(keys: Sequence[str]) -> str:
-    """For people; of many, the first few."""
+    """Join the keys for a message, and abbreviate a long list."""
     more = len(keys) - MAX_LISTED_KEYS
     return ", ".join(keys[:MAX_LISTED_KEYS]) + (f" and {more} more" if more > 0 else "")

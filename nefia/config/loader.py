@@ -1,6 +1,6 @@
-"""Where nefia.yaml and the state directory are, and the file as a whole made into a `Config`.
+"""Finds nefia.yaml and the state directory, and loads the file into a `Config`.
 
-Environments are passed in, and so is whether the user is root; nothing here reads the process's.
+The environment and whether the user is root are parameters, not read from the process.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ T = TypeVar("T")
 
 
 def find_config(explicit: str | None, environ: Environment) -> Path | None:
-    """The file to read: `--config`, `$NEFIA_CONFIG`, the user's, the system's; None without any.
+    """Return the first of `--config`, `$NEFIA_CONFIG`, the user's file and the system's file.
 
-    Raises InvalidConfiguration if one that was named explicitly does not exist.
+    Return None if there is none. Raises InvalidConfiguration if an explicitly named file is
+    missing.
     """
     named = {"--config": explicit, "$NEFIA_CONFIG": environ.get("NEFIA_CONFIG") or None}
     for origin, text in named.items():
@@ -51,7 +52,7 @@ def find_config(explicit: str | None, environ: Environment) -> Path | None:
 
 
 def place_of_config(explicit: str | None, environ: Environment, *, is_root: bool) -> Path:
-    """Where a first nefia.yaml belongs: where `find_config` will find it."""
+    """Return where to create a new nefia.yaml so that `find_config` finds it."""
     named = explicit or environ.get("NEFIA_CONFIG")
     if named:
         return Path(named).absolute()
@@ -59,7 +60,7 @@ def place_of_config(explicit: str | None, environ: Environment, *, is_root: bool
 
 
 def require_config(explicit: str | None, environ: Environment) -> Path:
-    """As `find_config`; raises InvalidConfiguration with the places looked at if there is none."""
+    """Like `find_config`, but raise InvalidConfiguration if there is no file."""
     path = find_config(explicit, environ)
     if path is None:
         raise InvalidConfiguration(
@@ -73,7 +74,7 @@ def require_config(explicit: str | None, environ: Environment) -> Path:
 def resolve_state_dir(
     option: str | None, configured: Path | None, environ: Environment, *, is_root: bool
 ) -> Path:
-    """The absolute state directory: `--state-dir`, `$NEFIA_STATE_DIR`, the file's, the default."""
+    """Return the first of `--state-dir`, `$NEFIA_STATE_DIR`, `state_dir` and the default."""
     named = option or environ.get("NEFIA_STATE_DIR")
     if named:
         return Path(named).absolute()
@@ -90,16 +91,16 @@ def _user_config(environ: Environment) -> Path:
 
 def _xdg(environ: Environment, variable: str, below_home: str) -> Path:
     base = Path(environ.get(variable, ""))
-    # The XDG specification: a relative path is invalid and has to be ignored.
+    # The XDG specification says to ignore a relative path.
     if base.is_absolute():
         return base
     return Path(environ.get("HOME") or os.path.expanduser("~")) / below_home
 
 
 def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bool) -> Config:
-    """The configuration in the file at `path`; `state_dir` is what `--state-dir` says.
+    """Read and validate the file at `path`. `state_dir` is the value of `--state-dir`.
 
-    Raises InvalidConfiguration with all mistakes at once, and Permission if the file is unreadable.
+    Raises InvalidConfiguration with all errors at once, and Permission if the file is unreadable.
     """
     report = Report(path)
     values = read_file(path, report)
@@ -113,11 +114,11 @@ def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bo
 def state_dir_for_client(
     *, state_dir: str | None, config: str | None, environ: Environment, is_root: bool
 ) -> Path:
-    """The state directory whose `admin.sock` a client asks; `config` is what `--config` says.
+    """Return the state directory whose `admin.sock` a client should connect to.
 
-    Of the file only `state_dir` counts, so that a mistake elsewhere in it keeps nobody from asking
-    the daemon. A user without a state directory of their own asks the system's daemon. Raises
-    InvalidConfiguration and Permission as `find_config` and `load` do for the file as such.
+    `config` is the value of `--config`. Only the file's `state_dir` matters, so an error elsewhere
+    in it does not lock anyone out of the daemon. A user who has no state directory gets the
+    system's. Raises InvalidConfiguration and Permission if the file cannot be found or parsed.
     """
     path = find_config(config, environ)
     if state_dir or environ.get("NEFIA_STATE_DIR"):
@@ -128,10 +129,10 @@ def state_dir_for_client(
     try:
         configured = _configured_state_dir(path, is_named=is_named) if path else None
     except InvalidConfiguration as error:
-        # No guess: in the default directory there may be another daemon than the file's.
+        # Do not guess: the default directory may belong to a different daemon.
         error.hint = (
-            f"mend the file; to ask a running daemon meanwhile, add --state-dir {default}, "
-            "or the file's state_dir if it has one"
+            f"fix the file. To reach a running daemon meanwhile, add --state-dir {default}, or "
+            "the file's state_dir if it has one"
         )
         raise
     return configured or default
@@ -142,7 +143,7 @@ def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
     try:
         configured: Path | None = read_file(path, report).get("state_dir")
     except Permission:
-        # /etc/nefia/nefia.yaml may be root's alone while the socket is open to a group.
+        # /etc/nefia/nefia.yaml may be readable only by root while a group may use the socket.
         if is_named:
             raise
         return None
@@ -154,11 +155,11 @@ def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
 def _build(
     values: Values, path: Path, option: str | None, environ: Environment, is_root: bool
 ) -> Config:
-    """Faulty and absent values get their defaults; those without one are empty."""
+    """Build a `Config`. Invalid and absent values get their default, or are empty without one."""
     state_dir = resolve_state_dir(option, values.get("state_dir"), environ, is_root=is_root)
     cluster = values.get("cluster", {})
     no_peer = {"id": "", "address": ""}
-    settled = {
+    arguments = {
         "data_dir": cluster.get("data_dir") or state_dir / "cluster",
         "peers": tuple(PeerConfig(**no_peer | peer) for peer in cluster.get("peers", ())),
         "raft": RaftConfig(**cluster.get("raft", {})),
@@ -166,7 +167,7 @@ def _build(
     made: Values = {
         "path": path,
         "state_dir": state_dir,
-        "cluster": ClusterConfig(**cluster | settled),
+        "cluster": ClusterConfig(**cluster | arguments),
         "http": HttpConfig(**values.get("http", {})),
         "services": tuple(_services(values.get("services", ()))),
     }
@@ -174,16 +175,16 @@ def _build(
 
 
 def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:
-    """In the place of one that lacks what it needs, which is reported already, stands its name."""
+    """Build the services. An invalid one, already reported, becomes a placeholder with its name."""
     for values in sections:
         of = KINDS.get(values.get("kind", ""))
-        service = None if of is None else _made(of, values)
+        service = None if of is None else _build_section(of, values)
         yield service or ServiceBase(name=values.get("name", ""))
 
 
-def _made(of: type[T], values: Values) -> T | None:
-    """An `of` with all that is within it, or None if any of that lacks what it needs."""
-    settled = dict(values)
+def _build_section(of: type[T], values: Values) -> T | None:
+    """Build an `of` with its nested sections, or return None if a required key is missing."""
+    arguments = dict(values)
     for name, setting in settings_of(of).items():
         if name not in values:
             if setting.default is None:
@@ -191,19 +192,19 @@ def _made(of: type[T], values: Values) -> T | None:
             continue
         match setting.kind:
             case Section(inner):
-                settled[name] = _made(inner, values[name])
+                arguments[name] = _build_section(inner, values[name])
             case Items(inner):
-                settled[name] = _all_made((inner, each) for each in values[name])
+                arguments[name] = _build_all((inner, each) for each in values[name])
             case Variants(by, classes):
                 kinds = [classes.get(each.get(by, "")) for each in values[name]]
-                settled[name] = _all_made(zip(kinds, values[name], strict=True))
+                arguments[name] = _build_all(zip(kinds, values[name], strict=True))
             case _:
                 continue
-        if settled[name] is None:
+        if arguments[name] is None:
             return None
-    return of(**settled)
+    return of(**arguments)
 
 
-def _all_made(items: Iterable[tuple[type[object] | None, Values]]) -> tuple[object, ...] | None:
-    made = tuple([None if of is None else _made(of, values) for of, values in items])
+def _build_all(items: Iterable[tuple[type[object] | None, Values]]) -> tuple[object, ...] | None:
+    made = tuple([None if of is None else _build_section(of, values) for of, values in items])
     return None if None in made else made

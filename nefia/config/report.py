@@ -16,42 +16,43 @@ MAX_MISTAKES_SHOWN = 100
 class Mistake:
     line: int
     key: str
-    sentence: str
+    """The full name of the key, or "" for the file as a whole."""
+    message: str
 
 
 @define
 class Report:
-    """The mistakes found in one file so far, and the line of each key in it."""
+    """The errors found in one file so far, and the line of each key in it."""
 
     path: Path
     mistakes: list[Mistake] = field(factory=list)
     lines: dict[str, int] = field(factory=dict)
 
-    def add(self, key: str, sentence: str, line: int | None = None) -> None:
-        """Note a mistake. Raises InvalidConfiguration when there are too many to go on."""
-        self.mistakes.append(Mistake(line or self.line_of(key), key, sentence))
+    def add(self, key: str, message: str, line: int | None = None) -> None:
+        """Record an error. Raises InvalidConfiguration when there are too many to continue."""
+        self.mistakes.append(Mistake(line or self.line_of(key), key, message))
         if len(self.mistakes) >= MAX_MISTAKES_SHOWN:
             raise self.error()
 
-    def fail(self, sentence: str, line: int = 1) -> NoReturn:
-        """Raises InvalidConfiguration for a file that cannot be read any further."""
-        self.add("", sentence, line)
+    def fail(self, message: str, line: int = 1) -> NoReturn:
+        """Record an error that prevents further reading, and raise InvalidConfiguration."""
+        self.add("", message, line)
         raise self.error()
 
     def is_faulty(self, key: str) -> bool:
-        """Whether `key`, or a section that it stands in, has a mistake already."""
+        """Return whether `key`, or a section around it, already has an error."""
         return any(m.key in ("", key) or key.startswith(m.key + ".") for m in self.mistakes)
 
     def line_of(self, key: str) -> int:
-        """The line of `key`, or of the innermost section around it that is in the file."""
+        """Return the line of `key`, or of the innermost section around it that is in the file."""
         while key and key not in self.lines:
             key = key.rpartition(".")[0]
         return self.lines.get(key, 1)
 
     def error(self) -> InvalidConfiguration:
-        """All mistakes, in the order of their lines."""
+        """Return one exception that lists all errors, in the order of their lines."""
         messages = [
-            ": ".join(part for part in (f"{self.path}:{m.line}", m.key, m.sentence) if part)
+            ": ".join(part for part in (f"{self.path}:{m.line}", m.key, m.message) if part)
             for m in sorted(self.mistakes, key=lambda m: m.line)
         ]
         if len(messages) >= MAX_MISTAKES_SHOWN:

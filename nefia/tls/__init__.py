@@ -1,1 +1,9 @@
-"""Certificates: made, read, judged, renewed; and streams between nodes under TLS (SPEC 7)."""
+"""Mutual TLS (mTLS) between nodes. docs/certificates.md is the operator's guide.
+
+* `certificates` creates and inspects certificates, and `keystore` reads and writes their files.
+* `credentials` loads and validates a node's files, and `rotation` reloads them when they change.
+* `network` wraps connections in TLS.
+* `invitation` is the protocol by which a new machine gets its certificate.
+* `tunnel_keys` handles the keys of WireGuard peers.
+* `openssl` is the only module that imports the cryptography libraries.
+"""

@@ -1,7 +1,6 @@
-"""Certificates of nodes and of the authority that signs them: made, described, judged.
+"""Creates, describes and validates the certificates of nodes and of the cluster's CA.
 
-Pure: neither a file nor a clock; the time is a parameter. RFC 5280 for the fields, SPEC 7 for what
-a node's certificate has to carry.
+The module uses no files and no clock: the time is a parameter. RFC 5280 defines the fields.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from attrs import field, frozen
 
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import parse_node_id, printable
+from nefia.tls.keystore import clean_pem
 from nefia.tls.openssl import ExtendedKeyUsageOID, ec, hashes, serialization, x509
 
 T = TypeVar("T")
@@ -24,12 +24,15 @@ DER = serialization.Encoding.DER
 SUBJECT_PUBLIC_KEY_INFO = serialization.PublicFormat.SubjectPublicKeyInfo
 
 ID_PREFIX = "nefia://"
-"""A URI in the subject's alternative names, with a node id after it."""
+"""A certificate names its node by a subject alternative name: this URI prefix, then the id."""
 AUTHORITY_LIFETIME, NODE_LIFETIME = timedelta(days=3650), timedelta(days=365)
-"""Unless an operator says otherwise."""
+"""The default lifetimes."""
 CLOCKS_DIFFER = timedelta(hours=1)
-"""So long before its time a certificate is good already, since a node's clock may be slow. To begin
-it earlier instead would hide when it was made, by which those of a lost machine are told."""
+"""How early a certificate is accepted, since a node's clock may be slow.
+
+Backdating the certificate instead would hide its creation time, which revocation uses to recognize
+the certificates of a lost machine.
+"""
 
 SERVER, CLIENT, ANY = "serverAuth", "clientAuth", "anyExtendedKeyUsage"
 _USAGES = {
@@ -41,7 +44,7 @@ _USAGES = {
 
 @frozen
 class KeyPair:
-    """A certificate and its private key, both PEM. The key is not shown."""
+    """A certificate and its private key, both in PEM. `repr` omits the key."""
 
     certificate: bytes
     key: bytes = field(repr=False)
@@ -49,12 +52,7 @@ class KeyPair:
 
 @frozen(kw_only=True)
 class Description:
-    """What a certificate says. `usages` are extended key usages by name, else dotted numbers.
-
-    `usages` is None where the extension is missing. `node_ids` are those that the certificate
-    names; empty if it names none. `fingerprint` is the SHA-256 of the certificate, and
-    `key_fingerprint` that of its public key (SubjectPublicKeyInfo). Times are UTC.
-    """
+    """The fields of a certificate that nefia uses. Times are in UTC."""
 
     subject: str
     issuer: str
@@ -62,11 +60,16 @@ class Description:
     not_before: datetime
     not_after: datetime
     usages: frozenset[str] | None
+    """The extended key usages, by name or as dotted OIDs. None if the extension is missing."""
     node_ids: frozenset[str]
+    """The node ids that the certificate names, if any."""
     may_sign: bool
+    """False if a key usage extension rules out digital signatures."""
     is_authority: bool
     fingerprint: str
+    """The SHA-256 of the certificate."""
     key_fingerprint: str
+    """The SHA-256 of the public key (SubjectPublicKeyInfo)."""
 
     @property
     def shown(self) -> PeerCertificate:
@@ -76,9 +79,9 @@ class Description:
 
 
 def untrusted(read: Callable[[], T]) -> T:
-    """What `read` makes of a certificate that anyone may have made. Raises ValueError.
+    """Call `read` on untrusted input, and turn any exception into ValueError.
 
-    The errors of the library have no root in common, and one that escaped would end the daemon.
+    The library's exceptions have no common base class, and one that escaped would stop the daemon.
     """
     try:
         return read()
@@ -87,7 +90,7 @@ def untrusted(read: Callable[[], T]) -> T:
 
 
 def describe(certificate: x509.Certificate) -> Description:
-    """Raises any error for a certificate whose fields cannot be understood: see `untrusted`."""
+    """Describe a certificate. A malformed one can raise any exception: see `untrusted`."""
     usages = _extension(certificate, x509.ExtendedKeyUsage)
     names = _extension(certificate, x509.SubjectAlternativeName)
     key_usage = _extension(certificate, x509.KeyUsage)
@@ -120,7 +123,7 @@ def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
 
 
 def _shown(name: x509.Name) -> str:
-    """As in RFC 4514; anyone may have written it, and it goes to terminals and logs."""
+    """Format a name as in RFC 4514. It is untrusted, and goes to terminals and logs."""
     return printable(name.rfc4514_string())
 
 
@@ -129,12 +132,12 @@ def _usage_name(usage: x509.ObjectIdentifier) -> str:
 
 
 def why_no_node(certificate: Description) -> str | None:
-    """Why this may not be the certificate of a node, whoever signed it; None if it may (SPEC 7).
+    """Return why no node can use this certificate, whoever signed it, or None if one can.
 
-    Every node both dials and is dialled, so either usage alone is not enough; and no usage at all
-    is not the same as any usage.
+    Every node is both client and server, so it needs both usages. A missing extension does not
+    count as any usage.
     """
-    needed = f"a node's needs {SERVER} and {CLIENT}, or {ANY}"
+    needed = f"a node's certificate needs {SERVER} and {CLIENT}, or {ANY}"
     if certificate.usages is None:
         return f"has no extended key usage; {needed}"
     if ANY not in certificate.usages and not certificate.usages >= {SERVER, CLIENT}:
@@ -145,15 +148,15 @@ def why_no_node(certificate: Description) -> str | None:
 
 
 def in_pem(pem: bytes) -> tuple[x509.Certificate, ...]:
-    """All certificates in a PEM file, in order. Raises ValueError if there are none or bad ones."""
-    return untrusted(lambda: tuple(x509.load_pem_x509_certificates(pem)))
+    """Return the certificates in a PEM file, in order. Raises ValueError for none or a bad one."""
+    return untrusted(lambda: tuple(x509.load_pem_x509_certificates(clean_pem(pem))))
 
 
-# Making them.
+# Creating certificates.
 
 
 def make_authority(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
-    """A self-signed authority, for the nodes of one cluster and nothing else below it."""
+    """Create a self-signed CA that can sign node certificates, but no further CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)
     builder = (
@@ -165,30 +168,30 @@ def make_authority(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
     return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), in_clear(key))
 
 
-def make_node(authority: KeyPair, node_id: str, lifetime: timedelta, now: datetime) -> KeyPair:
-    """A key and its certificate; raises as `sign_node` does."""
+def make_node(ca: KeyPair, node_id: str, lifetime: timedelta, now: datetime) -> KeyPair:
+    """Create a node's key and certificate. Raises ValueError as `sign_node` does."""
     key = ec.generate_private_key(ec.SECP256R1())
-    certificate = sign_node(authority, node_id, key.public_key(), lifetime, now)
+    certificate = sign_node(ca, node_id, key.public_key(), lifetime, now)
     return KeyPair(certificate, in_clear(key))
 
 
 def sign_node(
-    authority: KeyPair,
+    ca: KeyPair,
     node_id: str,
     key: ec.EllipticCurvePublicKey,
     lifetime: timedelta,
     now: datetime,
 ) -> bytes:
-    """The certificate of a node, which names its id and ends no later than its authority's, PEM.
+    """Return a PEM certificate that names the node and expires no later than the CA.
 
-    Raises ValueError, with a sentence, if `authority` is none, or is not a matching pair.
+    Raises ValueError if `ca` is not a CA, or if its key does not match its certificate.
     """
     parse_node_id(node_id)
-    (signer, *_), signing_key = in_pem(authority.certificate), private_key(authority.key)
+    (signer, *_), signing_key = in_pem(ca.certificate), private_key(ca.key)
     if not describe(signer).is_authority:
-        raise ValueError("the certificate is not that of an authority (its CA flag is not set)")
+        raise ValueError("the certificate is not a CA certificate (its CA flag is not set)")
     if signer.public_key() != signing_key.public_key():
-        raise ValueError("the key is not that of the authority's certificate")
+        raise ValueError("the key does not match the CA certificate")
     end = min(now + lifetime, signer.not_valid_after_utc)
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(ID_PREFIX + node_id)])
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
@@ -205,13 +208,15 @@ def sign_node(
 
 
 def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """The unencrypted key that `make_authority` made, or one like it. Raises ValueError."""
+    """Load an unencrypted elliptic-curve key from PEM. Raises ValueError."""
     try:
-        key = serialization.load_pem_private_key(pem, password=None)
+        key = serialization.load_pem_private_key(clean_pem(pem), password=None)
     except TypeError as error:
-        raise ValueError("the key is protected by a passphrase; nefia can ask nobody") from error
+        raise ValueError(
+            "the key is protected by a passphrase; remove it with `openssl pkey`"
+        ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ValueError("the key is no elliptic-curve key, as `nefia cert ca` makes them")
+        raise ValueError("the key is not an elliptic-curve key, as `nefia cert ca` creates")
     return key
 
 
@@ -256,7 +261,7 @@ def _key_usage(*usages: str) -> x509.KeyUsage:
 
 
 def in_clear(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """PEM, without a passphrase: a daemon can ask nobody for one."""
+    """Return the key in PEM, without a passphrase, since a daemon cannot prompt for one."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,

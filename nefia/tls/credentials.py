@@ -1,9 +1,8 @@
-"""What a node proves itself with: its certificate, key and authority, read from files and checked.
+"""Loads and validates a node's certificate, private key and CA certificates.
 
-Whatever would make every handshake fail is found here, before anything depends on it: at the start
-of the daemon, by `nefia config check`, and before a changed file replaces what works. Only time is
-left out: a certificate that has expired, or a clock that is wrong, can be put right while the
-daemon runs, so it is a warning.
+Any problem that would fail every handshake is found here: when the daemon starts, in `nefia config
+check`, and before changed files replace working ones. Validity in time is the exception. An expired
+certificate or a wrong clock can be fixed while the daemon runs, so it is only a warning.
 """
 
 from __future__ import annotations
@@ -27,41 +26,39 @@ from nefia.tls.certificates import (
     untrusted,
     why_no_node,
 )
-from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles
+from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles, clean_pem, why_not_pem
 from nefia.tls.openssl import crypto, ec, ed25519, rsa, serialization, x509
 
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | rsa.RSAPrivateKey
 
 WARNING_TIME = timedelta(days=30)
 WARNING_SHARE = 3
-"""A certificate is due when less than `WARNING_TIME` or a third of its lifetime is left: the latter
-for those that live for hours and are replaced by a program."""
+"""The expiry warning begins when less than `WARNING_TIME` and less than a third of the lifetime are
+left. The third suits certificates that last hours and are renewed automatically."""
 
 NO_CHECK_TIME = 0x200000
 PARTIAL_CHAIN = crypto.X509StoreFlags.PARTIAL_CHAIN
-"""X509_V_FLAG_NO_CHECK_TIME and _PARTIAL_CHAIN of OpenSSL, X509_VERIFY_PARAM_set_flags(3). The
-second makes an intermediate authority in `tls_ca_file` as good as a root."""
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME and _PARTIAL_CHAIN: X509_VERIFY_PARAM_set_flags(3). The
+second lets an intermediate CA in `tls_ca_file` act as a root."""
 
 
 @frozen(kw_only=True)
 class Credentials:
-    """`chain` is what follows the certificate in its file; `path` the way from it to an authority.
-
-    `path` begins with the node's own certificate.
-    """
-
     certificate: x509.Certificate
     chain: tuple[x509.Certificate, ...]
+    """The other certificates in the node's certificate file."""
     key: PrivateKey = field(repr=False)
     authorities: tuple[x509.Certificate, ...]
+    """The trusted CA certificates."""
     path: tuple[Description, ...]
+    """The verified chain, from the node's own certificate to a trusted CA."""
 
     @property
     def expires_at(self) -> datetime:
         return min(each.not_after for each in self.path)
 
     def warning(self, now: datetime) -> str | None:
-        """A sentence if something of these is not valid now, or will not be for much longer."""
+        """Return a warning if a certificate in the chain is not valid now or expires soon."""
         return next((w for each in self.path if (w := _time_warning(each, now))), None)
 
 
@@ -79,16 +76,16 @@ def _time_warning(certificate: Description, now: datetime) -> str | None:
 
 
 def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
-    """Those of `node_id`; empty: of whoever they name.
+    """Load the credentials of `node_id`, or of any node if it is empty.
 
-    Raises TLSFailed, which names the file; detail `key`, of the configuration, says which.
+    Raises TLSFailed. Its message names the file, and its detail `key` the configuration key.
     """
     ca, cert = _File(files.ca, "tls_ca_file"), _File(files.cert, "tls_cert_file")
     authorities = ca.certificates()
-    # Some tools write a chain from the CA down. The node's own is the one that has signed no other.
+    # Tools write a chain in any order. The node's certificate is the one that issued no other.
     given = cert.certificates()
     issuers = {each.issuer for each in given if each.issuer != each.subject}
-    own, *chain = given if given[0].subject not in issuers else given[::-1]
+    own, *chain = sorted(given, key=lambda each: each.subject in issuers)
     if why := why_no_node(describe(own)):
         cert.refuse(why)
     if node_id and (ids := describe(own).node_ids) and node_id not in ids:
@@ -100,7 +97,7 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     try:
         path = path_to_authority(own, chain, trust_store(authorities))
     except crypto.X509StoreContextError as error:
-        cert.refuse(f"is not signed by an authority in {files.ca} ({error})")
+        cert.refuse(f"is not signed by a CA in {files.ca} ({error})")
     return Credentials(
         certificate=own,
         chain=tuple(chain),
@@ -111,18 +108,18 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
 
 
 def trust_store(authorities: tuple[x509.Certificate, ...]) -> crypto.X509Store:
-    """Certificates of `authorities`, valid now or not."""
+    """Return a store that trusts these CAs and ignores validity in time."""
     store = crypto.X509Store()
     store.set_flags(NO_CHECK_TIME | PARTIAL_CHAIN)
-    for authority in authorities:
-        store.add_cert(crypto.X509.from_cryptography(authority))
+    for ca in authorities:
+        store.add_cert(crypto.X509.from_cryptography(ca))
     return store
 
 
 def path_to_authority(
     certificate: x509.Certificate, chain: list[x509.Certificate], store: crypto.X509Store
 ) -> list[crypto.X509]:
-    """From `certificate` to an authority in `store`. Raises X509StoreContextError without one."""
+    """Return the chain from `certificate` to a CA in `store`. Raises X509StoreContextError."""
     context = crypto.X509StoreContext(
         store,
         crypto.X509.from_cryptography(certificate),
@@ -133,10 +130,11 @@ def path_to_authority(
 
 @frozen
 class _File:
-    """`key` is its key in the configuration."""
+    """One of the three mTLS files, whose errors name the file."""
 
     path: Path
     key: str
+    """The configuration key that names the file."""
 
     def refuse(self, why: str) -> NoReturn:
         raise TLSFailed(f"{self.path} {why}", key=self.key)
@@ -150,22 +148,22 @@ class _File:
             for certificate in certificates:
                 untrusted(partial(describe, certificate))
         except ValueError:
-            self.refuse("holds no certificate in PEM form that can be understood")
+            self.refuse(why_not_pem(content, "certificate"))
         return certificates
 
     def private_key(self) -> PrivateKey:
-        """If nobody else may read it."""
+        """Load the key, which other users must not be able to read."""
         content, found = self._read()
         if why := why_not_secret(self.path, found):
             self.refuse(why)
         try:
-            key = serialization.load_pem_private_key(content, password=None)
+            key = serialization.load_pem_private_key(clean_pem(content), password=None)
         except TypeError:
-            self.refuse("is protected by a passphrase, which nefia can ask nobody for")
+            self.refuse("is protected by a passphrase; remove it with `openssl pkey`")
         except ValueError:
-            self.refuse("holds no private key in PEM form that can be understood")
+            self.refuse(why_not_pem(content, "private key"))
         if not isinstance(key, PrivateKey):
-            self.refuse("holds a key of a kind that TLS 1.3 does not use; make an EC key")
+            self.refuse("holds a type of key that TLS 1.3 does not use; create an EC key")
         return key
 
     def _read(self) -> tuple[bytes, os.stat_result]:

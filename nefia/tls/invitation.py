@@ -1,17 +1,17 @@
-"""How a new machine and a member prove to each other that they mean one another (SPEC 2).
+"""The protocol by which a new machine and an inviting member authenticate each other.
 
-The token of an invitation is a secret and the fingerprint of the cluster's authority. The exchange,
-in TLS 1.3, one JSON object a line:
+An invitation token holds a secret and the fingerprint of the cluster's CA. The exchange runs over
+TLS 1.3, with one JSON object a line:
 
-1. The member shows its authority, to which the certificate of the connection has to lead, and which
-   has to have the fingerprint. Whoever has no certificate of the cluster is found out here.
-2. The new machine asks for a certificate for a key of its own. What it sends is proved with the
-   secret and bound to the certificate of the connection: whoever stands in the middle, with another
-   certificate of the same authority even, can pass nothing on. The secret itself is never sent.
-3. The answer is proved with the secret too, so that no other certificate of that authority, such as
-   a web server's, can have the new machine run what it likes.
+1. The member sends its CA certificate. That must have the token's fingerprint, and the connection's
+   certificate must chain to it. This exposes a server without a certificate of the cluster.
+2. The new machine requests a certificate for its own key. An HMAC with the secret binds the request
+   to the connection's certificate, so a man in the middle cannot relay it, even with another
+   certificate from the same CA. The secret itself is never sent.
+3. The answer carries an HMAC too. Otherwise any holder of a certificate from that CA, such as a web
+   server, could make the new machine run commands of its choice.
 
-Pure: no socket, file or clock.
+The module uses no sockets, files or clocks.
 """
 
 from __future__ import annotations
@@ -37,20 +37,21 @@ MAX_QUESTION_BYTES = 16 * 1024
 MAX_GREETING_BYTES = 256 * 1024
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
 EXCHANGE_SECONDS = 15.0
-"""From the first byte to the last."""
+"""The time limit for the whole exchange."""
 EXCHANGE_VERSION = 1
-"""The member's greeting names it. A greeting of nefia 0.1.0 names none, and has version 1."""
+"""The version in the member's greeting. nefia 0.1.0 sends none, which means 1."""
 
 JOIN, WELCOME = b"join", b"welcome"
-"""What is proved: a question and its answer."""
+"""The purposes of the two HMACs: the request and the answer."""
 
 
 @frozen
 class Token:
-    """What a new machine is given. `authority`: the SHA-256 of its certificate."""
+    """The token that `nefia cluster invite` prints."""
 
     secret: bytes = field(repr=False)
     authority: bytes
+    """The SHA-256 of the CA certificate."""
 
     @classmethod
     def make(cls, authority: x509.Certificate) -> Token:
@@ -58,14 +59,18 @@ class Token:
 
     @classmethod
     def parse(cls, text: str) -> Token:
-        """Raises InvalidArgument, whose message does not repeat the token."""
-        try:
-            decoded = urlsafe_b64decode(text.strip())
+        """Read a token, or the whole line that `invite` printed, even if it was wrapped or quoted.
+
+        Raises InvalidArgument, whose message does not repeat the token.
+        """
+        try:  # The decoder skips characters outside its alphabet.
+            decoded = urlsafe_b64decode(text.rpartition("--token")[2].encode("ascii", "ignore"))
         except ValueError:
             decoded = b""
         if len(decoded) != SECRET_BYTES + FINGERPRINT_BYTES:
             raise InvalidArgument(
-                "this is not a whole token", hint="copy the line of nefia cluster invite anew"
+                "the token is incomplete or garbled",
+                hint="copy the whole line that `nefia cluster invite` printed",
             )
         return cls(decoded[:SECRET_BYTES], decoded[SECRET_BYTES:])
 
@@ -74,9 +79,9 @@ class Token:
 
 
 def prove(secret: bytes, purpose: bytes, *parts: bytes) -> str:
-    """That whoever says `parts` on this connection knows the secret; HMAC-SHA-256, hexadecimal.
+    """Return the hex HMAC-SHA-256 that proves that the sender of `parts` knows the secret.
 
-    The first part is the certificate of the connection, DER, so that it holds for no other.
+    The first part is the connection's certificate in DER, so the proof is valid for no other.
     """
     framed = b"".join(len(part).to_bytes(8, "big") + part for part in (purpose, *parts))
     return hmac.digest(secret, framed, "sha256").hex()
@@ -91,9 +96,9 @@ def is_proved(proof: object, secret: bytes, purpose: bytes, *parts: bytes) -> bo
 
 
 def require_authority(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
-    """Raises TLSFailed unless `leaf`, DER, leads to the authority of the token among `presented`.
+    """Raise TLSFailed unless `leaf` (DER) chains to the token's CA among `presented` (PEM).
 
-    PEM each; time is left out, since a new machine's clock may be anywhere.
+    Validity in time is ignored, since a new machine's clock may be wrong.
     """
     try:
         chain = [certificate for pem in presented for certificate in in_pem(pem)]
@@ -102,12 +107,12 @@ def require_authority(token: Token, leaf: bytes, presented: Sequence[bytes]) -> 
         named = [c for c in chain if c.fingerprint(hashes.SHA256()) == token.authority]
         path_to_authority(certificate, chain, trust_store(tuple(named[:1])))
     except (ValueError, crypto.X509StoreContextError):
-        why_not = "does not lead to the authority that the token names"
+        why_not = "is not signed by the CA that the token names"
     if why_not:
         raise TLSFailed(
-            f"who answers there is no member of the cluster that has invited this machine: its "
+            "the server is not a member of the cluster that issued the invitation: its "
             f"certificate {why_not}",
-            hint="the token was not shown to it. Is the address right, and is anybody in between?",
+            hint="the token was not sent to it. Check the address, and look for a proxy in between",
         )
 
 
@@ -122,7 +127,7 @@ def require_version(greeting: dict[str, Any]) -> None:
 
 
 def ask_for_certificate(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """A signing request, PEM. It names nobody: the invitation does."""
+    """Return a certificate signing request in PEM. It has no name: the invitation sets that."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
@@ -131,7 +136,7 @@ def ask_for_certificate(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def requested_key(request: bytes) -> ec.EllipticCurvePublicKey:
-    """Raises ValueError for what is no request that its own key has signed."""
+    """Return the key of a signing request. Raises ValueError unless that key signed it."""
     asked = untrusted(partial(x509.load_pem_x509_csr, request))
     key = untrusted(asked.public_key)
     if not (isinstance(key, ec.EllipticCurvePublicKey) and asked.is_signature_valid):
@@ -140,7 +145,7 @@ def requested_key(request: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def fingerprint_of(key: ec.EllipticCurvePublicKey) -> str:
-    """SHA-256 of the key (SubjectPublicKeyInfo), hexadecimal."""
+    """Return the SHA-256 of the key (SubjectPublicKeyInfo) in hex."""
     digest = hashes.Hash(hashes.SHA256())
     digest.update(
         key.public_bytes(
@@ -150,7 +155,7 @@ def fingerprint_of(key: ec.EllipticCurvePublicKey) -> str:
     return digest.finalize().hex()
 
 
-# To the leader: that a member passes on the addition of somebody who was invited.
+# The inviting member's proof to the leader that the node to be added was invited.
 
 
 def vouch_for(
@@ -162,12 +167,12 @@ def vouch_for(
     first_second: int,
     until: float,
 ) -> str:
-    """Signed with the authority's key, which other members do not have; `until` in UTC seconds.
+    """Return a voucher that is signed with the CA key, which other members do not have.
 
-    `first_second`: see `Membership.add`.
+    It expires at `until`, in Unix seconds. `Membership.add` explains `first_second`.
     """
-    said = [cluster_id, node_id, address, first_second, until]
-    signature = private_key(authority.key).sign(_vouched(said), ec.ECDSA(hashes.SHA256()))
+    claims = [cluster_id, node_id, address, first_second, until]
+    signature = private_key(authority.key).sign(_signed_bytes(claims), ec.ECDSA(hashes.SHA256()))
     return b64encode(json.dumps([until, b64encode(signature).decode()]).encode()).decode()
 
 
@@ -181,13 +186,13 @@ def is_vouched(
     first_second: int,
     now: float,
 ) -> bool:
-    """Whether one of `authorities` has signed `text` for this node, and it still holds."""
+    """Return whether one of the CAs signed the voucher `text` for this node, and it is current."""
 
     def check() -> bool:
         until, signature = json.loads(b64decode(text, validate=True))
-        said = _vouched([cluster_id, node_id, address, first_second, until])
+        claims = _signed_bytes([cluster_id, node_id, address, first_second, until])
         return now < until and any(
-            _has_signed(each, b64decode(signature), said) for each in authorities
+            _has_signed(each, b64decode(signature), claims) for each in authorities
         )
 
     try:
@@ -196,16 +201,16 @@ def is_vouched(
         return False
 
 
-def _vouched(said: list[Any]) -> bytes:
-    return json.dumps(["nefia: invited", *said]).encode()
+def _signed_bytes(claims: list[Any]) -> bytes:
+    return json.dumps(["nefia: invited", *claims]).encode()
 
 
-def _has_signed(authority: x509.Certificate, signature: bytes, said: bytes) -> bool:
+def _has_signed(authority: x509.Certificate, signature: bytes, claims: bytes) -> bool:
     key = authority.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return False
     try:
-        untrusted(partial(key.verify, signature, said, ec.ECDSA(hashes.SHA256())))
+        untrusted(partial(key.verify, signature, claims, ec.ECDSA(hashes.SHA256())))
     except ValueError:
         return False
     return True

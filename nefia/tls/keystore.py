@@ -1,21 +1,25 @@
-"""Where certificates and keys are kept: names, modes, and how they are written. No OpenSSL here."""
+"""Reads and writes certificate and key files. The module does not import OpenSSL."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from attrs import frozen
 
+from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, Permission, TLSFailed
 from nefia.base.system import why_not_secret
+from nefia.base.text import printable
 
 CERT = "cluster-cert.pem"
 KEY = "cluster-key.pem"
 CA = "cluster-ca.pem"
 CA_KEY = "cluster-ca-key.pem"
-"""The first three are the names in the configuration's example."""
+"""The file names that nefia's commands write."""
 
 MODES = {CERT: 0o644, KEY: 0o600, CA: 0o644, CA_KEY: 0o600}
 MAX_FILE_BYTES = 1024 * 1024
@@ -31,13 +35,41 @@ class TlsFiles:
 
 
 def tls_paths(directory: Path) -> dict[str, str]:
-    """The three keys of `cluster:` in nefia.yaml, for files in `directory`."""
+    """Return the three `tls_*_file` keys of nefia.yaml for the files in `directory`."""
     names = {"tls_cert_file": CERT, "tls_key_file": KEY, "tls_ca_file": CA}
     return {key: str(directory / name) for key, name in names.items()}
 
 
+def clean_pem(content: bytes) -> bytes:
+    """Undo what editors and web pages do to PEM: encodings, odd spaces, indentation, line ends."""
+    text = decode_text(content, "replace").replace("\N{ZERO WIDTH NO-BREAK SPACE}", "")
+    text = text.replace("----------BEGIN", "-----\n-----BEGIN")  # `cat` of unterminated files
+    return "".join(" ".join(line.split()) + "\n" for line in text.splitlines()).encode()
+
+
+def why_not_pem(content: bytes, wanted: str) -> str:
+    """Explain, after a file's name, why no `wanted` ("certificate") could be loaded from it."""
+    if re.match(rb"\x30[\x81\x82]|\x30.\x02\x01", content, re.DOTALL):  # An ASN.1 SEQUENCE.
+        return f"is binary (DER or PKCS #12), not PEM; convert the {wanted} with openssl"
+    labels = dict.fromkeys(re.findall(r"-----BEGIN ([A-Z0-9 ]+)-----", clean_pem(content).decode()))
+    if labels and not any(label.endswith(wanted.upper()) for label in labels):
+        return f"holds no {wanted}, only: {printable(', '.join(labels))}"
+    return f"holds no {wanted} in PEM form that can be read"
+
+
+@contextmanager
+def pem_in_memory(content: bytes) -> Iterator[str]:
+    """Yield a path to the cleaned `content`, for the `ssl` module, which loads only from paths."""
+    from nefia.base.linux import memfd_create
+
+    with open(memfd_create("pem"), "wb", buffering=0) as file:
+        os.set_inheritable(file.fileno(), False)
+        file.write(clean_pem(content))
+        yield f"/proc/self/fd/{file.fileno()}"
+
+
 def read_file(path: Path) -> bytes:
-    """Raises Permission and TLSFailed."""
+    """Return the content of a certificate or key file. Raises Permission and TLSFailed."""
     try:
         with path.open("rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
@@ -49,7 +81,7 @@ def read_file(path: Path) -> bytes:
 
 
 def read_secret(path: Path) -> bytes:
-    """As `read_file`, of a key that nobody else may read or can have put there."""
+    """Like `read_file`, for a key that no other user may read or own."""
     try:
         why = why_not_secret(path, path.stat())
     except OSError as error:
@@ -60,13 +92,15 @@ def read_secret(path: Path) -> bytes:
 
 
 def write_files(directory: Path, files: Mapping[str, bytes], *, replace: bool = False) -> None:
-    """Each whole or not at all, and with its mode from the first byte on.
+    """Write each file atomically. No file is ever more readable than its mode in `MODES` allows.
 
-    Raises Conflict if one is there and must not be replaced, and Permission.
+    Raises Conflict if one exists and `replace` is false, and Permission.
     """
-    there = [directory / name for name in files if (directory / name).exists()]
-    if there and not replace:
-        raise Conflict(f"{there[0]} is there already", hint="name another directory, or see --help")
+    existing = [directory / name for name in files if (directory / name).exists()]
+    if existing and not replace:
+        raise Conflict(
+            f"{existing[0]} already exists", hint="choose another directory, or see --help"
+        )
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, content in files.items():
@@ -78,7 +112,7 @@ def write_files(directory: Path, files: Mapping[str, bytes], *, replace: bool = 
 
 
 def write_file(path: Path, content: bytes, mode: int) -> None:
-    """As `write_files`, one file of any name. Raises Permission."""
+    """Write one file atomically, with the given mode. Raises Permission."""
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write(path, content, mode)
@@ -87,11 +121,11 @@ def write_file(path: Path, content: bytes, mode: int) -> None:
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:
-    beside = path.with_name(f".{path.name}.new")
-    beside.unlink(missing_ok=True)
-    with os.fdopen(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.unlink(missing_ok=True)
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         os.fchmod(file.fileno(), mode)
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
-    beside.rename(path)
+    temporary.rename(path)

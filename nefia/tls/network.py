@@ -1,12 +1,13 @@
-"""TLS between nodes: a `Network` whose streams are those of another one, wrapped (SPEC 7).
+"""mTLS between nodes: a `Network` that wraps the streams of another one.
 
-TLS 1.3 only, certificates on both sides, no tickets and no resumption. Who the other side is,
-beyond being certified at all, is for the handshake of the mesh: see `streams.certificate_of`.
+Only TLS 1.3 is allowed, both sides present a certificate, and there are no session tickets and no
+resumption. This module checks only that the CA signed the peer's certificate. The node handshake in
+`net` checks which node it is, using `streams.certificate_of`.
 
-From the outside in: `TlsNetwork` makes a `TlsStream` of each connection, a `trio.SSLStream` around
-a `TlsObject`, which is pyOpenSSL in the shape in which trio wants the standard library's `ssl`. Why
-not `ssl` itself: it refuses a certificate whose only extended usage is anyExtendedKeyUsage, takes
-one with none at all, and gives no say in the matter. `judge` has that say.
+`TlsNetwork` makes a `TlsStream` for each connection. That is a `trio.SSLStream` around a
+`TlsObject`, which gives pyOpenSSL the interface of the standard library's `ssl`. `ssl` itself will
+not do: it rejects a certificate whose only extended key usage is anyExtendedKeyUsage, accepts one
+with none, and has no callback to change that. With pyOpenSSL, `verify_certificate` decides.
 """
 
 from __future__ import annotations
@@ -24,13 +25,7 @@ from trio.abc import Listener, Stream
 
 from nefia.base.errors import TLSFailed
 from nefia.base.streams import Network, PeerCertificate, tls_failure
-from nefia.tls.certificates import (
-    CLOCKS_DIFFER,
-    Description,
-    describe,
-    untrusted,
-    why_no_node,
-)
+from nefia.tls.certificates import CLOCKS_DIFFER, Description, describe, untrusted, why_no_node
 from nefia.tls.credentials import Credentials, path_to_authority, trust_store
 from nefia.tls.openssl import SSL, crypto, x509
 
@@ -38,14 +33,14 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 RECORD_BYTES = 16 * 1024
-"""What one TLS record holds at most (RFC 8446, 5.1), and one call of OpenSSL reads or writes."""
+"""The most that one TLS record holds (RFC 8446, 5.1), and one OpenSSL call reads or writes."""
 DRAIN_BYTES = RECORD_BYTES + 256
 """Room for one record with its header and tag."""
 FIRST_BYTES = (21, 22)
-"""What a TLS connection begins with: an alert or a handshake (RFC 8446, B.1)."""
+"""The record types that can start a TLS connection: alert and handshake (RFC 8446, B.1)."""
 
 _CODES = SSL.X509VerificationCodes
-_UNKNOWN = "is not signed by an authority in tls_ca_file, directly or through what it presents"
+_UNKNOWN = "is not signed by a CA in tls_ca_file, directly or through the chain that it presents"
 _WHY_UNTRUSTED = {
     _CODES.ERR_CERT_HAS_EXPIRED: "has expired",
     _CODES.ERR_CERT_NOT_YET_VALID: "is not valid yet; are the clocks of both machines right?",
@@ -54,24 +49,24 @@ _WHY_UNTRUSTED = {
     _CODES.ERR_UNABLE_TO_GET_ISSUER_CERT: _UNKNOWN,
     _CODES.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY: _UNKNOWN,
     _CODES.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE: _UNKNOWN,
-    _CODES.ERR_CERT_SIGNATURE_FAILURE: "has a signature that its authority did not make",
+    _CODES.ERR_CERT_SIGNATURE_FAILURE: "has a signature that its CA did not make",
     _CODES.ERR_INVALID_CA: "is signed by a certificate that may not sign others",
 }
 _CLOSED = "closed by the other side"
-_PLAINTEXT = "it does not speak TLS: what came is plaintext"
+_PLAINTEXT = "it does not speak TLS: it sent plaintext"
 _WHY_FAILED = {
     "peer did not return a certificate": "it presents no certificate",
-    "unsupported protocol": "it speaks no TLS 1.3",
+    "unsupported protocol": "it does not support TLS 1.3",
     "wrong version number": "it does not speak TLS",
-    "tlsv1 alert protocol version": "it speaks no TLS 1.3",
+    "tlsv1 alert protocol version": "it does not support TLS 1.3",
 }
-"""By OpenSSL's reason. Alerts, by which the other side says what it dislikes, are not listed."""
+"""Messages for OpenSSL's error reasons. Other alerts from the peer are handled separately."""
 
 
 class TlsNetwork:
-    """`inner` makes the connections; `setup` may be replaced at any time.
+    """Wraps the connections of `inner` in TLS. The credentials can be replaced at any time.
 
-    `to_plaintext` makes what is answered, as it is, to who dials this node without TLS.
+    `to_plaintext` returns the unencrypted reply for a client that connects without TLS.
     """
 
     def __init__(
@@ -84,11 +79,11 @@ class TlsNetwork:
 
     @property
     def certificate(self) -> PeerCertificate:
-        """Our own."""
+        """This node's own certificate."""
         return self._setup.credentials.path[0].shown
 
     async def dial(self, address: str) -> Stream:
-        """As `Network.dial`, and the TLS handshake. Raises TLSFailed if that is refused here."""
+        """Connect and complete the TLS handshake. Raises TLSFailed if it fails on this side."""
         stream = self._wrap(await self.inner.dial(address), server_side=False)
         try:
             await stream.do_handshake()
@@ -108,7 +103,7 @@ class TlsNetwork:
         return [_TlsListener(self, inner) for inner in await self.inner.listen(bind_addr)]
 
     def accepted(self, stream: Stream) -> Stream:
-        """TLS over a connection from another node; its handshake is made by the first read."""
+        """Wrap an incoming connection. The first read performs the handshake."""
         return self._wrap(stream, server_side=True)
 
     def _wrap(self, transport: Stream, *, server_side: bool) -> TlsStream:
@@ -122,9 +117,9 @@ class TlsNetwork:
         return stream
 
     async def replace(self, setup: TlsSetup) -> int:
-        """Use this from now on, and cut whoever is no longer trusted; returns how many.
+        """Use `setup` for new connections, close those no longer trusted, and return their number.
 
-        Connections that are still trusted go on under what they began with.
+        Connections that are still trusted keep their old credentials.
         """
         self._setup = setup
         cut = [s for s in self._streams if s.is_up and not s.is_trusted(setup.store)]
@@ -146,7 +141,7 @@ class _TlsListener(Listener[Stream]):
 
 
 class TlsStream(Stream):
-    """A `trio.SSLStream`, and what its other end has proved."""
+    """A `trio.SSLStream` that also knows the peer's verified certificate."""
 
     def __init__(
         self,
@@ -164,13 +159,13 @@ class TlsStream(Stream):
 
     @property
     def certificate(self) -> PeerCertificate:
-        """The other side's."""
+        """The peer's certificate."""
         certificate = self._tls.verdict.certificate
         assert certificate is not None, "asked before the handshake"
         return certificate.shown
 
     def is_trusted(self, store: crypto.X509Store) -> bool:
-        """Whether the other side's certificate leads to an authority in `store`."""
+        """Return whether the peer's certificate chains to a CA in `store`."""
         certificate, *chain = self._tls.verdict.chain
         try:
             path_to_authority(certificate, chain, store)
@@ -183,7 +178,7 @@ class TlsStream(Stream):
         return bool(self._tls.verdict.chain)
 
     async def do_handshake(self) -> None:
-        """Raises trio.BrokenResourceError, whose cause says why."""
+        """Perform the handshake. Raises trio.BrokenResourceError, whose cause gives the reason."""
         await self._stream.do_handshake()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -201,7 +196,7 @@ class TlsStream(Stream):
 
 @frozen
 class TlsSetup:
-    """Credentials made ready for OpenSSL (`prepare`), which takes too long for an event loop."""
+    """Credentials prepared for OpenSSL. `prepare` is too slow to run on the event loop."""
 
     credentials: Credentials
     context: SSL.Context
@@ -209,24 +204,24 @@ class TlsSetup:
 
 
 def prepare(credentials: Credentials) -> TlsSetup:
-    """Raises TLSFailed as `tls_context` does."""
+    """Build the OpenSSL objects. Raises TLSFailed as `tls_context` does."""
     return TlsSetup(credentials, tls_context(credentials), trust_store(credentials.authorities))
 
 
 def tls_context(credentials: Credentials) -> SSL.Context:
-    """For both sides of connections. Raises TLSFailed for keys that OpenSSL finds too weak."""
+    """Return a context for clients and servers. Raises TLSFailed if OpenSSL rejects a weak key."""
     context = SSL.Context(SSL.TLS_METHOD)
     context.set_min_proto_version(SSL.TLS1_3_VERSION)
-    # The number of tickets is 0 by `openssl.cnf`; these keep anything from being resumed as well.
+    # `openssl.cnf` sets the number of tickets to 0. These two also rule out resumption.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_options(SSL.OP_NO_TICKET)
-    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, judge)
+    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify_certificate)
     store = context.get_cert_store()
     assert store is not None
     store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
     try:
-        for authority in credentials.authorities:
-            store.add_cert(crypto.X509.from_cryptography(authority))
+        for ca in credentials.authorities:
+            store.add_cert(crypto.X509.from_cryptography(ca))
         context.use_certificate(credentials.certificate)
         for certificate in credentials.chain:
             context.add_extra_chain_cert(certificate)
@@ -240,30 +235,30 @@ def tls_context(credentials: Credentials) -> SSL.Context:
 
 @define
 class Verdict:
-    """On the other side's certificate: what it says once it is accepted, else why it is not.
-
-    `chain` is what the other side has presented, its own certificate first, once the handshake is
-    done.
-    """
+    """The result of verifying the peer's certificate."""
 
     certificate: Description | None = None
+    """The certificate, once it is accepted."""
     refusal: str = ""
+    """The reason why it was rejected."""
     chain: tuple[x509.Certificate, ...] = ()
+    """The certificates that the peer presented, its own first. It is set after the handshake."""
 
 
-def judge(
+def verify_certificate(
     connection: SSL.Connection, certificate: crypto.X509, error: int, depth: int, _ok: int
 ) -> bool:
-    """The verify callback of each context: called for each certificate and each error of the path.
+    """OpenSSL's verify callback, which it calls for each certificate and each error in the chain.
 
-    OpenSSL's rule on the purpose of the node's own certificate (error 26 at depth 0) gives way to
-    ours, which is stricter where SPEC 7 is, and its clock to clocks that differ; all others stand.
+    Two of OpenSSL's checks are overridden. Our own rule for the extended key usage replaces its
+    purpose check on the peer's certificate (error 26 at depth 0), and a certificate may be early by
+    the allowed clock skew. All other errors stand.
     """
     verdict: Verdict = connection.get_app_data()
     try:
         described = untrusted(lambda: describe(certificate.to_cryptography()))
     except ValueError as unreadable:
-        verdict.refusal = f"its certificate cannot be understood ({unreadable})"
+        verdict.refusal = f"its certificate cannot be parsed ({unreadable})"
         return False
     verdict.refusal = _refusal(described, error, depth)
     accepted = not verdict.refusal
@@ -273,13 +268,15 @@ def judge(
 
 
 def _refusal(certificate: Description, error: int, depth: int) -> str:
-    """Empty for one that is accepted. At depth 0 it is the other side's, beyond that are others."""
+    """Return why a certificate is rejected, or "". Depth 0 is the peer's own, and others are
+    CAs.
+    """
     is_early = error == _CODES.ERR_CERT_NOT_YET_VALID and (
         certificate.not_before <= datetime.now(UTC) + CLOCKS_DIFFER
     )
     if not (error == _CODES.OK or is_early or (depth, error) == (0, _CODES.ERR_INVALID_PURPOSE)):
         why = _WHY_UNTRUSTED.get(error, f"is refused by OpenSSL (verification error {error})")
-        whose = "its certificate" if depth == 0 else "its certificate's authority"
+        whose = "its certificate" if depth == 0 else "its CA certificate"
         return f"{whose} {certificate.subject} {why}"
     if depth == 0 and (why_not := why_no_node(certificate)):
         return f"its certificate {certificate.subject} {why_not}"
@@ -287,13 +284,14 @@ def _refusal(certificate: Description, error: int, depth: int) -> str:
 
 
 class TlsObject:
-    """One end of one connection. It is both the "context" that trio is given and what that makes.
+    """One end of a TLS connection. It acts as both the `SSLContext` and the `SSLObject` for trio.
 
-    trio brings two memory buffers and asks for handshakes, reads and writes between them; nothing
-    here waits or knows of a socket.
+    trio supplies two memory buffers and calls the handshake, read and write methods. Nothing here
+    blocks or touches a socket.
 
-    Errors are `ssl.SSLError` with a sentence, which trio turns into BrokenResourceError. One that
-    leaves an alert to send comes out at the second call: trio sends what there is after the first.
+    Errors are `ssl.SSLError` with a readable message, which trio turns into BrokenResourceError. An
+    error that leaves an alert to send is raised by the next call, so that trio sends the alert
+    first.
     """
 
     def __init__(self, context: SSL.Context, to_plaintext: Callable[[], bytes] = bytes) -> None:
@@ -329,15 +327,15 @@ class TlsObject:
         finally:
             self._drain()
         if self.verdict.certificate is None:
-            # A resumed session would come without the callback. None can be resumed; were it so:
+            # A resumed session would skip the callback. Resumption is off; this is a safeguard.
             self._fail("the other side's certificate has not been verified")
         try:
             self.verdict.chain = untrusted(self._presented)
         except ValueError as error:
-            self._fail(f"what it presents cannot be understood ({error})")
+            self._fail(f"its certificate chain cannot be parsed ({error})")
 
     def _presented(self) -> tuple[x509.Certificate, ...]:
-        """On the dialling side OpenSSL's chain begins with the certificate, on the other not."""
+        """Return the peer's chain. OpenSSL includes the peer's own certificate only on a client."""
         own = self._connection.get_peer_certificate(as_cryptography=True)
         chain = self._connection.get_peer_cert_chain(as_cryptography=True) or []
         return () if own is None else (own, *(each for each in chain if each != own))
@@ -346,17 +344,17 @@ class TlsObject:
         return self._connection.get_protocol_version_name()
 
     def read(self, max_bytes: int) -> bytes:
-        """What is there, at most; empty if the other side has said that it sends no more."""
+        """Return at most `max_bytes`, or no bytes if the peer has closed its side."""
         try:
             data = self._step(self._connection.recv, min(max_bytes, RECORD_BYTES))
         except ssl.SSLZeroReturnError:
             return b""
         if len(data) < RECORD_BYTES:
-            return data  # as with most messages; should there be more after all, trio asks again
-        return data + self._read_on(max_bytes - len(data))
+            return data  # This is the usual case. If there is more, trio calls again.
+        return data + self._read_more(max_bytes - len(data))
 
-    def _read_on(self, max_bytes: int) -> bytes:
-        """More of many full records, in one go. Whatever goes wrong will do so again when asked."""
+    def _read_more(self, max_bytes: int) -> bytes:
+        """Read further full records in this call. An error is raised by the next call."""
         chunks: list[bytes] = []
         size, rest = RECORD_BYTES, max_bytes
         while size == RECORD_BYTES and rest > 0:
@@ -364,7 +362,7 @@ class TlsObject:
                 chunks.append(self._connection.recv(min(rest, RECORD_BYTES)))
             except SSL.Error as error:
                 if not isinstance(error, SSL.WantReadError | SSL.ZeroReturnError):
-                    self._failure = self._explained(error)
+                    self._failure = self._translate(error)
                     self._drain()
                 break
             size = len(chunks[-1])
@@ -372,7 +370,7 @@ class TlsObject:
         return b"".join(chunks)
 
     def write(self, data: bytes | bytearray | memoryview) -> int:
-        """All of it: trio does not look at what is returned."""
+        """Write all of `data`, since trio ignores the result."""
         for start in range(0, len(data), RECORD_BYTES):
             record = memoryview(data)[start : start + RECORD_BYTES]
             written = self._step(self._connection.send, record)
@@ -387,7 +385,9 @@ class TlsObject:
             raise ssl.SSLWantReadError
 
     def _step(self, step: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """One call of OpenSSL, after what has come in. Who expects output calls `_drain` then."""
+        """Feed the received bytes to OpenSSL and make one call. `_drain` then collects its
+        output.
+        """
         if self._failure is not None:
             raise self._failure
         self._feed()
@@ -398,7 +398,7 @@ class TlsObject:
         except SSL.ZeroReturnError:
             raise ssl.SSLZeroReturnError(ssl.SSL_ERROR_ZERO_RETURN, _CLOSED) from None
         except SSL.Error as error:
-            self._failure = self._explained(error)
+            self._failure = self._translate(error)
         self._drain()
         raise ssl.SSLWantReadError if self._outgoing.pending else self._failure
 
@@ -408,7 +408,7 @@ class TlsObject:
                 if self.server_side and (answer := self._to_plaintext()):
                     self._outgoing.write(answer)
                     self._failure = _error(_PLAINTEXT)
-                    raise ssl.SSLWantReadError  # so that trio sends it before it asks again
+                    raise ssl.SSLWantReadError  # trio sends the reply before it calls again.
                 self._fail(_PLAINTEXT)
             self._begun = True
             self._connection.bio_write(data)
@@ -427,7 +427,7 @@ class TlsObject:
         self._failure = _error(sentence)
         raise self._failure
 
-    def _explained(self, error: SSL.Error) -> ssl.SSLError:
+    def _translate(self, error: SSL.Error) -> ssl.SSLError:
         if self.verdict.refusal:
             return _error(self.verdict.refusal)
         if isinstance(error, SSL.SysCallError):

@@ -1,8 +1,7 @@
-"""The only door to `cryptography` and pyOpenSSL, which sees to OpenSSL's configuration first.
+"""The only module that imports `cryptography` and pyOpenSSL. It configures OpenSSL first.
 
-OpenSSL reads its configuration once, when `cryptography` is first imported, and there is no other
-way to turn session tickets off that pyOpenSSL gives access to. A test keeps all other imports of
-these packages out of nefia.
+OpenSSL reads its configuration once, when `cryptography` is first imported, and pyOpenSSL offers no
+other way to turn off session tickets. tests/test_layers.py forbids these imports elsewhere.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _VARIABLE = "OPENSSL_CONF"
 
 @contextmanager
 def _configured() -> Iterator[None]:
-    """Child processes shall not inherit what is meant for this import."""
+    """Set the variable during the import only, so that child processes do not inherit it."""
     before = os.environ.get(_VARIABLE)
     os.environ[_VARIABLE] = str(CONFIGURATION)
     try:

@@ -1,8 +1,8 @@
-"""The certificates of a running daemon: taken up when their files change, and called due in time.
+"""Reloads a running daemon's certificates when their files change, and warns before they expire.
 
-Files that cannot be used change nothing: the connections and the certificates of before go on, and
-log and status say what is wrong. Otherwise every connection is made anew, one after the other and
-only where the other side accepts it, so that no lease is lost (SPEC 7).
+Invalid files change nothing: the old certificates and connections stay in use, and the log and the
+status report the problem. After a valid change, the connections are replaced one at a time, and
+only where the peer accepts the new one, so that the leader keeps its lease.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from nefia.tls.keystore import TlsFiles
 from nefia.tls.network import TlsNetwork, TlsSetup, prepare
 
 POLL_SECONDS = 2.0
-"""How often the files are looked at. What has changed must have stayed so for one period, since the
-three are not replaced in one instant."""
+"""How often the files are checked. A change must be stable for one interval, because the three
+files are not replaced at the same instant."""
 REMINDER_SECONDS = 24 * 3600.0
-"""How often the log repeats that a certificate is due."""
+"""How often the log repeats the expiry warning."""
 
 _log = structlog.get_logger("nefia.certificates")
 
@@ -40,7 +40,7 @@ _Stamp = tuple[tuple[int, ...] | None, ...]
 
 
 def _stamp(files: TlsFiles) -> _Stamp:
-    """Changes whenever a file does, also one that a link leads to."""
+    """Return a value that changes whenever one of the files does. Symlinks are followed."""
 
     def of(path: os.PathLike[str]) -> tuple[int, ...] | None:
         try:
@@ -53,7 +53,7 @@ def _stamp(files: TlsFiles) -> _Stamp:
 
 
 class Rotation:
-    """`network` is what a node uses. `renew` has it make its connections anew."""
+    """Owns the `network` that a node uses, and keeps its credentials current."""
 
     def __init__(
         self,
@@ -63,7 +63,10 @@ class Rotation:
         renew: Callable[[], Awaitable[None]],
         to_plaintext: Callable[[], bytes] = bytes,
     ) -> None:
-        """Raises TLSFailed. `to_plaintext`: see `TlsNetwork`."""
+        """Load the credentials. Raises TLSFailed.
+
+        `renew` makes the node replace its connections. `TlsNetwork` explains `to_plaintext`.
+        """
         self._files = files
         self._node_id = node_id
         self._renew = renew
@@ -75,7 +78,7 @@ class Rotation:
         self.network = TlsNetwork(inner, loaded, to_plaintext)
 
     async def run(self) -> None:
-        """Look at the files, and at the calendar, for ever."""
+        """Watch the files and the expiry date until cancelled."""
         changed: _Stamp | None = None
         reminded = -REMINDER_SECONDS
         while True:
@@ -92,11 +95,11 @@ class Rotation:
             await trio.sleep(POLL_SECONDS)
 
     async def reload(self, reason: str) -> None:
-        """Take up what the files hold now; nothing is made anew for files that are as before."""
+        """Load the files and replace the connections, unless the files are unchanged."""
         if self._reloading.statistics().tasks_waiting:
-            return  # whoever waits already will see the same
+            return  # The task that is already waiting will read the same files.
         async with self._reloading:
-            # In a thread, since a hung file system must not cost the lease.
+            # A thread reads the files, so that a hung file system cannot cost the lease.
             stamp = await trio.to_thread.run_sync(_stamp, self._files, abandon_on_cancel=True)
             if stamp == self._stamp and not self._refused:
                 return
@@ -106,7 +109,11 @@ class Rotation:
                 )
             except TLSFailed as error:
                 self._stamp, self._refused = stamp, error.message
-                _log.warning("certificates_refused", reason=error.message, meaning="as before")
+                _log.warning(
+                    "certificates_refused",
+                    reason=error.message,
+                    meaning="the previous certificates are still in use",
+                )
                 return
             self._stamp, self._refused = stamp, ""
             self._credentials = loaded.credentials
@@ -129,7 +136,7 @@ class Rotation:
         address: str,
         first_second: int,
     ) -> bool:
-        """Whether an authority of this node's has signed it (`invitation.is_vouched`)."""
+        """Return whether one of this node's CAs signed the voucher `invitation`."""
         return is_vouched(
             invitation,
             self._credentials.authorities,
@@ -141,17 +148,17 @@ class Rotation:
         )
 
     def annotate(self, status: dict[str, Any]) -> None:
-        """Add to the object of `status` when the certificate expires, and what is wrong."""
+        """Add the certificate's expiry time and any warnings to the `status` response."""
         status["certificate_expires_at"] = self._expires_at()
-        remarks = [status["warning"]] if "warning" in status else []
-        remarks += [due] if (due := self.due()) else []
+        warnings = [status["warning"]] if "warning" in status else []
+        warnings += [due] if (due := self.due()) else []
         if self._refused:
-            remarks.append(f"{self._refused}; the certificates of before are still in use")
-        if remarks:
-            status["warning"] = "; ".join(remarks)
+            warnings.append(f"{self._refused}; the previous certificates are still in use")
+        if warnings:
+            status["warning"] = "; ".join(warnings)
 
     def due(self) -> str | None:
-        """A clause, if a certificate in use is not valid now or will not be for much longer."""
+        """Return a warning if a certificate in use is not valid now or expires soon."""
         return self._credentials.warning(datetime.now(UTC))
 
     def _expires_at(self) -> str:

@@ -56,7 +56,7 @@ def test_nothing_is_replaced_unasked(place: Path) -> None:
     before = (place / "node-1" / CERT).read_bytes()
     refused = run(*issue)
     assert refused.exit_code == EXIT_FAILED
-    assert f"{place / 'node-1' / KEY} is there already" in refused.stderr
+    assert f"{place / 'node-1' / KEY} already exists" in refused.stderr
     assert "Nothing was changed" in refused.stderr
     assert (place / "node-1" / CERT).read_bytes() == before
     done(*issue, "--replace")
@@ -73,7 +73,7 @@ def test_an_authority_is_never_replaced(place: Path) -> None:
     ("arguments", "code", "why"),
     [
         (("issue", "--node", "a/b"), EXIT_USAGE, "is not a node id"),
-        (("issue", "--node", "node-1"), EXIT_FAILED, "there is no authority in"),
+        (("issue", "--node", "node-1"), EXIT_FAILED, "there is no CA in"),
         (("issue",), EXIT_USAGE, "Missing option '--node'"),
         (("issue", "--node", "n", "--days", "0"), EXIT_USAGE, "'--days'"),
         (("ca", "--name", ""), EXIT_USAGE, "--name"),
@@ -98,7 +98,7 @@ def test_a_node_cannot_sign(place: Path) -> None:
     (node / KEY).rename(node / CA_KEY)
     result = run("cert", "issue", "--node", "node-2", "--directory", str(node))
     assert result.exit_code == EXIT_PERMISSION
-    assert "is not that of an authority" in result.stderr
+    assert "is not a CA certificate" in result.stderr
 
 
 def test_inspect(place: Path) -> None:

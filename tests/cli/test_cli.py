@@ -153,7 +153,7 @@ class TestErrors:
         result, _ = ask(tmp_path, "remove_peer", error, "cluster", "remove-peer", "node-3")
         assert result.stderr == (
             "error: not_leader: this node is a follower; the leader is node-1 at 10.99.0.1:9700.\n"
-            "Nothing was changed. Run the command there.\n"
+            "Nothing was changed. Run the command on the leader.\n"
         )
         assert (result.exit_code, result.stdout) == (1, "")
 
@@ -174,7 +174,7 @@ class TestErrors:
             tmp_path, "queue_cancel", None, "queue", "cancel", "7", "--timeout", "50ms"
         )
         assert result.exit_code == 7
-        assert "Whether it was done is not known." in result.stderr
+        assert "The change may or may not have been made." in result.stderr
         assert f"add --request-id {request.request_id}." in result.stderr
         (tmp_path / "admin.sock").unlink()
         _, again = ask(
@@ -239,7 +239,7 @@ class TestErrors:
         path.write_text(json.dumps({"services": services}))
         result = run("config", "check", "--config", str(path))
         assert result.exit_code == 0
-        assert ("while app does not start" in result.stderr) is is_said
+        assert ("while app fails to start" in result.stderr) is is_said
 
     def test_no_colour_but_on_a_terminal(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "members", MEMBERS, "cluster", "members")
@@ -293,7 +293,7 @@ class TestMembership:
         args = ("cluster", "join", "127.0.0.1:1", "--config", str(tmp_path / "nefia.yaml"))
         assert "nothing listens there" in run(*args, stdin=f"{token}\n").stderr
         cut = run(*args, stdin=token[:20])
-        assert (cut.exit_code, "not a whole token" in cut.stderr) == (2, True)
+        assert (cut.exit_code, "the token is incomplete" in cut.stderr) == (2, True)
 
     def test_add_peer_takes_the_id_as_an_argument(self, tmp_path: Path) -> None:
         answer = {"changed": False, "member": member("n", "a:1", "Follower", voter=True)}
@@ -328,7 +328,7 @@ class TestMembership:
             tmp_path, "transfer_leader", answer, "cluster", "transfer-leader", "--to", "node-2"
         )
         assert request.params.to == "node-2"
-        assert result.stdout == "node-2 leads in term 4 (election 9 ms).\n"
+        assert result.stdout == "node-2 is the leader in term 4 (election 9 ms).\n"
 
 
 class TestInit:
@@ -448,8 +448,8 @@ class TestWhatWasRefused:
     @pytest.mark.parametrize(
         ("args", "what"),
         [
-            (("queue", "push", "1e400"), "1e400 is more than a number can be"),
-            (("queue", "ack", "1", "1", "--result", '{"size":1e999}'), "1e999 is more than"),
+            (("queue", "push", "1e400"), "1e400 is too large for a number"),
+            (("queue", "ack", "1", "1", "--result", '{"size":1e999}'), "1e999 is too large"),
         ],
     )
     def test_numbers_that_none_can_hold(

@@ -219,7 +219,7 @@ class TestErrors:
     def test_tasks_that_cannot_be_removed_are_told(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(trial_tasks, "PATIENCE_SECONDS", 0.0)
+        monkeypatch.setattr(trial_tasks, "RETRY_SECONDS", 0.0)
         answers: dict[str, Answer] = {
             "queue_push": {"task": TASK, "changed": True},
             "queue_remove": Overloaded("no"),

@@ -79,7 +79,7 @@ def test_a_transfer_tells_how_long_its_phases_took(tmp_path: Path) -> None:
     arguments = ("cluster", "transfer-leader", "--to", "node-2", "--reason", "upgrade")
     result, request = ask(tmp_path, "transfer_leader", answer, *arguments)
     assert result.stdout == (
-        "node-2 leads in term 5 (record 3 ms, catch up 0 ms, election 12 ms).\n"
+        "node-2 is the leader in term 5 (record 3 ms, catch up 0 ms, election 12 ms).\n"
     )
     assert vars(request.params) == {"to": "node-2", "reason": "upgrade"}
 
@@ -88,7 +88,7 @@ def test_a_transfer_to_who_leads_says_so(tmp_path: Path) -> None:
     answer = {"leader_id": "node-2", "term": 5, "phases": {}}
     arguments = ("cluster", "transfer-leader", "--to", "node-2")
     result, _ = ask(tmp_path, "transfer_leader", answer, *arguments)
-    assert result.stdout == "node-2 leads already, in term 5; nothing was changed.\n"
+    assert result.stdout == "node-2 is already the leader, in term 5; nothing was changed.\n"
 
 
 # Recovering.
@@ -123,19 +123,19 @@ def test_recover_plans_and_recovers(stopped: tuple[str, ...]) -> None:
     planned = run(*stopped, "cluster", "recover", *LOST, "--plan")
     assert planned.exit_code == 0, planned.stderr
     assert planned.stdout == (
-        "NODE   LINEAGE  ENTRIES LAST TERM TERM VOTERS\n"
-        "node-1 original 1-2     3         4    node-1, node-2, node-3\n"
+        "NODE   RECOVERY ENTRIES LAST TERM TERM VOTERS\n"
+        "node-1 none     1-2     3         4    node-1, node-2, node-3\n"
         "node-1 wins: no survivor's log is newer.\n"
         "Voters now:       node-1, node-2, node-3\n"
-        "Voters from then: node-1\n"
+        "Voters after:     node-1\n"
         "Left out:         node-2, node-3\n"
         "Nothing was changed. Without --plan, this is what will be done.\n"
     )
-    assert "acknowledged" in planned.stderr
-    assert "holds only while every node that was left out stays off" in planned.stderr
+    assert "Acknowledged" in planned.stderr
+    assert "every node that was left out must stay off" in planned.stderr
     done = run(*stopped, "cluster", "recover", *LOST)
     assert done.exit_code == 0, done.stderr
-    assert "The lineage of this cluster is now " in done.stdout
+    assert "The id of this recovery is " in done.stdout
     again = run(*stopped, "cluster", "recover", *LOST)
     assert again.exit_code == 2
     assert "node-2: there is no such voter; the voters are node-1" in again.stderr
@@ -146,7 +146,7 @@ def test_recover_says_who_is_missing(stopped: tuple[str, ...]) -> None:
     assert refused.exit_code == 5
     assert "nothing is said of the voter node-3" in refused.stderr
     assert "Nothing was changed" in refused.stderr
-    assert "node-1 original" in refused.stdout, "what the survivors hold is shown nevertheless"
+    assert "node-1 none    " in refused.stdout, "what the survivors hold is shown nevertheless"
     nobody = run(*stopped, "cluster", "recover")
     assert nobody.exit_code == 5
     assert "nothing is said of the voter node-2" in nobody.stderr
@@ -168,4 +168,4 @@ def test_recover_follows(stopped: tuple[str, ...]) -> None:
     assert run(*stopped, "cluster", "recover", "--follow", "nonsense").exit_code == 2
     assert run(*stopped, "cluster", "recover", "--follow", "l1:3:1").exit_code == 5
     followed = run(*stopped, "cluster", "recover", "--follow", "l1:3:2")
-    assert followed.stdout == "node-1 follows the lineage l1. Start its daemon.\n"
+    assert followed.stdout == "node-1 follows the recovery l1. Start its daemon.\n"

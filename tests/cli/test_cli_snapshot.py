@@ -90,7 +90,7 @@ class TestSaving:
         saved = run("snapshot", "save", str(tmp_path / "f"))
         assert saved.exit_code == 0
         assert f"2-{INDEX} is in" in saved.stdout
-        assert "No daemon runs here" in saved.stderr
+        assert "No daemon is running here" in saved.stderr
 
     def test_what_is_damaged_replaces_nothing(
         self, tmp_path: Path, directory: SnapshotDirectory
@@ -191,7 +191,7 @@ class TestRestoring:
         cluster = Cluster()
         result, _ = self.restore(tmp_path, cluster, "cluster-a")
         assert result.exit_code == 0, result.stderr
-        assert result.stdout == f"0 sessions and {TASKS} tasks of 2-{INDEX} are in place.\n"
+        assert result.stdout == f"Restored 0 sessions and {TASKS} tasks of 2-{INDEX}.\n"
         tasks, cursor = cluster.machine.list_tasks(limit=1_000)
         assert [task.number for task in tasks] == list(range(1, 1 + len(tasks)))
         assert cursor
@@ -243,7 +243,7 @@ class TestRestoring:
         save(tmp_path)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-b")
         assert result.exit_code == 5
-        assert "of the cluster cluster-a, and this one is cluster-b" in result.stderr
+        assert "from the cluster cluster-a, but this cluster is cluster-b" in result.stderr
         assert actions == ["status"]
         forced, _ = self.restore(tmp_path, Cluster(), "cluster-b", "--force")
         assert forced.exit_code == 0

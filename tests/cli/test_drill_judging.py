@@ -7,12 +7,19 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from nefia.cli.drill.verdict import Acknowledged, Evidence, Holdings, TermLeader, judge, longest_gap
+from nefia.cli.drill.verdict import (
+    Acknowledged,
+    Evidence,
+    NodeState,
+    TermLeader,
+    judge,
+    longest_gap,
+)
 
 ACKNOWLEDGED = tuple(
     Acknowledged(number, at) for number, at in enumerate((1.00, 1.02, 1.04, 1.30, 1.32))
 )
-HOLDS = Holdings(applied_index=9, digest="aa", changes=(0, 1, 2, 3, 4))
+HOLDS = NodeState(applied_index=9, digest="aa", changes=(0, 1, 2, 3, 4))
 SEEN = Evidence(
     kind="kill",
     before=TermLeader("node-1", 4),

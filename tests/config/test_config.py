@@ -352,7 +352,7 @@ def test_an_address_is_a_host_and_a_port(text: str, host: str, port: int) -> Non
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "[0:0::0]", "[::ffff:0.0.0.0]"])
 def test_no_form_of_the_unspecified_address_can_be_advertised(tmp_path: Path, host: str) -> None:
     [message] = mistakes(written(tmp_path, f'cluster:\n  advertise_addr: "{host}:9700"\n'))
-    assert "cannot be dialled" in message
+    assert "is a wildcard address" in message
 
 
 def test_the_reference_has_the_tables_of_the_schema() -> None:

@@ -7,6 +7,7 @@ import pytest
 from nefia.config.diff import differing
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.config.validation.programs import lacking
+from nefia.config.validation.virtual_ips import unusual_addresses
 from nefia.guard.kinds.factory import from_section, to_section
 from nefia.node.placement.member_health import HealthReport
 from nefia.node.settings import config_digests
@@ -23,6 +24,14 @@ def place(tmp_path):
 
 def service(**values):
     return {"name": "ip", "kind": "address"} | values
+
+
+def test_a_network_or_broadcast_address_loads_with_a_note(place) -> None:
+    usual = ["192.0.2.10/24", "203.0.113.0/31", "203.0.113.8/32", "2001:db8:1::ff/120"]
+    config = place.load(service(addresses=[*usual, "192.0.2.255/24", "2001:db8::/64"]))
+    broadcast, network = unusual_addresses(config)
+    assert "is the broadcast address of 192.0.2.0/24" in broadcast
+    assert "is the network address of 2001:db8::/64" in network
 
 
 def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
@@ -44,10 +53,10 @@ def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
             {"address": "", "addresses": ["192.0.2.7"]},
             'addresses: "192.0.2.7" is not an IP address',
         ),
-        ({"addresses": ["192.0.2.10/32"]}, "192.0.2.10 is also that of services[0]"),
+        ({"addresses": ["192.0.2.10/32"]}, "192.0.2.10 is already used by services[0]"),
         ({"addresses": ["10.0.0.1/8"] * 1001}, "write at most 1000"),
         ({"address": "fe80::1/64"}, "is link-local"),
-        ({"addresses": ["2001:db8::11/64"]}, "is this node's advertise_addr too"),
+        ({"addresses": ["2001:db8::11/64"]}, "is also this node's advertise_addr"),
         ({"routes": [{"via": "192.0.2.1"}]}, "to: is missing"),
         ({"routes": [{"to": "10.0.0.1/8"}]}, "is not a network"),
         ({"routes": [{"to": "10.0.0.0/8", "via": "fe80::1"}]}, "mixes IPv4 and IPv6"),

@@ -23,7 +23,7 @@ from nefia.config.tunnel.wg_quick import (
     read_tunnel_file,
 )
 from nefia.config.validation import wireguard
-from nefia.config.validation.programs import lacking
+from nefia.config.validation.programs import lacking, missing_hook_files
 
 SECRET = "k" * 43 + "="
 TUNNEL = """\
@@ -104,8 +104,8 @@ def test_flows_go_one_way_within_a_cluster(place: Place) -> None:
     first = floating(flows=True, flows_interface="eth1")
     second = first | {"name": "other", "address": "192.0.2.11/24"}
     assert place.mistakes(first, second) == []
-    assert "is not eth1" in place.mistake(first, second | {"flows_interface": "eth2"})
-    assert "write flows: true" in place.mistake(first | {"flows": False})
+    assert "differs from eth1" in place.mistake(first, second | {"flows_interface": "eth2"})
+    assert "no effect without `flows: true`" in place.mistake(first | {"flows": False})
     assert "needs a cluster" in place.mistake(first, enabled=False)
 
 
@@ -128,7 +128,9 @@ def test_the_file_is_there(place: Place) -> None:
 @pytest.mark.parametrize(("mode", "is_open"), [(0o604, True), (0o601, True), (0o640, False)])
 def test_the_file_is_not_open_to_everyone(place: Place, mode: int, is_open: bool) -> None:
     place.tunnel.chmod(mode)
-    assert ["key; chmod 0600 /" in mistake for mistake in place.mistakes()] == [True] * is_open
+    assert ["access it; chmod 0600 /" in mistake for mistake in place.mistakes()] == [
+        True
+    ] * is_open
 
 
 @pytest.mark.parametrize("name", ["longer-than-most.conf", "wg 0.conf", "wg0.txt", "wg:0.conf"])
@@ -158,7 +160,10 @@ def test_a_unit_of_systemd_would_start_it_too(place: Place) -> None:
         ("saveconfig=true # no", "has SaveConfig = true"),
         ("ListenPort = 0", 'has "0" for a ListenPort'),
         ("ListenPort = many", 'has "many" for a ListenPort'),
-        ("Address = 10.77.0.1/33", '"10.77.0.1/33", which is not an IP address or network (line 5)'),
+        (
+            "Address = 10.77.0.1/33",
+            '"10.77.0.1/33", which is not an IP address or network (line 5)',
+        ),
     ],
 )
 def test_what_a_hub_may_not_say_of_itself(place: Place, interface: str, part: str) -> None:
@@ -177,7 +182,7 @@ def test_what_it_may_say(place: Place, interface: str) -> None:
 def test_dns_needs_resolvconf(place: Place) -> None:
     place.write_tunnel("DNS = 192.0.2.53")
     (place.bin / "resolvconf").unlink()
-    assert "has DNS, which is set through resolvconf" in place.mistake()
+    assert "has DNS, which needs resolvconf" in place.mistake()
 
 
 def test_a_hub_has_a_port(place: Place) -> None:
@@ -235,16 +240,27 @@ def test_a_host_name_is_not_looked_up(place: Place) -> None:
     assert place.mistakes(advertise_addr="node-1.example:9700") == []
 
 
+def test_a_peer_may_not_have_a_network_that_a_service_routes(place: Place) -> None:
+    said = place.mistake(floating(routes=[{"to": "10.88.0.0/16"}]), place.tunnelled())
+    assert "gives 10.88.0.0/16 to the peer peer-10.77.0.11, but the service floating" in said
+    assert place.mistakes(floating(routes=[{"to": "10.0.0.0/8"}]), place.tunnelled()) == []
+
+
+def test_missing_key_files_of_hooks_are_named(place: Place) -> None:
+    place.write_tunnel("PostUp = wg set %i private-key /no/%i.key; cat /etc/passwd")
+    assert missing_hook_files(place.load(place.tunnelled())) == ["/no/wg0.key"]
+
+
 def test_one_tunnel_for_each_interface(place: Place) -> None:
     said = place.mistake(place.tunnelled(), place.tunnelled(name="other"))
-    assert said == "services[1].config: is the interface of services[0] too"
+    assert said == "services[1].config: names the same interface as services[0]"
 
 
 @pytest.mark.parametrize("before", [[], [{"address": "192.0.2.11/24"}]])
 def test_a_source_stands_before_its_tunnel(place: Place, before: list[dict[str, str]]) -> None:
     services = [floating(**values) for values in before]
     said = place.mistake(*services, place.tunnelled(source="192.0.2.10"))
-    assert "192.0.2.10 is not the address of an address service that stands before" in said
+    assert "192.0.2.10 is not a virtual IP of an earlier address service" in said
 
 
 @pytest.mark.parametrize(
@@ -266,12 +282,12 @@ def test_an_address_is_one(place: Place, key: str, value: str, part: str) -> Non
 
 def test_an_address_floats_once(place: Place) -> None:
     said = place.mistake(floating(), floating(name="other", address="192.0.2.10/32"))
-    assert said == "services[1].address: is also that of services[0]"
+    assert said == "services[1].address: is already used by services[0]"
 
 
 def test_a_node_keeps_its_own_address(place: Place) -> None:
     said = place.mistake(floating(address="192.0.2.1/24"))
-    assert "192.0.2.1 is this node's advertise_addr too" in said
+    assert "192.0.2.1 is also this node's advertise_addr" in said
 
 
 def test_a_source_is_an_address(place: Place) -> None:
@@ -381,7 +397,7 @@ def test_a_mistake_is_told_of_its_own_rule(place: Place) -> None:
         ({"secret_file": "/none"}, "secret_file: /none cannot be read"),
         ({"headers_file": "/none"}, "headers_file: /none cannot be read"),
         ({"headers": {"content-length": "1"}}, "nefia sets itself"),
-        ({"headers": {"a b": "1"}}, "is no header"),
+        ({"headers": {"a b": "1"}}, "is not a header"),
         ({"headers": {"A": "1\r\nB: 2"}}, "one line"),
         ({"headers": {"A": "1"}, "webhook": ""}, "is for a webhook"),
     ],

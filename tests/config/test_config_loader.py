@@ -147,7 +147,7 @@ def test_a_mistake_about_the_state_directory_concerns_a_client(system: Path) -> 
 def test_a_client_hears_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
     (system / "var").mkdir()
     written(system / "etc.yaml", "services: [\n")
-    with pytest.raises(InvalidConfiguration, match="is not YAML") as refused:
+    with pytest.raises(InvalidConfiguration, match="is not valid YAML") as refused:
         client(system)
     assert f"--state-dir {system / 'var'}," in refused.value.hint
     assert client(system, state_dir=str(system / "var")) == system / "var"

@@ -10,7 +10,7 @@ import pytest
 
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.config.schema.top_level import ClusterConfig, Config
-from nefia.config.validation.ownership import deciding, why_others_decide
+from nefia.config.validation.ownership import trusted_paths, why_others_decide
 from nefia.config.validation.programs import lacking
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to another user")
@@ -44,8 +44,8 @@ def test_what_only_root_can_change_is_sound(file: Path) -> None:
         ),
         (
             lambda f: os.chown(f.parent, NOBODY, 0),
-            "{1} belongs to the user nobody, who can replace what is in it; "
-            "keep this in a directory of root's",
+            "{1} belongs to the user nobody, who can replace its content; "
+            "use a directory that root owns",
         ),
     ],
 )
@@ -80,7 +80,7 @@ def test_a_circle_of_links_is_for_who_opens_it(tmp_path: Path) -> None:
 def test_what_is_missing_in_a_directory_like_tmp_may_come_from_anybody(file: Path) -> None:
     file.parent.chmod(0o1777)
     missing = file.with_name("missing")
-    assert "others may put it into" in (why_others_decide(missing) or "")
+    assert "other users could create it in" in (why_others_decide(missing) or "")
     assert why_others_decide(missing, is_made_by_us=True) is None
 
 
@@ -111,7 +111,7 @@ def test_whatever_a_command_line_names_to_be_run_decides(
     hook = HookConfig(name="h", on_promote=(*before, str(file)))
     cluster = ClusterConfig(data_dir=file.parent)
     config = Config(path=None, state_dir=file.parent, cluster=cluster, services=(hook,))
-    assert ("services[0].on_promote", file) in deciding(config)
+    assert ("services[0].on_promote", file) in trusted_paths(config)
 
 
 @pytest.mark.parametrize(
@@ -137,12 +137,12 @@ def test_what_is_missing_is_found_wherever_a_line_names_it(
         path=None, state_dir=tmp_path, cluster=ClusterConfig(data_dir=tmp_path), services=(hook,)
     )
     assert lacking(config) == [word.format(*missing) for word in found]
-    decides = {str(path) for key, path in deciding(config) if key == "services[0].on_promote"}
+    decides = {str(path) for key, path in trusted_paths(config) if key == "services[0].on_promote"}
     assert {os.path.normpath(word) for word in lacking(config)} <= decides
 
 
 def test_a_relative_path_is_no_certain_file() -> None:
-    assert "write it in full" in (why_others_decide(Path("a.sh")) or "")
+    assert "write an absolute path" in (why_others_decide(Path("a.sh")) or "")
 
 
 def test_what_a_tunnels_file_has_the_shell_run_decides(file: Path, tmp_path: Path) -> None:
@@ -152,5 +152,5 @@ def test_what_a_tunnels_file_has_the_shell_run_decides(file: Path, tmp_path: Pat
     service = WireguardConfig(name="w", config=tunnel)
     cluster = ClusterConfig(data_dir=tmp_path)
     config = Config(path=None, state_dir=tmp_path, cluster=cluster, services=(service,))
-    found = [path for key, path in deciding(config) if key == "services[0].config"]
+    found = [path for key, path in trusted_paths(config) if key == "services[0].config"]
     assert {tunnel, file, file.with_name("file2")} <= {*found}

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import codecs
+import io
 import re
+import textwrap
 
 import pytest
 
 from nefia.admin import MAX_LINE_BYTES
 from nefia.base.errors import InvalidConfiguration, TLSFailed
+from nefia.cli.cluster.join import _read_token
 from nefia.config import load
 from nefia.config.parsing.reactor_files import read_tokens, server_context
 from nefia.config.parsing.reader import yaml_text
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.tls.credentials import load_credentials
+from nefia.tls.invitation import Token
 from nefia.tls.openssl import serialization
 from tests.cli.conftest import environment as environment
 from tests.cli.fake_daemon import FakeDaemon, run
@@ -38,7 +43,12 @@ services:
   - <<: [*base, {kind: hook}]
     name: two
 """
-ENCODINGS = [lambda text: codecs.BOM_UTF8 + text.encode(), lambda text: text.encode("utf-16")]
+ENCODINGS = [
+    lambda text: codecs.BOM_UTF8 + text.encode(),
+    lambda text: text.encode("utf-16"),
+    lambda text: text.encode("utf-16-le"),
+]
+RULE = "services: [{name: r, kind: reactor, rules: [{name: a, match: %s, do: [%s]}]}]"
 TOKEN = "0123456789abcdef" * 4
 
 
@@ -55,6 +65,7 @@ def loaded(directory, content):
         CLEAN.replace("\n", "\r\n").encode(),
         CLEAN.replace(": ", ":\t").encode(),
         re.sub(r"(?m)^[ -]+|: ", lambda m: m[0].replace(" ", "\u00a0"), CLEAN).encode(),
+        CLEAN.replace("\n", "\u00a0\t\r\n").encode(),
         MERGED.encode(),
     ],
 )
@@ -72,6 +83,12 @@ def test_nefia_yaml_is_read_and_handed_on(tmp_path, content):
         ("state_dir: $HOME/nefia", "has a variable"),
         ("state_dir: /srv/${USER}", "has a variable"),
         ("state_dir: /srv/a\u00a0b", "non-breaking space"),
+        ("state_dir\u200b: /srv", r"U\+200B \(zero width space\) in its name"),
+        ("cluster: {enabled: true\u200b}", "zero width space"),
+        ("services: [{name: a, kind: command, run: [\u201csleep\u201d]}]", "typographic quotes"),
+        ("services: [{name: a, kind: systemd, unit: a, user: b}]", "kind command or hook have it"),
+        (RULE % ("{data: {a: \u201cb*\u201d}}", "{action: alert}"), "typographic quotes"),
+        (RULE % ("{}", "{action: exec, run: [echo,\u00a0hello]}"), "non-breaking space"),
         ("cluster: {<<: 7}", "unknown key"),
         ("cluster: &a {<<: *a, enabled: 7}", "neither true nor false"),
     ],
@@ -79,6 +96,25 @@ def test_nefia_yaml_is_read_and_handed_on(tmp_path, content):
 def test_what_cannot_be_meant_is_named(tmp_path, text, cause):
     with pytest.raises(InvalidConfiguration, match=rf"nefia.yaml:2: .*{cause}"):
         loaded(tmp_path, f"# one\n{text}\n")
+
+
+def test_a_message_may_be_in_typographic_quotes(tmp_path):
+    rule = RULE % ("{}", "{action: alert, payload: {text: \u201cfull\u201d}}")
+    [(_, text)] = loaded(tmp_path, rule).services[0].rules[0].do[0].payload
+    assert text.parts == ("\u201cfull\u201d",)
+
+
+@pytest.mark.parametrize("encode", [*ENCODINGS, lambda text: text.replace(" ", "\u00a0").encode()])
+def test_a_tunnel_file_is_read(tmp_path, encode):
+    key = "A" * 43 + "="
+    text = f"[Interface]\nAddress = 10.77.0.1/24\nListenPort = 51820\nPrivateKey = {key}\n\n"
+    text += f"[Peer]\n# Name = laptop\nPublicKey = B{key[1:]}\nAllowedIPs = 10.77.0.2/32, ::2/128\n"
+    path = tmp_path / "wg0.conf"
+    path.write_text(text)
+    clean = read_tunnel_file(path)
+    path.write_bytes(encode(text))
+    assert read_tunnel_file(path) == clean
+    assert [peer.name for peer in clean.peers] == ["laptop"]
 
 
 def test_leading_zeros_are_kept_where_text_will_do(tmp_path):
@@ -116,6 +152,8 @@ def test_tokens_are_read(tmp_path, encode, between):
         (f"{TOKEN[:40]}\n{TOKEN[40:]} web-1", "first part of a token"),
         (f"{'x' * 64}\n{'y' * 22}==", "first part of a token"),
         (f"{TOKEN} ,", "no host"),
+        (f"{TOKEN} web-1\u200b", "zero width space"),
+        (f'{TOKEN} "web-1"', "host in quotes"),
     ],
 )
 def test_a_broken_token_is_named(tmp_path, text, cause):
@@ -130,8 +168,7 @@ def test_a_chain_may_begin_with_the_ca(tmp_path):
     blocks = re.findall(r"(?s)-----BEGIN.*?END CERTIFICATE-----\n", files.cert.read_text())
     files.cert.write_text("".join(reversed(blocks)))
     assert load_credentials(files).path == expected.path
-    with pytest.raises(TLSFailed, match="a chain begins with the server's"):
-        server_context(reactor)
+    assert server_context(reactor) is not None
     form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
     files.key.write_bytes(
         expected.key.private_bytes(*form, serialization.BestAvailableEncryption(b"x"))
@@ -140,14 +177,64 @@ def test_a_chain_may_begin_with_the_ca(tmp_path):
         server_context(reactor)
 
 
+@pytest.mark.parametrize(
+    "encode",
+    [
+        *ENCODINGS,
+        lambda text: text.replace("\n", "\r\n").encode(),
+        lambda text: textwrap.indent(text, "  ").replace(" ", "\u00a0").encode(),
+        lambda text: text.replace("-\n-", "--").strip().encode(),
+    ],
+)
+def test_certificates_and_keys_are_read(tmp_path, encode):
+    files = write(tmp_path / "tls", bake("intermediate", "node-1"))
+    expected = load_credentials(files).path
+    for path in (files.cert, files.key, files.ca):
+        path.write_bytes(encode(path.read_text()))
+    assert load_credentials(files).path == expected
+    reactor = ReactorConfig(name="r", tls_cert_file=files.cert, tls_key_file=files.key)
+    assert server_context(reactor) is not None
+
+
+def test_the_wrong_kind_of_certificate_file_is_named(tmp_path):
+    files = write(tmp_path / "tls", bake("intermediate", "node-1"))
+    reactor = ReactorConfig(name="r", tls_cert_file=files.cert, tls_key_file=files.key)
+    der = load_credentials(files).certificate.public_bytes(serialization.Encoding.DER)
+    for content, cause in ((der, "is binary"), (files.key.read_bytes(), "only: .*PRIVATE KEY")):
+        files.cert.write_bytes(content)
+        with pytest.raises(TLSFailed, match=cause):
+            load_credentials(files)
+        with pytest.raises(TLSFailed, match=cause):
+            server_context(reactor)
+
+
+@pytest.mark.parametrize("encode", [str.encode, *ENCODINGS])
+@pytest.mark.parametrize(
+    "form", ["{}{}\r\n", "{}\n  {}\n", "\u201c{}{}\u201d", "nefia cluster join a:1 --token {}{}"]
+)
+def test_an_invitation_token_is_read(monkeypatch, encode, form):
+    token = Token(bytes(range(16)), bytes(range(200, 232)))
+    content = encode(form.format(str(token)[:40], str(token)[40:]))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
+    assert Token.parse(_read_token()) == token
+
+
 PUSHED = {"task": {"id": "1"}, "changed": True}
+
+
+@pytest.mark.parametrize("encode", ENCODINGS)
+def test_the_limit_of_a_batch_does_not_count_its_layout(tmp_path, encode):
+    content = encode('[{"payload": 1},' + " " * MAX_LINE_BYTES + '{"payload": 2}]')
+    with FakeDaemon(tmp_path, queue_push={"tasks": []}) as fake:
+        assert run("queue", "push", "--batch", "-", stdin=content).exit_code == 0
+    assert fake.requests[0].raw["tasks"] == [{"payload": 1}, {"payload": 2}]
 
 
 @pytest.mark.parametrize("encode", ENCODINGS)
 def test_a_payload_is_read(tmp_path, encode):
     with FakeDaemon(tmp_path, queue_push=PUSHED) as fake:
-        assert run("queue", "push", "-", stdin=encode('"Jürgen"\r\n')).exit_code == 0
-    assert fake.requests[0].raw["payload"] == "Jürgen"
+        assert run("queue", "push", "-", stdin=encode('["a", "Jürgen"]\r\n')).exit_code == 0
+    assert fake.requests[0].raw["payload"] == ["a", "Jürgen"]
 
 
 @pytest.mark.parametrize(
@@ -155,9 +242,12 @@ def test_a_payload_is_read(tmp_path, encode):
     [
         ("-", '"Jürgen"'.encode("cp1252"), "is not UTF-8 text (line 1)"),
         ('"J\udcfcrgen"', b"", "is not UTF-8 text"),
+        ("-", '{"a":\u00a01}'.encode(), "Remove a non-breaking space"),
+        ("-", "{\u201ca\u201d: 1}".encode(), "Use plain double quotes"),
+        ("-", b'{"a": 1}\n{"a": 2}\n', "several values"),
         ("-", b"[" + b"1," * MAX_LINE_BYTES + b"1]", f"more than {MAX_LINE_BYTES} bytes"),
     ],
-    ids=["piped", "argument", "long"],
+    ids=["piped", "argument", "space", "quotes", "lines", "long"],
 )
 def test_a_payload_that_would_be_garbled_is_refused(tmp_path, argument, stdin, cause):
     with FakeDaemon(tmp_path, queue_push=PUSHED) as fake:

@@ -59,12 +59,12 @@ class TestMaking:
 
     def test_only_an_authority_signs(self, authority: KeyPair) -> None:
         node = make_node(authority, "node-1", 30 * DAY, NOW)
-        with pytest.raises(ValueError, match="not that of an authority"):
+        with pytest.raises(ValueError, match="not a CA certificate"):
             make_node(node, "node-2", 30 * DAY, NOW)
 
     def test_the_key_has_to_be_the_authoritys(self, authority: KeyPair) -> None:
         mixed = evolve(authority, key=make_authority("other", DAY, NOW).key)
-        with pytest.raises(ValueError, match="the key is not that of"):
+        with pytest.raises(ValueError, match="the key does not match"):
             make_node(mixed, "node-2", 30 * DAY, NOW)
 
     def test_what_is_no_node_id(self, authority: KeyPair) -> None:
@@ -97,14 +97,16 @@ def refusal(tmp_path: Path, pair: KeyPair, node_id: str = "node-1", **files: byt
 
 
 WHY_REFUSED = {
-    "server-only": "has only the extended key usage serverAuth; a node's needs",
-    "client-only": "has only the extended key usage clientAuth; a node's needs",
-    "other-usage": r"has only the extended key usage 1\.3\.6\.1\.5\.5\.7\.3\.3; a node's needs",
-    "no-usage": "has no extended key usage; a node's needs serverAuth and clientAuth, or any",
-    "self-signed": "is not signed by an authority in",
-    "other-authority": "is not signed by an authority in",
-    "other-authority-any": "is not signed by an authority in",
-    "intermediate-not-sent": "is not signed by an authority in",
+    "server-only": "has only the extended key usage serverAuth; a node's certificate needs",
+    "client-only": "has only the extended key usage clientAuth; a node's certificate needs",
+    "other-usage": r"has only the extended key usage 1\.3\.6\.1\.5\.5\.7\.3\.3; "
+    "a node's certificate needs",
+    "no-usage": "has no extended key usage; "
+    "a node's certificate needs serverAuth and clientAuth, or any",
+    "self-signed": "is not signed by a CA in",
+    "other-authority": "is not signed by a CA in",
+    "other-authority-any": "is not signed by a CA in",
+    "intermediate-not-sent": "is not signed by a CA in",
     "wrong-id": "is the certificate of node-7, node-8, and this node is node-1",
 }
 IN_TIME = [name for name in RECIPES if "valid" not in name and "expired" not in name]
@@ -140,7 +142,7 @@ class TestFiles:
     )
     def test_what_is_not_pem(self, field: str, name: str, tmp_path: Path) -> None:
         error = refusal(tmp_path, evolve(bake("both", "node-1"), **{field: b"-----BEGIN\n"}))
-        assert "that can be understood" in error.message
+        assert "that can be read" in error.message
         assert error.details == {"key": name}
 
     def test_an_authority_that_is_none(self, tmp_path: Path) -> None:

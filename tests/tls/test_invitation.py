@@ -92,7 +92,9 @@ def test_only_members_of_the_inviting_cluster_are_shown_a_proof() -> None:
         (b"garbage", [ours]),
         (certificate(AUTHORITY).public_bytes(serialization.Encoding.DER), [ours]),
     ):
-        with pytest.raises(TLSFailed, match="no member of the cluster that has invited"):
+        with pytest.raises(
+            TLSFailed, match="not a member of the cluster that issued the invitation"
+        ):
             require_authority(token, shown, presented)
 
 

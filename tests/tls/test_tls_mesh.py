@@ -97,7 +97,7 @@ async def test_plaintext_on_either_side(make: Make, nursery: trio.Nursery) -> No
     with pytest.raises(PeerUnreachable):
         await plain.mesh.probe(secure.address, "secure", 5.0)
     reasons = [told["reason"] for told in secure.events.reported("tls_refused")]
-    assert reasons == ["it does not speak TLS: what came is plaintext"]
+    assert reasons == ["it does not speak TLS: it sent plaintext"]
     assert "this is TLS" in str(plain.events.reported("garbage")[0]["reason"])
     nursery.cancel_scope.cancel()
 

@@ -163,17 +163,18 @@ def test_whose_certificate_is_accepted(
 
 
 WHY = {
-    "server-only": "has only the extended key usage serverAuth; a node's needs",
-    "client-only": "has only the extended key usage clientAuth; a node's needs",
-    "other-usage": r"has only the extended key usage 1\.3\.6\.1\.5\.5\.7\.3\.3; a node's needs",
-    "no-usage": "has no extended key usage; a node's needs",
+    "server-only": "has only the extended key usage serverAuth; a node's certificate needs",
+    "client-only": "has only the extended key usage clientAuth; a node's certificate needs",
+    "other-usage": r"has only the extended key usage 1\.3\.6\.1\.5\.5\.7\.3\.3; "
+    "a node's certificate needs",
+    "no-usage": "has no extended key usage; a node's certificate needs",
     "expired": "has expired",
     "expired-any": "has expired",
     "not-yet-valid": "is not valid yet",
     "self-signed": "is self-signed",
-    "other-authority": "is not signed by an authority in tls_ca_file",
-    "other-authority-any": "is not signed by an authority in tls_ca_file",
-    "intermediate-not-sent": "is not signed by an authority in tls_ca_file",
+    "other-authority": "is not signed by a CA in tls_ca_file",
+    "other-authority-any": "is not signed by a CA in tls_ca_file",
+    "intermediate-not-sent": "is not signed by a CA in tls_ca_file",
 }
 
 
@@ -233,7 +234,7 @@ def test_an_alert_is_sent_before_the_error_is_raised(context: SSL.Context, tmp_p
     with pytest.raises(ssl.SSLWantReadError):
         wire.client.do_handshake()
     assert wire.carry()[0] > 0, "the alert"
-    with pytest.raises(ssl.SSLError, match="is not signed by an authority in tls_ca_file"):
+    with pytest.raises(ssl.SSLError, match="is not signed by a CA in tls_ca_file"):
         wire.client.do_handshake()
     with pytest.raises(ssl.SSLError, match="it refuses this node's certificate"):
         wire.server.do_handshake()
@@ -242,7 +243,7 @@ def test_an_alert_is_sent_before_the_error_is_raised(context: SSL.Context, tmp_p
 def test_plaintext_is_named(context: SSL.Context) -> None:
     wire = Wire(ours(context), ours(context))
     wire.to_server.write(b"\0\0\0\x20\x01nefia")
-    with pytest.raises(ssl.SSLError, match="does not speak TLS: what came is plaintext"):
+    with pytest.raises(ssl.SSLError, match="does not speak TLS: it sent plaintext"):
         wire.server.do_handshake()
 
 
@@ -254,7 +255,7 @@ def test_an_old_client_is_named(context: SSL.Context, python_context: ssl.SSLCon
     wire.carry()
     with pytest.raises(ssl.SSLWantReadError):
         wire.server.do_handshake()
-    with pytest.raises(ssl.SSLError, match=r"it speaks no TLS 1\.3"):
+    with pytest.raises(ssl.SSLError, match=r"it does not support TLS 1\.3"):
         wire.server.do_handshake()
 
 
@@ -273,7 +274,7 @@ def test_a_certificate_that_the_library_cannot_read(
     wire.finish_client()
     with suppress(ssl.SSLError):
         wire.server.do_handshake()
-    with pytest.raises(ssl.SSLError, match=r"cannot be understood \(InvalidVersion"):
+    with pytest.raises(ssl.SSLError, match=r"cannot be parsed \(InvalidVersion"):
         wire.server.do_handshake()
 
 

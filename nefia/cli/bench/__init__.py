@@ -1,14 +1,10 @@
-"""`nefia bench`: how many changes a second this cluster takes, and how long each of them waits.
+"""`nefia bench`: measure the cluster's write throughput and latency.
 
-A change is one task pushed to a queue of the benchmark's own, synced on a majority and applied, as
-every push is. The tasks are not to be had by any worker, not even by one that claims from any
-queue, since they are delayed by a year; at the end they are removed, which is not
-measured. Until then they are in the state, so there is a limit to how much one run may make.
+Each write pushes a task to the benchmark's own queue, and is synced on a majority and applied like
+any other. The tasks are delayed by a year, so that no worker can claim them. They are removed at
+the end, which is not measured. Until then they take memory, so the size of a run is limited.
 
-Behind the command is a closed loop of requests over one connection: so many in flight, each answer
-lets out the next. It shares the machine with the daemons that it measures, so it costs little: one
-thread, requests that are ready as bytes, one send and one look at the clock for all answers that
-came together. benchmarks/ measure other systems with it.
+`load` generates the requests.
 """
 
 from __future__ import annotations
@@ -29,12 +25,7 @@ from attrs import evolve, frozen
 from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, connect
 from nefia.admin.protocol import LineBuffer
-from nefia.base.errors import (
-    EXIT_INTERRUPTED,
-    InvalidArgument,
-    NefiaError,
-    TooLarge,
-)
+from nefia.base.errors import EXIT_INTERRUPTED, InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import format_size
 from nefia.cli.bench.load import Load, LoadPlan, percentile
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -48,27 +39,27 @@ DEFAULT_QUEUE = "nefia-bench"
 DEFAULT_COUNT = 10_000
 
 MAX_IN_FLIGHT = 4096
-"""What the daemon reads of one connection before it answers; more would only wait in the socket."""
+"""The daemon's limit for one connection. More requests would only wait in the socket."""
 MAX_BATCH = 1000
 MAX_PAYLOAD_BYTES = 256 * 1024 - 2
-"""What a task may carry, without the quotes of a string."""
+"""The largest payload of a task, less the quotes of a JSON string."""
 TASK_OVERHEAD_BYTES = 1024
-"""About what a task takes in a daemon's memory besides its payload."""
-MAX_LEFT_BYTES = 256 << 20
-"""What one run may take of every node's memory."""
+"""The approximate memory of a task in the daemon, without its payload."""
+MAX_STATE_BYTES = 256 << 20
+"""The most memory that one run may take on each node."""
 
 IN_FLIGHT = 64
 FORWARDED_IN_FLIGHT = 8
-"""A leader answers few requests of another node at a time, and refuses more."""
+"""The leader accepts only a few forwarded requests at a time, and refuses more."""
 
 
 _DONE = re.compile(rb'\{"seq":\s*(\d+),\s*"ok":\s*true')
-"""How the daemon writes an answer; one that is written otherwise is read as JSON."""
+"""The fast path for a successful answer. Any other answer is parsed as JSON."""
 _TASK_ID = re.compile(rb'"id":\s*"(\d+)"')
 
 
 class Calls:
-    """An `Exchange` of calls of the admin API. `line` makes a request; `done` is told answers."""
+    """An `Exchange` for the admin API. `line` builds a request, and `done` receives each answer."""
 
     def __init__(
         self, line: Callable[[int], bytes], done: Callable[[bytes], None] = lambda answer: None
@@ -102,18 +93,16 @@ class Calls:
 
 @frozen
 class Pushes:
-    """What is pushed: `batch` tasks a request, each with a string of `payload_bytes`.
-
-    `forward` costs the leader more, and is for followers.
-    """
+    """The workload: `batch` tasks a request, each with a string of `payload_bytes`."""
 
     queue: str
     payload_bytes: int
     batch: int
     forward: bool = True
+    """Needed on a follower. On the leader it only adds cost."""
 
     def line(self) -> Callable[[int], bytes]:
-        """Makes the line of request n. Raises TooLarge if there is no room for it in a line."""
+        """Return a function that builds request n. Raises TooLarge if it exceeds the line limit."""
         task = {"payload": "x" * self.payload_bytes, "queue": self.queue, "delay": DELAY}
         rest = task if self.batch == 1 else {"tasks": [task] * self.batch}
         make = _line_of("queue_push", rest, self.forward)
@@ -121,14 +110,14 @@ class Pushes:
         if longest > MAX_LINE_BYTES:
             raise TooLarge(
                 f"{self.batch} tasks of {self.payload_bytes} bytes make a request of {longest} "
-                f"bytes, of at most {MAX_LINE_BYTES}",
+                f"bytes; the limit is {MAX_LINE_BYTES}",
                 hint="lower --batch or --payload",
             )
         return make
 
     def most(self) -> int:
-        """How many tasks one run may make."""
-        return MAX_LEFT_BYTES // (self.payload_bytes + TASK_OVERHEAD_BYTES)
+        """Return the most tasks that one run may push."""
+        return MAX_STATE_BYTES // (self.payload_bytes + TASK_OVERHEAD_BYTES)
 
 
 def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[int], bytes]:
@@ -143,7 +132,7 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
     "--in-flight",
     type=click.IntRange(1, MAX_IN_FLIGHT),
     metavar="N",
-    help=f"Requests on their way at a time, {IN_FLIGHT}, or {FORWARDED_IN_FLIGHT} on a follower.",
+    help=f"Concurrent requests. By default {IN_FLIGHT}, or {FORWARDED_IN_FLIGHT} on a follower.",
 )
 @click.option(
     "--payload",
@@ -152,7 +141,7 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
     default=256,
     show_default=True,
     metavar="BYTES",
-    help="What each task carries.",
+    help="The size of each task's payload.",
 )
 @click.option(
     "--batch",
@@ -166,21 +155,21 @@ def _line_of(action: str, params: dict[str, Any], forward: bool) -> Callable[[in
     "--count",
     type=click.IntRange(min=1),
     metavar="N",
-    help=f"Tasks in all, {DEFAULT_COUNT} unless --duration is given.",
+    help=f"The total number of tasks. By default {DEFAULT_COUNT}, unless --duration is given.",
 )
 @click.option(
     "--duration",
     "seconds",
     metavar="DURATION",
     callback=duration,
-    help="How long to go on. With --count: whichever is reached first.",
+    help="How long to run. With --count, the first limit reached ends the run.",
 )
 @click.option(
     "--queue",
     default=DEFAULT_QUEUE,
     show_default=True,
     metavar="NAME",
-    help="Where the tasks go; no worker gets them.",
+    help="The queue for the tasks.",
 )
 @forward_option
 @timeout_option
@@ -196,10 +185,10 @@ def bench(
     seconds: float | None,
     **params: Any,
 ) -> int:
-    """Measure this cluster: push tasks, show changes a second and latencies, remove the tasks.
+    """Measure the cluster's write throughput and latency.
 
-    On a follower the way to the leader is measured too.
-    Ctrl-C ends it early and shows what was measured until then.
+    Pushes tasks that no worker can claim, then removes them. On a follower, the figures include
+    forwarding to the leader. Ctrl-C stops early and shows the results so far.
     """
     pushes = Pushes(**params)
     line = pushes.line()
@@ -232,20 +221,20 @@ def bench(
     _clean_up(path, made, pushes, plan.timeout_seconds, lost=load.outstanding * pushes.batch)
     if load.error:
         if load.latencies:
-            note("The run ended early, by a request that failed:")
+            note("The run ended early because a request failed:")
         raise load.error
     return EXIT_INTERRUPTED if interrupted else 0
 
 
 def _tasks(pushes: Pushes, count: int | None, seconds: float | None) -> int:
-    """How many to push at most. Raises InvalidArgument for more than may be left behind."""
+    """Return the most tasks to push. Raises InvalidArgument if they would take too much memory."""
     if seconds == 0:
-        raise InvalidArgument("--duration must be longer than nothing")
+        raise InvalidArgument("--duration must be greater than zero")
     most = pushes.most()
     if count is not None and count > most:
         raise InvalidArgument(
             f"{count} tasks of {pushes.payload_bytes} bytes would take more than "
-            f"{format_size(MAX_LEFT_BYTES)} of every node's memory",
+            f"{format_size(MAX_STATE_BYTES)} of every node's memory",
             hint=f"at most {most} of them can be pushed in one run",
         )
     if count is not None:
@@ -255,7 +244,7 @@ def _tasks(pushes: Pushes, count: int | None, seconds: float | None) -> int:
 
 @contextmanager
 def _bar(label: str) -> Iterator[Callable[[float], None]]:
-    """A progress bar on a terminal: the function that moves it to a share of its length."""
+    """Show a progress bar on a terminal. Yield a function that sets it to a fraction."""
     if not sys.stderr.isatty():
         yield lambda share: None
         return
@@ -265,9 +254,9 @@ def _bar(label: str) -> Iterator[Callable[[float], None]]:
 
 @contextmanager
 def _ending_at_ctrl_c(load: Load) -> Iterator[list[int]]:
-    """The first Ctrl-C lets the requests in flight be answered, the second one does not.
+    """Make the first Ctrl-C wait for the requests in flight, and the second stop at once.
 
-    Gives a list that is no longer empty after the first.
+    Yields a list that is non-empty after the first.
     """
     received: list[int] = []
 
@@ -285,7 +274,7 @@ def _ending_at_ctrl_c(load: Load) -> Iterator[list[int]]:
 
 
 class _Cpu:
-    """The CPU seconds of all members' daemons from now on, as far as they run on this machine."""
+    """Measures the CPU time of the members' daemons that run on this machine."""
 
     def __init__(self, members: list[dict[str, Any]], connection: socket.socket) -> None:
         own = {member["id"]: server_of(connection) for member in members if member["local"]}
@@ -294,7 +283,7 @@ class _Cpu:
         self._before = self._now()
 
     def spent(self) -> dict[str, float | None]:
-        """By node id; None where it is not known."""
+        """Return the CPU seconds since the start by node id, or None where they are unknown."""
         now = self._now()
         return {name: _less(now[name], before) for name, before in self._before.items()}
 
@@ -342,12 +331,12 @@ def _show(result: dict[str, Any]) -> None:
 
 
 def _clean_up(path: str, made: list[bytes], pushes: Pushes, timeout: float, *, lost: int) -> None:
-    """Remove the tasks that were made. `lost`: how many more there may be, never answered for."""
+    """Remove the pushed tasks. `lost` more may exist, whose answers never came."""
     ids, gone = [task.decode() for task in made], 0
     try:
-        with closing(NodeClient("", path, None)) as way, _bar("removing them") as progress:
-            for count in remove([way], ids, timeout, pushes.payload_bytes):
+        with closing(NodeClient("", path, None)) as client, _bar("removing them") as progress:
+            for count in remove([client], ids, timeout, pushes.payload_bytes):
                 gone += count
                 progress(gone / len(ids))
-    finally:  # at Ctrl-C too
+    finally:  # This also runs after Ctrl-C.
         note_leftovers(len(ids) - gone + lost, pushes.queue)

@@ -1,4 +1,9 @@
-"""A closed-loop load generator."""
+"""A closed-loop load generator: a fixed number of requests are in flight on one connection.
+
+It shares the machine with the daemons that it measures, so it must be cheap. It uses one thread and
+pre-encoded requests, with one send and one clock reading for all answers that arrive together. The
+scripts in benchmarks/ measure other systems with it too.
+"""
 
 from __future__ import annotations
 
@@ -13,51 +18,49 @@ from typing import Protocol
 
 from attrs import field, frozen, validators
 
-from nefia.base.errors import (
-    NefiaError,
-    OutcomeUnknown,
-)
+from nefia.base.errors import NefiaError, OutcomeUnknown
 
 RECEIVE_BYTES = 256 << 10
-LOOK_SECONDS = 0.2
-"""How often the loop looks up from its waiting: at the end, at a stop, at its progress."""
+POLL_SECONDS = 0.2
+"""The longest wait before the loop checks for its end, a stop, and progress to report."""
 
 
 class Exchange(Protocol):
-    """What is said on the connection, without the I/O. Requests are numbered from 0."""
+    """The protocol of the connection, without I/O. Requests are numbered from 0."""
 
     error: NefiaError | None
-    """Why a request was refused, of the first that was; after one, no more are made."""
+    """The first refusal. No requests are sent after it."""
     refused: int
 
     def request(self, number: int) -> bytes:
-        """The bytes of a request. What must wait for the other side may come by `owed` instead."""
+        """Encode a request. Bytes that must wait for the server may come from `owed` instead."""
         ...
 
     def feed(self, data: bytes) -> list[int]:
-        """Take in what has come. The numbers of the requests that it says are done."""
+        """Parse received bytes, and return the numbers of the requests that they complete."""
         ...
 
     def owed(self) -> bytes:
-        """What else has to be sent now; most protocols have nothing to say in between."""
+        """Return any other bytes that must be sent now. Most protocols have none."""
         ...
 
 
 @frozen
 class LoadPlan:
-    """At most `count` requests, none sent `seconds` after the first, `in_flight` at a time.
-
-    Without any answer for `timeout_seconds` the rest is given up.
-    """
+    """The limits of one run."""
 
     in_flight: int = field(validator=validators.ge(1))
+    """The number of concurrent requests."""
     count: int = field(validator=validators.ge(1))
+    """The total number of requests."""
     seconds: float = field(default=math.inf, validator=validators.gt(0))
+    """No request is sent later than this after the first."""
     timeout_seconds: float = 30.0
+    """The run is abandoned after this long without any answer."""
 
 
 class Load:
-    """One run of a plan. `latencies` are the seconds of each answer so far, in no special order."""
+    """One run of a `LoadPlan`."""
 
     def __init__(
         self,
@@ -66,15 +69,16 @@ class Load:
         plan: LoadPlan,
         progress: Callable[[float], None] = lambda share: None,
     ) -> None:
-        """`progress` is told now and then what share of the plan is done, from 0 to 1."""
+        """`progress` is called regularly with the completed fraction of the plan."""
         self.error: NefiaError | None = None
-        """Why the run ended before its plan did: a refusal, or answers that did not come."""
+        """The refusal or timeout that ended the run early, if any."""
         self.seconds = 0.0
-        """From the first request to the last answer."""
+        """The time from the first request to the last answer."""
         self.cpu_seconds = 0.0
-        """Of this process."""
+        """The CPU time that this process spent on the run."""
         self.sent = 0
         self.latencies = array("d")
+        """The latency of each answered request, in seconds."""
         self._connection = connection
         self._exchange = exchange
         self._plan = plan
@@ -96,11 +100,11 @@ class Load:
         self._stopped = True
 
     def give_up(self) -> None:
-        """`run` returns at once, whatever is still in flight."""
+        """Make `run` return at once, without waiting for the requests in flight."""
         self._given_up = True
 
     def run(self) -> None:
-        """Until the plan is done or was ended, or `error` is set. Raises nothing."""
+        """Run until the plan is done, the run is stopped, or `error` is set. Never raises."""
         begun = self._heard_at = time.perf_counter()
         cpu_begun = time.process_time()
         try:
@@ -121,10 +125,10 @@ class Load:
             now = time.perf_counter()
             if now >= look_at:
                 self._show_progress(now - begun)
-                look_at = now + LOOK_SECONDS
+                look_at = now + POLL_SECONDS
             if now - begun >= plan.seconds or exchange.error:
                 self.stop()
-            self._ask(now)
+            self._queue_requests(now)
             if not self.outstanding or self._given_up:
                 return
             data = self._transfer()
@@ -144,8 +148,8 @@ class Load:
         share = max(len(self.latencies) / self._plan.count, seconds / self._plan.seconds)
         self._progress(min(share, 1.0))
 
-    def _ask(self, now: float) -> None:
-        """Fill up to the plan's number in flight."""
+    def _queue_requests(self, now: float) -> None:
+        """Queue new requests until the plan's number are in flight."""
         if not self._stopped:
             free = min(self._plan.in_flight - self.outstanding, self._plan.count - self.sent)
             numbers = range(self.sent, self.sent + free)
@@ -155,13 +159,14 @@ class Load:
         self._unsent += self._exchange.owed()
 
     def _transfer(self) -> bytes:
-        """Send what can be sent; what has come, or nothing after a while. Raises at the end."""
+        """Send what the socket takes, and return received bytes, if any. Raises EOFError and
+        OSError."""
         if self._unsent:
             with suppress(BlockingIOError):
                 del self._unsent[: self._connection.send(self._unsent)]
         wanted = select.POLLIN | (select.POLLOUT if self._unsent else 0)
         self._poll.register(self._connection, wanted)
-        if not self._poll.poll(LOOK_SECONDS * 1000):
+        if not self._poll.poll(POLL_SECONDS * 1000):
             return b""
         try:
             data = self._connection.recv(RECEIVE_BYTES)
@@ -173,5 +178,5 @@ class Load:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """The value that `share` (0 to 1) of the ordered values do not exceed (nearest rank)."""
+    """Return a percentile of sorted values by nearest rank. `share` is from 0 to 1."""
     return ordered[max(math.ceil(share * len(ordered)) - 1, 0)]

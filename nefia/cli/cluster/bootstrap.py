@@ -1,4 +1,4 @@
-"""`nefia cluster init --tls`: the first node of a cluster, with an authority of its own."""
+"""`nefia cluster init`: bootstrap a cluster, optionally with its own CA."""
 
 from __future__ import annotations
 
@@ -32,21 +32,25 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=NefiaCommand)
-@click.option("--if-needed", is_flag=True, help="Succeed if this node has a cluster already.")
 @click.option(
-    "--force", is_flag=True, help="Even if a peer has a cluster already; this one is to stay."
+    "--if-needed", is_flag=True, help="Succeed if this node already belongs to a cluster."
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Create a cluster even if a peer already belongs to one, and keep this one.",
 )
 @click.option(
     "--tls",
     is_flag=True,
-    help="Make an authority and this node's certificate too, and enter them in nefia.yaml.",
+    help="Set up mTLS: create a CA and this node's certificate, and add them to nefia.yaml.",
 )
 @timeout_option
 @pass_setup
 def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float | None) -> None:
     """Create a cluster with this node as its only member.
 
-    Refused where one of the configured peers belongs to a cluster already.
+    Refuses if one of the configured peers already belongs to a cluster.
     """
     try:
         if tls:
@@ -62,9 +66,9 @@ def init(setup: Setup, if_needed: bool, force: bool, tls: bool, timeout: float |
 
 
 def initialize_with_tls(setup: Setup, *, force: bool) -> str:
-    """Found a cluster with an authority of its own; returns the cluster's id.
+    """Bootstrap a cluster with its own CA, and return the cluster's id.
 
-    Files that are there already are used. Whatever is refused leaves none behind.
+    Existing certificate files are used. A refusal leaves no new files behind.
     """
     from nefia.config import require_config
     from nefia.config.parsing.reader import yaml_text
@@ -73,33 +77,33 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
 
     path = require_config(setup.config, os.environ).absolute()
     _require_no_daemon(setup)
-    _require_sound(setup, path)
-    beside = path.with_name(f".{path.name}.new")
+    _require_valid(setup, path)
+    draft = path.with_name(f".{path.name}.new")
     mode = stat.S_IMODE(path.stat().st_mode)
 
     def read_with(values: dict[str, Any]) -> Config:
-        """The configuration with `values` in `cluster:`, written beside the present one."""
-        write_file(beside, with_cluster(yaml_text(path.read_bytes()), values).encode(), mode)
-        return setup.load_from(beside)
+        """Write a temporary copy of nefia.yaml with `values` in `cluster:`, and load it."""
+        write_file(draft, with_cluster(yaml_text(path.read_bytes()), values).encode(), mode)
+        return setup.load_from(draft)
 
     with ExitStack() as made:
-        made.callback(beside.unlink, missing_ok=True)
+        made.callback(draft.unlink, missing_ok=True)
         config = read_with({"tls_enabled": False})
         if not config.cluster.enabled:
-            raise InvalidConfiguration(f"{path}: cluster.enabled is false; a cluster needs true")
+            raise InvalidConfiguration(f"{path}: cluster.enabled is false; set it to true")
         for written in certify(path.parent, config.node_id):
             made.callback(written.unlink, missing_ok=True)
         config = read_with({"tls_enabled": True, **tls_paths(path.parent)})
 
         def settle() -> None:
-            """Nothing speaks against it: the files stay, whatever comes."""
-            beside.rename(path)
+            """Keep the new files. This is called once all checks have passed."""
+            draft.rename(path)
             made.pop_all()
 
         cluster_id = initialize(config, force=force, settle=settle)
-    line(f"Wrote {CERT}, {KEY}, {CA} and {CA_KEY} to {path.parent}, and entered them in {path}.")
+    line(f"Wrote {CERT}, {KEY}, {CA} and {CA_KEY} to {path.parent}, and added them to {path}.")
     note(
-        f"Whoever has {CA_KEY} can make nodes. Next: systemctl enable --now nefia (or nefia "
+        f"Anyone with {CA_KEY} can add nodes. Next: systemctl enable --now nefia (or nefia "
         "daemon) here, and nefia cluster invite ID for each further node."
     )
     return cluster_id
@@ -116,13 +120,13 @@ def _require_no_daemon(setup: Setup) -> None:
             cluster_id=status["cluster_id"],
         )
     raise Conflict(
-        "the daemon runs, and takes up TLS only when it starts",
+        "the daemon is running, and can enable TLS only when it starts",
         hint="stop it, run nefia cluster init --tls, and start it again",
     )
 
 
-def _require_sound(setup: Setup, path: Path) -> None:
-    """Raises InvalidConfiguration, but not for certificates, which may still have to be made."""
+def _require_valid(setup: Setup, path: Path) -> None:
+    """Validate the file, except for its certificates, which may not exist yet."""
     try:
         setup.load_from(path)
     except InvalidConfiguration as error:
@@ -131,7 +135,7 @@ def _require_sound(setup: Setup, path: Path) -> None:
 
 
 def certify(directory: Path, node_id: str) -> list[Path]:
-    """An authority and the node's certificate, where there is none yet; returns what is new."""
+    """Create the CA and the node's certificate unless they exist. Return the new files."""
     from nefia.tls.certificates import (
         AUTHORITY_LIFETIME,
         NODE_LIFETIME,
@@ -142,12 +146,12 @@ def certify(directory: Path, node_id: str) -> list[Path]:
 
     now, new = datetime.now(UTC), dict[str, bytes]()
     if (directory / CA_KEY).exists():
-        authority = KeyPair(read_file(directory / CA), read_secret(directory / CA_KEY))
+        ca = KeyPair(read_file(directory / CA), read_secret(directory / CA_KEY))
     else:
-        authority = make_authority(f"nefia {node_id}", AUTHORITY_LIFETIME, now)
-        new |= {CA_KEY: authority.key, CA: authority.certificate}
+        ca = make_authority(f"nefia {node_id}", AUTHORITY_LIFETIME, now)
+        new |= {CA_KEY: ca.key, CA: ca.certificate}
     if not (directory / CERT).exists():
-        pair = make_node(authority, node_id, NODE_LIFETIME, now)
+        pair = make_node(ca, node_id, NODE_LIFETIME, now)
         new |= {KEY: pair.key, CERT: pair.certificate}
     write_files(directory, new)
     return [directory / name for name in new]

@@ -1,4 +1,4 @@
-"""`nefia cluster invite` and `join`: a new machine comes into a cluster with TLS by one line."""
+"""`nefia cluster invite` and `join`: add a new machine to an mTLS cluster with one command."""
 
 from __future__ import annotations
 
@@ -13,12 +13,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from nefia.base.errors import (
-    Conflict,
-    InvalidArgument,
-    InvalidConfiguration,
-    Permission,
-)
+from nefia.base.encodings import decode_text
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, Permission
 from nefia.base.text import format_address, parse_address
 from nefia.cli.cluster.join_client import Answer, ask
 from nefia.cli.config import note_lacking
@@ -32,6 +28,7 @@ if TYPE_CHECKING:
 
 
 PENDING_KEY = f".{KEY}.joining"
+MAX_TOKEN_INPUT_BYTES = 4096
 WILDCARDS = ("0.0.0.0", "::")
 HEADING = "# Written by nefia cluster join; raft: and services: are those of the cluster.\n"
 
@@ -41,15 +38,16 @@ HEADING = "# Written by nefia cluster join; raft: and services: are those of the
 @timeout_option
 @pass_setup
 def invite(setup: Setup, node_id: str, timeout: float | None) -> None:
-    """Print the line by which a new machine joins, within an hour.
+    """Print the command with which a new machine joins.
 
-    On a member that holds the authority's key, as the one where `init --tls` was run.
+    It is valid for one hour. Run this on a member that has the CA key, such as the one where `init
+    --tls` ran.
     """
     invited = setup.ask("invite", id=node_id, timeout=timeout)
     line(f"nefia cluster join {invited['address']} --token {invited['token']}")
     note(
-        f"Run it on the machine that is to be {node_id}, before {invited['expires_at']}, then "
-        "start nefia there. Whoever has this line can join in its place: send it by a safe way."
+        f"Run it on the machine that will be {node_id}, before {invited['expires_at']}, then "
+        "start nefia there. Anyone with this line can join in its place, so send it securely."
     )
 
 
@@ -58,23 +56,25 @@ def invite(setup: Setup, node_id: str, timeout: float | None) -> None:
 @click.option(
     "--token",
     metavar="TOKEN",
-    help="As nefia cluster invite printed it; if left out, it is asked for or read from a pipe.",
+    help="The token from `nefia cluster invite`. Without this option, it is prompted for or "
+    "read from stdin.",
 )
 @click.option(
     "--addr",
     metavar="HOST:PORT",
-    help="Where other nodes dial this one; else the address by which it reaches them.",
+    help="The address at which other nodes reach this one. By default, the one from which it "
+    "connects.",
 )
 @pass_setup
 def join(setup: Setup, address: str, token: str | None, addr: str | None) -> None:
-    """Make this machine a node of a cluster with TLS that has invited it.
+    """Join an mTLS cluster that has invited this machine.
 
-    Writes its key, its certificate, nefia.yaml and the files that the services name.
+    Writes this node's key, its certificate, nefia.yaml, and the files that the services need.
     """
     from nefia.config import place_of_config
     from nefia.tls.invitation import Token
 
-    given = Token.parse(token or _token_told())
+    given = Token.parse(token or _read_token())
     for each in (address, *([addr] if addr else [])):
         try:
             parse_address(each)
@@ -86,52 +86,68 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
     _require_safe(own)
     key = _own_key(config.with_name(PENDING_KEY))
     answer, own_address = ask(address, given, key, addr)
-    _settle(answer, config, own_address, setup.state_dir)
+    _write_files(answer, config, own_address, setup.state_dir)
     line(f"This machine is {answer['node_id']} of the cluster {answer['cluster_id']}.")
     _check(setup, config)
-    note("Next: systemctl enable --now nefia, or nefia daemon. The node is then added by itself.")
+    note(
+        "Next: systemctl enable --now nefia, or nefia daemon. The node is then added automatically."
+    )
 
 
 def _is_taken(path: Path) -> bool:
-    """Unless it is the nefia.yaml of mere comments that a package brings."""
+    """Return whether a file is in the way. The package's comment-only nefia.yaml is not."""
     from nefia.config.parsing.writer import says_nothing
 
     content = _read(path)
     return os.path.lexists(path) and (content is None or not says_nothing(content))
 
 
-def _token_told() -> str:
-    """Arguments are seen by every user of the machine, and who is quick could join in its place."""
+def _read_token() -> str:
+    """Read the token from the terminal or a pipe.
+
+    An argument would be visible to every user of the machine, who could join in its place.
+    """
     if sys.stdin.isatty():
         return str(click.prompt("Token", hide_input=True))
-    return sys.stdin.readline()
+    from nefia.tls.invitation import Token
+
+    # A mail client may have wrapped the token. Stop once it is whole, since a pipe may stay open.
+    content, text = b"", ""
+    while len(content) < MAX_TOKEN_INPUT_BYTES:
+        if not (more := sys.stdin.buffer.readline(MAX_TOKEN_INPUT_BYTES)):
+            break
+        content += more
+        text = decode_text(content, "replace")
+        with suppress(InvalidArgument):
+            return str(Token.parse(text))
+    return text
 
 
-def _require_free(in_the_way: Sequence[str]) -> None:
-    """Raises Conflict, which names all of it at once."""
-    if in_the_way:
+def _require_free(conflicts: Sequence[str]) -> None:
+    """Raise a Conflict that lists all conflicting files, if there are any."""
+    if conflicts:
         raise Conflict(
-            f"this machine is, or was, a node, or has other files: {', '.join(in_the_way)}",
-            hint="move all of that away, or name another place with --config and --state-dir, and "
-            "run the line again",
+            f"join would overwrite existing files: {', '.join(conflicts)}",
+            hint="move them away, or choose other locations with --config and --state-dir, "
+            "and run the command again",
         )
 
 
 def _require_safe(paths: Iterable[Path]) -> None:
-    """Raises Permission where another user could change what root is about to write there."""
+    """Raise Permission if another user could change a file that root is about to write."""
     from nefia.config.validation.ownership import why_others_decide
 
     if os.geteuid() != 0:
         return
     reasons = [why_others_decide(path, is_made_by_us=True) for path in paths]
     if found := dict.fromkeys(filter(None, reasons)):
-        raise Permission("; ".join(found), hint="mend that, and run the line again")
+        raise Permission("; ".join(found), hint="fix that, and run the command again")
 
 
 def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
-    """A new one, or that of a first try, whose answer was lost: a token is good for one key.
+    """Return the key of an earlier attempt, whose answer may have been lost, or a new key.
 
-    It has a name of its own until there is a certificate for it.
+    A token is valid for only one key. The key has a temporary name until its certificate arrives.
     """
     from nefia.tls.certificates import in_clear, private_key
     from nefia.tls.openssl import ec as curves
@@ -143,21 +159,21 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _settle(answer: Answer, config: Path, address: str, state_dir: str | None) -> None:
-    """All files, nefia.yaml last. Raises Conflict and Permission before anything is written."""
+def _write_files(answer: Answer, config: Path, address: str, state_dir: str | None) -> None:
+    """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
     from nefia.config.parsing.writer import with_cluster
 
     files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in answer["files"]}
     others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]
-    _require_free(others + _data_of_another(answer["cluster_id"], state_dir))
+    _require_free(others + _foreign_data(answer["cluster_id"], state_dir))
     _require_safe(files)
     for path, (content, mode) in files.items():
         if not path.exists():
             write_file(path, content, mode)
             line(f"Wrote {path}.")
     directory = config.parent
-    certificate, authority = answer["certificate"].encode(), answer["authority"].encode()
-    write_files(directory, {CA: authority, CERT: certificate}, replace=True)
+    certificate, ca = answer["certificate"].encode(), answer["authority"].encode()
+    write_files(directory, {CA: ca, CERT: certificate}, replace=True)
     (directory / PENDING_KEY).rename(directory / KEY)
     bind_host, port = answer["bind_host"], parse_address(address)[1]
     values = {
@@ -175,8 +191,8 @@ def _settle(answer: Answer, config: Path, address: str, state_dir: str | None) -
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
 
 
-def _data_of_another(cluster_id: str, state_dir: str | None) -> list[str]:
-    """The data directory, if a node of another cluster has left it there."""
+def _foreign_data(cluster_id: str, state_dir: str | None) -> list[str]:
+    """Return the data directory, in a list, if it belongs to another cluster."""
     from nefia.config import resolve_state_dir
     from nefia.storage.wal.log_files import DIRECTORY
     from nefia.storage.wal.stable_store import read_identity
@@ -185,7 +201,7 @@ def _data_of_another(cluster_id: str, state_dir: str | None) -> list[str]:
     data = resolve_state_dir(state_dir, None, os.environ, is_root=is_root) / "cluster"
     found = read_identity(data / DIRECTORY)
     return (
-        [f"{data}, of a node of another cluster"]
+        [f"{data} (it belongs to another cluster)"]
         if (found and found.cluster_id not in ("", cluster_id))
         else []
     )
@@ -199,7 +215,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _check(setup: Setup, config: Path) -> None:
-    """Say what this machine still lacks, such as wg. Raises InvalidConfiguration."""
+    """Report what this machine still lacks, such as wg. Raises InvalidConfiguration."""
     from nefia.config.schema.top_level import tls_files
     from nefia.tls.credentials import load_credentials
 
@@ -209,7 +225,7 @@ def _check(setup: Setup, config: Path) -> None:
         raise InvalidConfiguration(
             error.message,
             changed=True,
-            hint="mend this, and run nefia daemon: the node is added by itself once that runs",
+            hint="fix this, then run nefia daemon: the node is added automatically once it runs",
         ) from None
     note_lacking(loaded)
     if due := load_credentials(tls_files(loaded.cluster)).warning(datetime.now(UTC)):

@@ -10,11 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from nefia.base.errors import (
-    NefiaError,
-    PeerUnreachable,
-    TLSFailed,
-)
+from nefia.base.errors import NefiaError, PeerUnreachable, TLSFailed
 from nefia.base.text import format_address, parse_address, printable
 
 if TYPE_CHECKING:
@@ -23,12 +19,12 @@ if TYPE_CHECKING:
 
 
 Answer: TypeAlias = dict[str, Any]
-"""What the inviting member hands over; see `Inviter._hand_over`."""
-MAX_TOLD_CHARACTERS = 1000
+"""A JSON object from the inviting member."""
+MAX_ERROR_CHARACTERS = 1000
 
 
 class Line:
-    """A connection that is bounded in time as a whole, and in the bytes of each line."""
+    """Exchanges JSON lines, with one deadline for all of them and a size limit for each."""
 
     def __init__(self, tls: ssl.SSLSocket, seconds: float) -> None:
         self._tls = tls
@@ -38,31 +34,31 @@ class Line:
         self._tls.sendall(json.dumps(message).encode() + b"\n")
 
     def receive(self, most_bytes: int) -> Answer:
-        """Raises OSError and ValueError for what is no answer."""
+        """Return the next object. Raises OSError or ValueError, or the member's NefiaError."""
         received = bytearray()
         while not received.endswith(b"\n"):
             self._tls.settimeout(max(0.001, self._deadline - time.monotonic()))
             data = self._tls.recv(64 * 1024)
             received += data
             if not data or len(received) > most_bytes:
-                raise ValueError("no whole answer came")
+                raise ValueError("the answer is incomplete")
         answer = json.loads(received)
         if not isinstance(answer, dict) or not isinstance(answer.get("error", {}), dict):
-            raise ValueError("it is no answer")
+            raise ValueError("the answer is malformed")
         if "error" in answer:
-            # It may come from anyone: nothing of it may steer a terminal.
-            told = {
-                name: "".join(filter(str.isprintable, str(text)))[:MAX_TOLD_CHARACTERS]
+            # The sender is not authenticated yet, so its text must not control the terminal.
+            fields = {
+                name: "".join(filter(str.isprintable, str(text)))[:MAX_ERROR_CHARACTERS]
                 for name, text in answer["error"].items()
                 if name in ("code", "message", "hint")
             }
-            raise NefiaError.from_json(told | {"changed": False})
+            raise NefiaError.from_json(fields | {"changed": False})
         return answer
 
 
 @contextmanager
-def _reached(address: str) -> Iterator[ssl.SSLSocket]:
-    """Raises PeerUnreachable. Who is there is for `require_authority` to find out."""
+def _connect(address: str) -> Iterator[ssl.SSLSocket]:
+    """Connect without verifying the server, which the caller must do. Raises PeerUnreachable."""
     from nefia.tls.invitation import EXCHANGE_SECONDS
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -78,21 +74,21 @@ def _reached(address: str) -> Iterator[ssl.SSLSocket]:
     except ConnectionRefusedError:
         raise PeerUnreachable(
             f"{address}: nothing listens there",
-            hint="an invitation is good for an hour, and for one machine: run nefia cluster invite "
-            "again if it is over",
+            hint="an invitation is valid for one hour and one machine; if it has expired, "
+            "run nefia cluster invite again",
         ) from None
     except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         why = printable(getattr(error, "strerror", None) or str(error))
         raise PeerUnreachable(
-            f"{address} does not answer as a member that invites: {why}",
-            hint="look at the address and at the firewall, and run the line again",
+            f"{address} does not answer like an inviting member: {why}",
+            hint="check the address and the firewall, and run the command again",
         ) from None
 
 
 def ask(
     address: str, token: Token, key: ec.EllipticCurvePrivateKey, own_address: str | None
 ) -> tuple[Answer, str]:
-    """What the member hands over, and the address under which this machine is known to it."""
+    """Run the exchange. Return the member's answer, and the address of this machine that it got."""
     from nefia.tls.invitation import (
         EXCHANGE_SECONDS,
         JOIN,
@@ -107,20 +103,20 @@ def ask(
     )
 
     request = ask_for_certificate(key)
-    with _reached(address) as tls:
-        talk = Line(tls, EXCHANGE_SECONDS)
-        greeting = talk.receive(MAX_GREETING_BYTES)
+    with _connect(address) as tls:
+        exchange = Line(tls, EXCHANGE_SECONDS)
+        greeting = exchange.receive(MAX_GREETING_BYTES)
         leaf = tls.getpeercert(binary_form=True) or b""
         require_authority(token, leaf, [str(pem).encode() for pem in greeting["presented"]])
         require_version(greeting)
         if own_address is None:
             own_address = format_address(tls.getsockname()[0], int(greeting["port"]))
-        said = (leaf, request, own_address.encode())
-        proof = prove(token.secret, JOIN, *said)
-        talk.send({"request": request.decode(), "address": own_address, "proof": proof})
-        answer = talk.receive(MAX_ANSWER_BYTES)
+        transcript = (leaf, request, own_address.encode())
+        proof = prove(token.secret, JOIN, *transcript)
+        exchange.send({"request": request.decode(), "address": own_address, "proof": proof})
+        answer = exchange.receive(MAX_ANSWER_BYTES)
         text = str(answer["answer"]).encode()
-        if not is_proved(answer["proof"], token.secret, WELCOME, *said, text):
-            raise TLSFailed("who answers there does not know the token; nothing of it was used")
-        handed: Answer = json.loads(text)
-        return handed, own_address
+        if not is_proved(answer["proof"], token.secret, WELCOME, *transcript, text):
+            raise TLSFailed("the server does not know the token, so its answer was ignored")
+        welcome: Answer = json.loads(text)
+        return welcome, own_address

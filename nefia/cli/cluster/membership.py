@@ -6,35 +6,32 @@ from typing import Any
 
 import click
 
-from nefia.cli.cluster.status import (
-    joined,
-)
 from nefia.cli.completion import node_ids
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing
-from nefia.cli.output import (
-    Spinner,
-    label_of,
-    line,
-    note,
-    show_table,
-)
+from nefia.cli.output import Spinner, joined, label_of, line, note, show_table
 
 MEMBERSHIP_TIMEOUT_SECONDS = 150.0
-"""Longer than the leader itself takes at most to add a node and have it catch up."""
+"""The client's timeout. It exceeds the leader's own for adding a node and catching it up."""
 
 member_id = argument_or_option("id", "The member's id.", key="node_id", complete=node_ids)
-reason_option = click.option("--reason", help="For the history and the log.")
+reason_option = click.option("--reason", help="A reason to record in the history and the log.")
 dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="Check, show voters and quorum before and after, and stop."
+    "--dry-run",
+    is_flag=True,
+    help="Only check the change, and show the voters and the quorum before and after.",
 )
 
 
 @click.command(cls=NefiaCommand)
 @argument_or_option("id", "The new node's id.", key="node_id")
-@click.option("--addr", required=True, metavar="HOST:PORT", help="Where other nodes dial it.")
-@click.option("--no-preflight", is_flag=True, help="Do not dial it first to check that it fits.")
-@click.option("--no-wait", is_flag=True, help="Do not wait until it is a voter.")
+@click.option("--addr", required=True, metavar="HOST:PORT", help="The new node's advertise_addr.")
+@click.option(
+    "--no-preflight",
+    is_flag=True,
+    help="Do not first connect to the node to check that it can join.",
+)
+@click.option("--no-wait", is_flag=True, help="Do not wait until the node is a voter.")
 @dry_run_option
 @reason_option
 @changing
@@ -51,7 +48,10 @@ def add_peer(
     timeout: float | None,
     **common: Any,
 ) -> None:
-    """Add a node: as a learner at first, as a voter once it has caught up."""
+    """Add a node to the cluster. Run this on the leader.
+
+    The node starts as a learner, and becomes a voter once it has caught up.
+    """
     with Spinner(f"adding {node_id}", lambda: _progress_of(setup, node_id)):
         result = setup.change(
             "add_peer",
@@ -79,7 +79,7 @@ def add_peer(
 
 
 def _progress_of(setup: Setup, node_id: str) -> str:
-    """What the leader says of the node that is being added."""
+    """Describe how far the new node has caught up."""
     result = setup.ask("members", timeout=1.0)
     member = next((each for each in result["members"] if each["id"] == node_id), None)
     if member is None:
@@ -93,7 +93,7 @@ def _progress_of(setup: Setup, node_id: str) -> str:
 
 
 def _show_preview(result: dict[str, Any]) -> None:
-    """What `--dry-run` is answered."""
+    """Print the result of `--dry-run`."""
     before, after = result["before"], result["after"]
     rows = ((label_of(key), before[key], after[key]) for key in before)
     shown = ((label, joined(was), joined(will)) for label, was, will in rows)
@@ -104,12 +104,15 @@ def _show_preview(result: dict[str, Any]) -> None:
 @click.command(cls=NefiaCommand)
 @member_id
 @click.option(
-    "--force", is_flag=True, help="Even if no further node may fail then, or none can serve."
+    "--force",
+    is_flag=True,
+    help="Remove it even if the cluster then tolerates no failure, or has no node that is "
+    "eligible to lead.",
 )
 @click.option(
     "--revoke",
     is_flag=True,
-    help="Lock out its keys for good too: for a machine that is lost or stolen.",
+    help="Also revoke its keys permanently, for a lost or stolen machine.",
 )
 @dry_run_option
 @reason_option
@@ -126,7 +129,7 @@ def remove_peer(
     timeout: float | None,
     **common: Any,
 ) -> None:
-    """Remove a member."""
+    """Remove a member from the cluster. Run this on the leader."""
     result = setup.change(
         "remove_peer",
         forward=setup.forward,
@@ -144,22 +147,22 @@ def remove_peer(
     line(
         f"{node_id} is removed."
         if result["changed"]
-        else f"{node_id} was no member; nothing was changed."
+        else f"{node_id} was not a member; nothing was changed."
     )
     if revoke:
-        _show_locks(node_id, result)
+        _show_revocation(node_id, result)
 
 
-def _show_locks(node_id: str, result: dict[str, Any]) -> None:
+def _show_revocation(node_id: str, result: dict[str, Any]) -> None:
     locked, shared = result["locked_keys"], result["shared_keys"]
     if locked or not shared:
-        note(f"Its key opens the cluster no more. To come back, {node_id} needs a new one.")
+        note(f"Its key is revoked. To rejoin, {node_id} needs a new one.")
         note(
-            "If it was stolen, replace the keys and tokens of the services, and the authority too "
-            "if cluster-ca-key.pem was on it."
+            "If it was stolen, replace the services' keys and tokens, and also the CA if "
+            "cluster-ca-key.pem was on it."
         )
     if shared:
         note(
-            f"{'A' if locked else 'Its'} key that {node_id} has shown still opens the cluster, as "
-            "other members have the same: give them keys of their own, and replace the authority."
+            f"A key that {node_id} has used is not revoked, because other members share it. Give "
+            "them their own keys, and replace the CA."
         )

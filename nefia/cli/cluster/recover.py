@@ -7,15 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from nefia.base.errors import (
-    Permission,
-)
+from nefia.base.errors import Permission
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.output import (
-    line,
-    note,
-    show_table,
-)
+from nefia.cli.output import line, note, show_table
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,17 +17,22 @@ if TYPE_CHECKING:
     from nefia.storage.recovery.execute import RecoveryOutcome
     from nefia.storage.recovery.plan import Summary
 
-SURVIVOR_COLUMNS = ("node", "lineage", "entries", "last term", "term", "voters")
+SURVIVOR_COLUMNS = ("node", "recovery", "entries", "last term", "term", "voters")
 STDOUT = "-"
 
 LOST_MAJORITY_WARNING = """\
-Changes that were acknowledged and that no survivor's log holds are lost.
-That no two nodes lead at once holds only while every node that was left out stays off:
-keep it off, empty its data directory, and only then start it and add it again."""
+Acknowledged changes that are in no survivor's log are lost.
+To prevent split brain, every node that was left out must stay off.
+Empty its data directory before you start it and add it again."""
 
 
 @click.command(cls=NefiaCommand)
-@click.option("--lost", multiple=True, metavar="ID", help="A voter that is gone for good.")
+@click.option(
+    "--lost",
+    multiple=True,
+    metavar="ID",
+    help="A voter that is permanently lost. Repeat it for several.",
+)
 @click.option(
     "--data-dir",
     "data_dirs",
@@ -48,12 +47,18 @@ keep it off, empty its data directory, and only then start it and add it again."
     multiple=True,
     metavar="FILE",
     type=click.Path(path_type=Path),
-    help="What --export wrote on another survivor.",
+    help="A summary that --export wrote on another survivor.",
 )
 @click.option("--plan", is_flag=True, help="Show what would be done, and change nothing.")
-@click.option("--export", metavar="FILE", help="Only write this node's summary; - is stdout.")
-@click.option("--follow", metavar="LINEAGE", help="On another survivor: what recover has printed.")
-@click.option("--reason", default="", help="For the history.")
+@click.option(
+    "--export", metavar="FILE", help="Only write this node's summary to FILE, or - for stdout."
+)
+@click.option(
+    "--follow",
+    metavar="RECOVERY",
+    help="On another survivor: follow the recovery, with the value that recover printed.",
+)
+@click.option("--reason", default="", help="A reason to record in the history.")
 @pass_setup
 def recover(
     setup: Setup,
@@ -63,12 +68,13 @@ def recover(
     plan: bool,
     **request: Any,
 ) -> None:
-    """Go on without a lost majority, on the stopped survivor whose log is the newest.
+    """Recover from a lost quorum, on the survivor with the newest log.
 
-    Every voter has to be accounted for: as this node, by --data-dir or --summary, or by --lost.
+    Its daemon must be stopped. Account for every other voter with --data-dir, --summary or --lost.
+    Acknowledged changes can be lost: read docs/lost-quorum.md first.
     """
     if export and follow:
-        raise click.UsageError("--export and --follow exclude each other.")
+        raise click.UsageError("--export and --follow cannot be used together.")
     if export is not None:
         _export(setup, export)
     elif follow is not None:
@@ -102,7 +108,7 @@ def _follow(setup: Setup, text: str) -> None:
 
     ticket = Ticket.parse(text)
     summary = trio.run(act.follow, setup.load_cluster(), ticket)
-    line(f"{summary.node_id} follows the lineage {ticket.lineage}. Start its daemon.")
+    line(f"{summary.node_id} follows the recovery {ticket.lineage}. Start its daemon.")
 
 
 def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
@@ -122,7 +128,7 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     if outcome.ticket is None:
         line("Nothing was changed. Without --plan, this is what will be done.")
         return
-    line(f"Recovered. The lineage of this cluster is now {outcome.ticket.lineage}.")
+    line(f"Recovered. The id of this recovery is {outcome.ticket.lineage}.")
     line("Start the daemon of this node.")
     for survivor in outcome.plan.survivors[1:]:
         line(f"On {survivor.node_id}, while it is stopped, run:")
@@ -130,14 +136,14 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
 
 
 def _show_survivors(survivors: Sequence[Summary]) -> None:
-    """What the log of each holds, the newest first."""
+    """Print the extent of each survivor's log, the newest first."""
     newest_first = sorted(survivors, key=lambda each: each.position, reverse=True)
     show_table(
         [header.upper() for header in SURVIVOR_COLUMNS],
         (
             (
                 each.node_id,
-                each.lineage or "original",
+                each.lineage or "none",
                 f"{each.first_index}-{each.last_index}"
                 if each.first_index <= each.last_index
                 else "none",
@@ -150,7 +156,7 @@ def _show_survivors(survivors: Sequence[Summary]) -> None:
     )
     for each in newest_first:
         if each.missing:
-            note(f"The log of {each.node_id} is damaged: {each.missing}.")
+            note(f"The log of {each.node_id} is corrupt: {each.missing}.")
 
 
 def _show_plan(outcome: RecoveryOutcome) -> None:
@@ -158,7 +164,7 @@ def _show_plan(outcome: RecoveryOutcome) -> None:
     now, then = plan.winner.configuration.voters, plan.configuration.voters
     line(f"{plan.winner.node_id} wins: no survivor's log is newer.")
     line(f"Voters now:       {', '.join(sorted(now))}")
-    line(f"Voters from then: {', '.join(sorted(then))}")
+    line(f"Voters after:     {', '.join(sorted(then))}")
     line(f"Left out:         {', '.join(plan.lost + plan.dropped) or 'nobody'}")
     for member in outcome.answering:
         note(f"{member.id} is not off: something answers at {member.address}.")

@@ -1,7 +1,7 @@
-"""`nefia drill`: a fire drill. The leader is taken away on purpose, and what clients see is judged.
+"""`nefia drill`: cause a failover on purpose, and check what clients saw.
 
-Here is the command. `course` is how it goes, `gathering` makes changes all the while and keeps what
-the nodes say, `judging` is the verdict, which is pure.
+`runner` conducts the drill, `observers` writes and polls the nodes meanwhile, and `verdict`
+evaluates the evidence without any I/O.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
 VERDICTS = {True: "holds", False: "BROKEN", None: "unknown"}
-WILL = {
-    "transfer": "The leader {leader} is asked to hand over to another node.",
-    "kill": "The daemon of the leader {leader} (pid {pid}) gets SIGKILL; "
-    "whatever supervises it has to start it again.",
-    "freeze": "The daemon of the leader {leader} (pid {pid}) gets SIGSTOP, and SIGCONT "
-    "when another leads.",
+ANNOUNCEMENTS = {
+    "transfer": "The leader {leader} will be asked to switch over to another node.",
+    "kill": "The daemon of the leader {leader} (pid {pid}) gets SIGKILL. Its supervisor, such as "
+    "systemd, must restart it.",
+    "freeze": "The daemon of the leader {leader} (pid {pid}) gets SIGSTOP, and SIGCONT once "
+    "another node is the leader.",
 }
-WILL_BY_HAND = (
-    "The leader {leader} runs on another machine ({address}): you are told what to run there, "
-    "and this command watches."
+MANUAL_ANNOUNCEMENT = (
+    "The leader {leader} runs on another machine ({address}). This command will tell you what to "
+    "run there, and watch the result."
 )
 
 
@@ -45,9 +45,9 @@ WILL_BY_HAND = (
     type=click.Choice(KINDS),
     default="transfer",
     show_default=True,
-    help="What happens to the leader.",
+    help="How to remove the leader: a switchover, SIGKILL or SIGSTOP.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask first.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
     "--patience",
     metavar="DURATION",
@@ -59,25 +59,25 @@ WILL_BY_HAND = (
 @output_option
 @pass_setup
 def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> int:
-    """A fire drill: take the leader away, measure the gap, and check that nothing was lost.
+    """Test a failover: measure the downtime, and check for data loss.
 
-    Meanwhile it makes changes of its own, tasks that no worker gets, and removes them afterwards.
-    Exits with 1 if a promise was broken, and with 5 if it was refused and nothing was done.
+    Meanwhile the drill pushes tasks that no worker can claim, and removes them afterwards. It exits
+    with 1 if a guarantee was broken, and with 5 if it was refused and did nothing.
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
-        raise InvalidArgument("--patience must be longer than nothing and at most 10m")
-    from nefia.cli.drill.runner import DrillCourse, DrillKind, prepare
+        raise InvalidArgument("--patience must be greater than zero and at most 10m")
+    from nefia.cli.drill.runner import DrillKind, DrillRunner, prepare
     from nefia.cli.drill.verdict import judge
 
     path = str(setup.socket_path())
     with connect(path) as connection:
         pid = server_of(connection)
     plan = prepare(DrillKind(kind), path, pid)
-    _agree(plan, yes)
-    course = DrillCourse(plan, patience, note)
-    evidence, left = course.run()
+    _confirm(plan, yes)
+    runner = DrillRunner(plan, patience, note)
+    evidence, left = runner.run()
     report = judge(evidence)
-    note_leftovers(left, course.queue)
+    note_leftovers(left, runner.queue)
     if form in STRUCTURED:
         STRUCTURED[form](report.to_json())
     else:
@@ -85,19 +85,22 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float, form: str) -> 
     return 0 if report.passed else EXIT_FAILED
 
 
-def _agree(plan: Drill, yes: bool) -> None:
-    """Raises DrillRefused unless the operator agrees."""
-    text = WILL_BY_HAND if plan.by_hand else WILL[plan.kind]
+def _confirm(plan: Drill, yes: bool) -> None:
+    """Describe the drill, and raise DrillRefused unless the operator agrees."""
+    text = MANUAL_ANNOUNCEMENT if plan.by_hand else ANNOUNCEMENTS[plan.kind]
     pid = plan.local.pid if plan.local else None
     note(text.format(leader=plan.before.node_id, pid=pid, address=plan.address))
     services = f", and these services pause: {', '.join(plan.services)}" if plan.services else ""
-    note(f"Until another leads, the cluster takes no changes{services}.")
+    note(f"Until there is a new leader, the cluster accepts no changes{services}.")
     if yes:
         return
     if not sys.stdin.isatty():
-        raise DrillRefused("nobody can be asked here", hint="add --yes to go on all the same")
-    if not click.confirm("Go on?", err=True):
-        raise DrillRefused("it was not agreed to")
+        raise DrillRefused(
+            "the drill needs confirmation, but stdin is not a terminal",
+            hint="add --yes to run it anyway",
+        )
+    if not click.confirm("Continue?", err=True):
+        raise DrillRefused("the drill was not confirmed")
 
 
 def _show(report: DrillReport) -> None:
@@ -106,10 +109,10 @@ def _show(report: DrillReport) -> None:
         "Leader before": f"{report.before.node_id}, in term {report.before.term}",
         "Leader after": report.after and f"{report.after.node_id}, in term {report.after.term}",
         "Changes": f"{report.acknowledged} acknowledged, one every {_ms(report.usual_ms)}",
-        "Gap of changes": _ms(report.gap_ms),
+        "Write downtime": _ms(report.gap_ms),
     }
     if report.services:
-        fields["Gap of services"] = _ms(report.services_gap_ms)
+        fields["Service downtime"] = _ms(report.services_gap_ms)
     fields["Nodes asked"] = ", ".join(report.compared) or None
     if report.missing:
         fields["Not back yet"] = ", ".join(report.missing)

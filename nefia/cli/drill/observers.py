@@ -1,4 +1,4 @@
-"""What is gathered during a drill: changes that go on all the while, and what the nodes say."""
+"""Gathers a drill's evidence: a thread that keeps writing, and the nodes' reports."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from functools import partial
 from typing import Any
 
 from nefia.base.errors import NefiaError
-from nefia.cli.drill.verdict import Acknowledged, Holdings, TermLeader
+from nefia.cli.drill.verdict import Acknowledged, NodeState, TermLeader
 from nefia.cli.node_client import NodeClient
-from nefia.cli.trial_tasks import DELAY, patiently, remove
+from nefia.cli.trial_tasks import DELAY, remove, retry
 
 PACE_SECONDS = 0.02
-"""Between one acknowledgement and the next change: no gap is known more closely."""
+"""The pause between writes. It limits the precision of the measured downtime."""
 TRY_SECONDS = 0.25
-"""How long one node may take to answer before the change is tried again, under the same id."""
+"""The timeout for one attempt. The write is then retried with the same request id."""
 PAUSE_SECONDS = 0.005
-"""After every node has refused."""
+"""The pause after every node has refused a write."""
 MAX_CHANGES = 30_000
-"""Of one drill, which goes on without them then."""
+"""The most writes in one drill. The drill continues without writes after that."""
 REMOVE_SECONDS = 2.0
 
 ANSWER_SECONDS = 0.5
-"""What a daemon may take to answer; one that is frozen is not asked."""
+"""The timeout for a status request. A frozen daemon is not asked."""
 READ_SECONDS = 10.0
 PAGE_RECORDS = 500
 EVENTS = 100
@@ -32,24 +32,23 @@ ELECTED = "elected"
 
 
 class Pusher(threading.Thread):
-    """Pushes numbered tasks into `queue` until it is told to stop.
+    """Pushes numbered tasks into `queue` until it is stopped.
 
-    `acknowledged`, the ids of their `tasks`, and `error`, why the newest attempt failed, may be
-    read meanwhile.
+    Other threads may read `acknowledged`, `tasks` (the ids) and `error` (the last failure).
     """
 
-    def __init__(self, ways: Sequence[NodeClient], queue: str) -> None:
+    def __init__(self, clients: Sequence[NodeClient], queue: str) -> None:
         super().__init__(name="nefia drill", daemon=True)
         self.acknowledged: list[Acknowledged] = []
         self.tasks: list[str] = []
         self.error: NefiaError | None = None
-        self._ways = [way.again() for way in ways]
+        self._clients = [client.copy() for client in clients]
         self._queue = queue
         self._stopping = threading.Event()
         self._unsettled: int | None = None
 
     def stop(self) -> None:
-        """What is not acknowledged by now is given up after its present attempt."""
+        """Stop the thread. An unacknowledged write is abandoned after its current attempt."""
         self._stopping.set()
         self.join()
 
@@ -65,9 +64,9 @@ class Pusher(threading.Thread):
             self.acknowledged.append(Acknowledged(number, time.monotonic()))
 
     def _push(self, number: int) -> bool:
-        for way in list(self._ways):
+        for client in list(self._clients):
             try:
-                result = way.ask(
+                result = client.ask(
                     "queue_push",
                     TRY_SECONDS,
                     queue=self._queue,
@@ -78,42 +77,44 @@ class Pusher(threading.Thread):
                 )
             except NefiaError as error:
                 self.error = error
-                # Who failed is asked last from now on.
-                self._ways.append(self._ways.pop(self._ways.index(way)))
+                # Ask the node that failed last from now on.
+                self._clients.append(self._clients.pop(self._clients.index(client)))
             else:
                 self.tasks.append(result["task"]["id"])
                 return True
         return False
 
     def clean_up(self) -> int:
-        """After `stop`: remove all tasks. How many may be left, where no leader does it."""
-        # A change that was given up may be there too; making it again tells its id.
-        settled = self._unsettled is None or patiently(partial(self._push, self._unsettled))
-        gone = sum(remove(self._ways, self.tasks, REMOVE_SECONDS))
-        for way in self._ways:
-            way.close()
+        """Remove all tasks, after `stop`. Return how many may be left because no leader
+        answered.
+        """
+        # An abandoned write may have been applied. Repeating it reveals its task id.
+        settled = self._unsettled is None or retry(partial(self._push, self._unsettled))
+        gone = sum(remove(self._clients, self.tasks, REMOVE_SECONDS))
+        for client in self._clients:
+            client.close()
         return len(self.tasks) - gone + (not settled)
 
 
-class Watch:
-    """What the nodes say, kept for the verdict."""
+class Observer:
+    """Polls the nodes, and keeps their reports for the verdict."""
 
-    def __init__(self, ways: Iterable[NodeClient]) -> None:
-        self.ways = list(ways)
+    def __init__(self, clients: Iterable[NodeClient]) -> None:
+        self.clients = list(clients)
         self.claims: set[tuple[int, str]] = set()
-        """Terms, and who said to lead them."""
+        """Each term with a node that claimed to be its leader."""
         self.digests: dict[int, dict[str, str]] = {}
-        """By applied index and digest, a node that showed it."""
+        """For each applied index, the digests that were seen, each with a node that reported it."""
         self.causes: dict[int, str] = {}
-        """By term, why its leader was elected."""
+        """The reason for the election in each term."""
 
-    def look(self, without: str | None = None) -> dict[str, dict[str, Any]]:
-        """The status of every node that answers, but of `without`, by its id."""
+    def poll(self, without: str | None = None) -> dict[str, dict[str, Any]]:
+        """Return the status of every node that answers, except `without`, by node id."""
         found = {}
-        for way in self.ways:
-            status = way.status(ANSWER_SECONDS) if way.node_id != without else None
+        for client in self.clients:
+            status = client.status(ANSWER_SECONDS) if client.node_id != without else None
             if status is not None:
-                found[way.node_id] = status
+                found[client.node_id] = status
                 self._keep(status)
         return found
 
@@ -123,9 +124,9 @@ class Watch:
         holders = self.digests.setdefault(status["applied_index"], {})
         holders.setdefault(status["digest"], status["node_id"])
 
-    def remember_history(self, way: NodeClient) -> None:
-        """Who was elected in which term, as this node has it. Raises NefiaError."""
-        result = way.ask("history", READ_SECONDS, limit=EVENTS, consistency="local")
+    def remember_history(self, client: NodeClient) -> None:
+        """Record the elections in this node's history. Raises NefiaError."""
+        result = client.ask("history", READ_SECONDS, limit=EVENTS, consistency="local")
         for event in result["events"]:
             if event["kind"] == ELECTED:
                 self.claims.add((event["term"], event["node_id"]))
@@ -133,20 +134,20 @@ class Watch:
 
 
 def leader_of(statuses: dict[str, dict[str, Any]]) -> TermLeader | None:
-    """Who leads, as the node says that knows of the newest term; None if that knows nobody."""
+    """Return the leader according to the node with the newest term, or None if it knows none."""
     newest = max(statuses.values(), key=lambda status: int(status["term"]), default=None)
     if newest is None or newest["leader_id"] is None:
         return None
     return TermLeader(newest["leader_id"], newest["term"])
 
 
-def node_at(way: NodeClient, queue: str) -> Holdings:
-    """What the node holds of the drill's queue. Raises NefiaError."""
-    status = way.ask("status", READ_SECONDS)
+def read_node_state(client: NodeClient, queue: str) -> NodeState:
+    """Read the node's own copy of the drill's queue. Raises NefiaError."""
+    status = client.ask("status", READ_SECONDS)
     numbers: list[int] = []
     position: dict[str, str] = {}
     while True:
-        page = way.ask(
+        page = client.ask(
             "queue_list",
             READ_SECONDS,
             queue=queue,
@@ -156,5 +157,5 @@ def node_at(way: NodeClient, queue: str) -> Holdings:
         )
         numbers += [task["payload"] for task in page["tasks"]]
         if page["cursor"] is None:
-            return Holdings(status["applied_index"], status["digest"], tuple(numbers))
+            return NodeState(status["applied_index"], status["digest"], tuple(numbers))
         position = {"cursor": page["cursor"]}

@@ -1,4 +1,4 @@
-"""The course of a drill: look, push, take the leader away, watch, put right, gather, clean up."""
+"""Conducts a drill: check health, start writing, remove the leader, gather evidence, clean up."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from typing import Any
 from attrs import frozen
 
 from nefia.base.errors import DrillRefused, NefiaError, OutcomeUnknown, Permission
-from nefia.cli.drill.observers import Pusher, Watch, leader_of, node_at
-from nefia.cli.drill.verdict import Acknowledged, Evidence, Holdings, TermLeader
-from nefia.cli.node_client import LOOK_SECONDS, NodeClient, find_ways, poll_until
+from nefia.cli.drill.observers import Observer, Pusher, leader_of, read_node_state
+from nefia.cli.drill.verdict import Acknowledged, Evidence, NodeState, TermLeader
+from nefia.cli.node_client import STATUS_SECONDS, NodeClient, find_clients, poll_until
 
 QUEUE_PREFIX = "nefia-drill-"
 ID_BYTES = 4
-USUAL_SECONDS = 1.0
-"""Of changes before the leader is taken away, and after all is well again."""
+BASELINE_SECONDS = 1.0
+"""How long the drill writes undisturbed, before the failover and again after it."""
 POLL_SECONDS = 0.02
 TRANSFER_SECONDS = 60.0
 SETTLE_SECONDS = 20.0
-"""For whoever was away to come back, and for all to have applied the same."""
+"""How long to wait for the old leader to return, and for all nodes to catch up."""
 REASON = "nefia drill"
 
 
@@ -36,18 +36,20 @@ class DrillKind(StrEnum):
 
 @frozen
 class Drill:
-    """What will be done. `local` is the leader's daemon if it is to be signalled on this machine.
-
-    `watchers` are the ways by which changes are made and watched meanwhile.
-    """
+    """The plan for one drill."""
 
     kind: DrillKind
     own: NodeClient
-    ways: tuple[NodeClient, ...]
+    """The node on which the command runs."""
+    clients: tuple[NodeClient, ...]
+    """All nodes whose daemons are accessible on this machine."""
     watchers: tuple[NodeClient, ...]
+    """The nodes through which the drill writes and observes during the failover."""
     before: TermLeader
     address: str
+    """The leader's address."""
     local: NodeClient | None
+    """The leader, if its daemon is to be signalled on this machine."""
     services: tuple[str, ...]
 
     @property
@@ -56,24 +58,28 @@ class Drill:
 
 
 def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
-    """By the daemon that serves at `path`. Raises DrillRefused, Permission, and what it answers."""
+    """Plan a drill through the admin socket at `path`. Raises DrillRefused and other
+    NefiaErrors.
+    """
     own = NodeClient("", path, pid)
-    status = own.ask("status", LOOK_SECONDS)
+    status = own.ask("status", STATUS_SECONDS)
     own.node_id = status["node_id"]
-    view = own.ask("members", LOOK_SECONDS)
+    view = own.ask("members", STATUS_SECONDS)
     _check_health(kind, status, view)
     before = TermLeader(status["leader_id"], status["term"])
-    ways = find_ways(own, status["cluster_id"], view["members"])
-    others = tuple(way for way in ways if way.node_id != before.node_id)
+    clients = find_clients(own, status["cluster_id"], view["members"])
+    others = tuple(client for client in clients if client.node_id != before.node_id)
     local = None
     if kind is not DrillKind.TRANSFER:
-        local = next((way for way in ways if way.node_id == before.node_id and way.pid), None)
+        local = next(
+            (client for client in clients if client.node_id == before.node_id and client.pid), None
+        )
         _check_signals(local, others)
     return Drill(
         kind=kind,
         own=own,
-        ways=tuple(ways),
-        watchers=others or tuple(ways),
+        clients=tuple(clients),
+        watchers=others or tuple(clients),
         before=before,
         address=status["leader_addr"],
         local=local,
@@ -82,11 +88,11 @@ def prepare(kind: DrillKind, path: str, pid: int | None) -> Drill:
 
 
 def _check_health(kind: DrillKind, status: dict[str, Any], view: dict[str, Any]) -> None:
-    """A drill begins with a cluster that can stand it."""
+    """Raise DrillRefused unless the cluster is healthy enough to survive the drill."""
     if status["leader_id"] is None or view.get("note"):
         raise DrillRefused(
             f"{status['node_id']} knows no leader that answers",
-            hint="see nefia cluster why; a drill begins with all being well",
+            hint="see nefia cluster why; a drill needs a healthy cluster",
         )
     voters = [member for member in view["members"] if member["voter"]]
     if silent := [member["id"] for member in voters if not member["reachable"]]:
@@ -97,15 +103,14 @@ def _check_health(kind: DrillKind, status: dict[str, Any], view: dict[str, Any])
     least = 2 if kind is DrillKind.TRANSFER else 3
     if len(voters) < least:
         raise DrillRefused(
-            f"the cluster has {len(voters)} voters, and {kind} takes {least} at least: "
-            "nobody could take over",
+            f"the cluster has {len(voters)} voters, but a {kind} drill needs at least {least}",
             hint="add nodes with nefia cluster add-peer",
         )
     down = [service["name"] for service in _wanted(view) if not _runs(service)]
     if down:
         raise DrillRefused(
             f"not running on the leader: {', '.join(down)}",
-            hint="see nefia service list there; a drill begins with all being well",
+            hint="see nefia service list; a drill needs a healthy cluster",
         )
 
 
@@ -114,9 +119,9 @@ def _check_signals(local: NodeClient | None, others: tuple[NodeClient, ...]) -> 
         return
     if not others:
         raise DrillRefused(
-            f"{local.node_id} leads, and no other member's daemon runs on this machine, so that "
-            "nobody could watch",
-            hint="run the drill on a follower, which tells what to do here",
+            f"{local.node_id} is the leader and the only member on this machine, so the drill "
+            "could not observe the failover",
+            hint="run the drill on a follower, which will tell you what to do here",
         )
     try:
         os.kill(local.pid or 0, 0)
@@ -129,7 +134,7 @@ def _check_signals(local: NodeClient | None, others: tuple[NodeClient, ...]) -> 
 
 
 def _wanted(view: dict[str, Any]) -> list[dict[str, Any]]:
-    """The leader's services, without those that an operator has stopped."""
+    """Return the leader's services, without those that an operator has stopped."""
     return [service for service in view.get("services", []) if service["wanted"]]
 
 
@@ -137,8 +142,8 @@ def _runs(service: dict[str, Any]) -> bool:
     return bool(service["state"] == "running")
 
 
-class DrillCourse:
-    """One drill as it goes. `say` is told in sentences what happens."""
+class DrillRunner:
+    """Runs one drill. `say` receives instructions for the operator."""
 
     def __init__(self, drill: Drill, patience_seconds: float, say: Callable[[str], None]) -> None:
         self._drill = drill
@@ -146,23 +151,23 @@ class DrillCourse:
         self._say = say
         self._queue = QUEUE_PREFIX + os.urandom(ID_BYTES).hex()
         self._pusher = Pusher(drill.watchers, self._queue)
-        self._watch = Watch(drill.ways)
+        self._observer = Observer(drill.clients)
         self._after: TermLeader | None = None
         self._ran_at: float | None = None
         self._acted_at: float | None = None
 
     def run(self) -> tuple[Evidence, int]:
-        """What was seen, and how many tasks could not be removed. Raises NefiaError.
+        """Return the evidence and the number of tasks that were left behind. Raises NefiaError.
 
-        However it ends, a leader that was frozen goes on, and the tasks are removed.
+        However the drill ends, a frozen leader is resumed and the tasks are removed.
         """
         try:
             with self._pushing():
-                self._usual()
+                self._baseline()
                 with self._leader_away():
                     self._await_successor()
                     self._await_services()
-                self._usual()
+                self._baseline()
             missing, leader_index = self._settle()
             evidence = self._gather(missing, leader_index)
         except BaseException:
@@ -178,10 +183,10 @@ class DrillCourse:
         finally:
             self._pusher.stop()
 
-    def _usual(self) -> None:
-        """Changes as they are while nothing happens. Raises what they are refused with."""
+    def _baseline(self) -> None:
+        """Let the writes run undisturbed. Raise their error if they fail before the failover."""
         begun = time.monotonic()
-        self._until(lambda: time.monotonic() - begun >= USUAL_SECONDS, 2 * USUAL_SECONDS)
+        self._until(lambda: time.monotonic() - begun >= BASELINE_SECONDS, 2 * BASELINE_SECONDS)
         if not self._acknowledged_since(begun) and self._after is None and self._pusher.error:
             raise self._pusher.error
 
@@ -192,11 +197,11 @@ class DrillCourse:
             self._say(_instructions(drill))
             yield
             if drill.kind is DrillKind.FREEZE:
-                self._say(f"Now let it go on:\n  {_signal_command('CONT')}")
+                self._say(f"Now resume it:\n  {_signal_command('CONT')}")
             return
         self._acted_at = time.monotonic()
         if drill.kind is DrillKind.TRANSFER:
-            # A leader that is slow to say so has handed over all the same; what follows shows it.
+            # The switchover may have happened despite a timeout. The next steps will show.
             with suppress(OutcomeUnknown):
                 drill.own.ask("transfer_leader", TRANSFER_SECONDS, forward=True, reason=REASON)
             yield
@@ -209,11 +214,11 @@ class DrillCourse:
             yield
         finally:
             if drill.kind is DrillKind.FREEZE:
-                with suppress(ProcessLookupError):  # a watchdog may have ended it meanwhile
+                with suppress(ProcessLookupError):  # A watchdog may have killed it meanwhile.
                     os.kill(drill.local.pid, signal.SIGCONT)
 
     def _await_successor(self) -> None:
-        """A newer term, and a change acknowledged since that was seen."""
+        """Wait for a leader in a newer term, and then for an acknowledged write."""
         if not self._until(self._successor_seen, self._patience_seconds):
             return
         seen_at = time.monotonic()
@@ -221,9 +226,9 @@ class DrillCourse:
             self._after = None
 
     def _successor_seen(self) -> bool:
-        # Who has handed over still answers, and on its own machine is the only one who does.
+        # After a switchover the old leader still answers, and it may be the only local node.
         away = None if self._drill.kind is DrillKind.TRANSFER else self._drill.before.node_id
-        found = leader_of(self._watch.look(away))
+        found = leader_of(self._observer.poll(away))
         if found is None or found.term <= self._drill.before.term:
             return False
         self._after = found
@@ -238,10 +243,10 @@ class DrillCourse:
             self._until(self._services_run, self._patience_seconds)
 
     def _services_run(self) -> bool:
-        """As the new leader says, which tells since when too."""
-        for way in self._drill.watchers:
+        """Return whether the new leader runs all services, and record when the last one started."""
+        for client in self._drill.watchers:
             try:
-                view = way.ask("members", LOOK_SECONDS)
+                view = client.ask("members", STATUS_SECONDS)
             except NefiaError:
                 continue
             services = _wanted(view)
@@ -253,24 +258,25 @@ class DrillCourse:
         return False
 
     def _settle(self) -> tuple[tuple[str, ...], int]:
-        """The voters that the leader does not hear, and its last index, once all is well again.
+        """Wait for all nodes to catch up. Return the unreachable voters and the leader's last
+        index.
 
-        That is not waited for longer than SETTLE_SECONDS, nor longer than for a leader.
+        The wait ends after `SETTLE_SECONDS`, or after the drill's patience if that is shorter.
         """
         found: tuple[tuple[str, ...], int] = ((), 0)
 
         def settled() -> bool:
             nonlocal found
-            statuses = self._watch.look()
-            for way in self._drill.ways:
+            statuses = self._observer.poll()
+            for client in self._drill.clients:
                 try:
-                    view = way.ask("members", LOOK_SECONDS)
+                    view = client.ask("members", STATUS_SECONDS)
                 except NefiaError:
                     continue
                 found = _absent(view), _last_index(view)
                 absent, index = found
                 applied = [status["applied_index"] for status in statuses.values()]
-                expected = {way.node_id for way in self._drill.ways} - set(absent)
+                expected = {client.node_id for client in self._drill.clients} - set(absent)
                 return not absent and statuses.keys() >= expected and min(applied) >= index
             return False
 
@@ -278,14 +284,14 @@ class DrillCourse:
         return found
 
     def _gather(self, missing: tuple[str, ...], leader_index: int) -> Evidence:
-        nodes: dict[str, Holdings] = {}
-        for way in self._drill.ways:
+        nodes: dict[str, NodeState] = {}
+        for client in self._drill.clients:
             try:
-                self._watch.remember_history(way)
-                nodes[way.node_id] = node_at(way, self._queue)
+                self._observer.remember_history(client)
+                nodes[client.node_id] = read_node_state(client, self._queue)
             except NefiaError:
                 continue
-        self._watch.look()
+        self._observer.poll()
         drill = self._drill
         return Evidence(
             kind=drill.kind,
@@ -293,19 +299,19 @@ class DrillCourse:
             after=self._after,
             acted_at=self._acted_at,
             acknowledged=tuple[Acknowledged, ...](self._pusher.acknowledged),
-            claims=frozenset(self._watch.claims),
-            digests=self._watch.digests,
+            claims=frozenset(self._observer.claims),
+            digests=self._observer.digests,
             nodes=nodes,
             services=drill.services,
             services_ran_at=self._ran_at,
             leader_index=leader_index,
             missing=missing,
-            causes=self._watch.causes,
+            causes=self._observer.causes,
         )
 
     def _clean_up(self) -> int:
-        for way in self._drill.ways:
-            way.close()
+        for client in self._drill.clients:
+            client.close()
         return self._pusher.clean_up()
 
     def _until(self, condition: Callable[[], bool], seconds: float) -> bool:
@@ -321,7 +327,7 @@ def _absent(view: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _last_index(view: dict[str, Any]) -> int:
-    """Of the node whose view it is: the leader."""
+    """Return the last index of the node that reported `view`, which is the leader."""
     source = next(each for each in view["members"] if each["id"] == view["source"])
     return int(source["match_index"] or 0)
 

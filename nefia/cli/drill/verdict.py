@@ -1,4 +1,4 @@
-"""What a drill has shown: gaps, and whether what nefia promises has held. Pure."""
+"""Evaluates a drill's evidence: the downtime, and whether each guarantee held. It does no I/O."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from typing import Any
 from attrs import asdict, frozen
 
 BY_HAND = {"kill": ("killed", "has ended"), "freeze": ("frozen", "nothing heard")}
-"""What an operator is told to do, and how the history shows that it was done (`raft.election`)."""
+"""For each manual drill: the operator's action, and the text of `raft.election` that shows it in
+the history."""
 SHOWN_NUMBERS = 5
-"""Of changes that are missing or there twice, so many are named."""
+"""The most missing or duplicated writes that a finding lists."""
 
 
 @frozen
 class TermLeader:
-    """Who leads in which term."""
+    """The leader of one term."""
 
     node_id: str
     term: int
@@ -26,7 +27,7 @@ class TermLeader:
 
 @frozen
 class Acknowledged:
-    """A change by its number, and when it was acknowledged, in seconds of one monotonic clock."""
+    """An acknowledged write: its number, and the time in seconds on the monotonic clock."""
 
     number: int
     at: float
@@ -34,7 +35,7 @@ class Acknowledged:
 
 @frozen
 class AckGap:
-    """Between two acknowledgements that follow each other, in seconds."""
+    """The interval between two consecutive acknowledgements."""
 
     began: float
     ended: float
@@ -45,8 +46,8 @@ class AckGap:
 
 
 @frozen
-class Holdings:
-    """One node at the end: what it has applied, and the numbers of all changes that it holds."""
+class NodeState:
+    """A node's state at the end: its applied index and digest, and the numbers of its writes."""
 
     applied_index: int
     digest: str
@@ -55,46 +56,44 @@ class Holdings:
 
 @frozen
 class Evidence:
-    """All that was seen.
-
-    `acted_at` is when the leader was taken away, None if an operator did it by hand. `claims` are
-    terms and who said to lead them. `digests` are, by applied index, the nodes by their digests.
-    `services` are the names of those that ran before, `services_ran_at` is when the last of them
-    ran again, None if that was not seen. `leader_index` is the last index of the leader at the
-    end, and `missing` are the voters that it does not hear then. `causes`: by term, why whoever led
-    it was elected, as the history has it.
-    """
+    """Everything that a drill observed."""
 
     kind: str
     before: TermLeader
     after: TermLeader | None
     acted_at: float | None
+    """When the leader was removed, or None if the operator did it manually."""
     acknowledged: Sequence[Acknowledged]
     claims: frozenset[tuple[int, str]]
+    """Each term with a node that claimed to be its leader."""
     digests: Mapping[int, Mapping[str, str]]
-    nodes: Mapping[str, Holdings]
+    """For each applied index, the digests that were seen, each with a node that reported it."""
+    nodes: Mapping[str, NodeState]
     services: tuple[str, ...]
     services_ran_at: float | None
+    """When the last of `services` was running again, or None if that was not seen."""
     leader_index: int
+    """The leader's last index at the end."""
     missing: tuple[str, ...]
     causes: Mapping[int, str]
+    """The reason for the election in each term, from the history."""
 
 
 @frozen
 class DrillFinding:
-    """`promise` is what should hold, `detail` what it was judged by or what broke it.
-
-    `holds` is None where that cannot be seen from this machine, which fails no drill.
-    """
+    """The verdict on one guarantee."""
 
     promise: str
+    """Scripts identify a finding in `-o json` by this text, so it must not change."""
     holds: bool | None
+    """None if it cannot be checked from this machine, which does not fail the drill."""
     detail: str
+    """The evidence for the verdict."""
 
 
 @frozen
 class DrillReport:
-    """Times are milliseconds; None where there was nothing to measure."""
+    """The result of a drill. Times are in milliseconds, or None if there was nothing to measure."""
 
     kind: str
     by_hand: bool
@@ -136,7 +135,7 @@ def judge(seen: Evidence) -> DrillReport:
 
 
 def longest_gap(acknowledged: Sequence[Acknowledged], since: float | None) -> AckGap | None:
-    """The longest that ended at `since` or later; of all where that is None."""
+    """Return the longest gap that ended at or after `since`, or of all gaps if that is None."""
     times = [each.at for each in acknowledged]
     gaps = (AckGap(*pair) for pair in itertools.pairwise(times))
     late = (gap for gap in gaps if since is None or gap.ended >= since)
@@ -150,7 +149,8 @@ def _usual_ms(acknowledged: Sequence[Acknowledged]) -> float | None:
 
 
 def _services_gap_ms(seen: Evidence, gap: AckGap | None) -> float | None:
-    """From the leader's end, or the last change before it, until all services ran again."""
+    """Return the time from the leader's removal, or the last write before it, until all services
+    ran."""
     began = gap.began if seen.acted_at is None and gap else seen.acted_at
     if not seen.services or seen.services_ran_at is None or began is None:
         return None
@@ -163,19 +163,19 @@ def _ms(seconds: float) -> float:
 
 def _findings(seen: Evidence) -> Iterator[DrillFinding]:
     if seen.acted_at is None:
-        yield _taken_away(seen)
-    yield _taken_over(seen)
-    yield _once(seen)
-    yield _one_leader(seen)
-    yield _equal(seen)
+        yield _check_manual_step(seen)
+    yield _check_new_leader(seen)
+    yield _check_exactly_once(seen)
+    yield _check_one_leader(seen)
+    yield _check_same_state(seen)
     if seen.services:
         running = seen.services_ran_at is not None
         detail = ", ".join(seen.services)
         yield DrillFinding("all services run again", running, detail)
 
 
-def _taken_away(seen: Evidence) -> DrillFinding:
-    """Whether somebody has done by hand what this is a drill of."""
+def _check_manual_step(seen: Evidence) -> DrillFinding:
+    """Check that the operator really killed or froze the leader, as the drill asked."""
     done, proof = BY_HAND[seen.kind]
     newer = [term for term in seen.causes if term > seen.before.term]
     cause = seen.causes[min(newer)] if newer else "nobody else was elected"
@@ -184,7 +184,7 @@ def _taken_away(seen: Evidence) -> DrillFinding:
     )
 
 
-def _taken_over(seen: Evidence) -> DrillFinding:
+def _check_new_leader(seen: Evidence) -> DrillFinding:
     promise, after = "another leader takes changes", seen.after
     if after is None:
         return DrillFinding(promise, False, "none was seen in time")
@@ -194,8 +194,8 @@ def _taken_over(seen: Evidence) -> DrillFinding:
     return DrillFinding(promise, True, f"{after.node_id} leads in term {after.term}")
 
 
-def _once(seen: Evidence) -> DrillFinding:
-    """On every node that answers; a change whose acknowledgement was lost may be there too."""
+def _check_exactly_once(seen: Evidence) -> DrillFinding:
+    """Check each node that answers. Writes whose acknowledgement was lost may be present too."""
     promise = "every acknowledged change is there once"
     wanted = [each.number for each in seen.acknowledged]
     for node_id, node in sorted(seen.nodes.items()):
@@ -211,7 +211,7 @@ def _once(seen: Evidence) -> DrillFinding:
     return DrillFinding(promise, True, f"{len(wanted)} on {_listed(seen.nodes)}")
 
 
-def _one_leader(seen: Evidence) -> DrillFinding:
+def _check_one_leader(seen: Evidence) -> DrillFinding:
     by_term: dict[int, set[str]] = {}
     for term, node_id in seen.claims:
         by_term.setdefault(term, set()).add(node_id)
@@ -222,7 +222,7 @@ def _one_leader(seen: Evidence) -> DrillFinding:
     return DrillFinding("one leader a term", True, terms)
 
 
-def _equal(seen: Evidence) -> DrillFinding:
+def _check_same_state(seen: Evidence) -> DrillFinding:
     promise = "all nodes hold the same"
     for index, holders in sorted(seen.digests.items()):
         if len(holders) > 1:

@@ -1,1 +1,1 @@
-"""Reads and writes nefia.yaml and the files that it names."""
+"""Reads nefia.yaml (`reader`), edits it (`writer`), and reads the files of the Reactor."""

@@ -1,6 +1,6 @@
-"""The files that a Reactor names: its beacons' tokens, its certificate, its webhooks' secrets.
+"""Reads the files that a Reactor names: beacon tokens, its certificate, and webhook secrets.
 
-No message quotes what is in them: errors reach the log, and the history in the replicated state.
+No message quotes their content, because errors reach the log and the replicated history.
 """
 
 from __future__ import annotations
@@ -13,29 +13,32 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from nefia.base.encodings import decode_text
-from nefia.base.errors import InvalidConfiguration, NefiaError, TLSFailed
+from nefia.base.encodings import TYPOGRAPHIC_QUOTES, decode_text, invisible_character
+from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSFailed
 from nefia.base.system import why_not_secret
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
+from nefia.tls import keystore
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
 MAX_TOKENS = 10_000
 MAX_HOSTS = 64
-"""Patterns of one token."""
+"""The most host patterns for one token."""
 MIN_SECRET_CHARACTERS = 16
 MAX_FILE_BYTES = 2 * 1024 * 1024
 
 Hosts: TypeAlias = tuple[str, ...]
-"""For which a token may speak: names, with wildcards."""
+"""The hosts for which a token may send events: names, with wildcards."""
 ALL_HOSTS: Hosts = ("*",)
 
 _HOST = re.compile(r"(?:\[[^\]\s]*\]|[^\s,;])+")
 """Hosts are separated by spaces, commas or semicolons."""
+_CERTIFICATE = re.compile(rb"(?s)-----BEGIN [A-Z0-9 ]*CERTIFICATE-.*?CERTIFICATE-----\n")
 _HEX_LENGTHS, _BASE64_LENGTH = (32, 64, 128), 88
-"""Of 16, 32 and 64 random bytes, and of 64, which `openssl rand -base64` prints in two lines."""
+"""The usual token lengths: 16, 32 or 64 bytes in hex, and 64 bytes in base64, which `openssl rand
+-base64` prints on two lines."""
 
 
 def is_among(host: str, hosts: Hosts) -> bool:
@@ -43,7 +46,7 @@ def is_among(host: str, hosts: Hosts) -> bool:
 
 
 def read_tokens(path: Path) -> dict[bytes, Hosts]:
-    """Of lines `TOKEN [HOST ...]`, in their order. Raises InvalidConfiguration."""
+    """Read lines of the form `TOKEN [HOST ...]`, in order. Raises InvalidConfiguration."""
     lines = _lines(path)
     if len(lines) > MAX_TOKENS:
         raise InvalidConfiguration(
@@ -54,12 +57,14 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
     for (where, line), (_, following) in pairwise(lines):
         if _is_wrapped(line, following.split()[0]):
             raise InvalidConfiguration(
-                f"{where} seems to hold the first part of a token that goes on in the next line; "
-                "join the two, or write the host * behind it if it is whole"
+                f"{where} seems to hold the first part of a token that continues on the next "
+                "line; join the two lines, or add the host * if the token is complete"
             )
     tokens: dict[bytes, Hosts] = {}
     for where, line in lines:
         word, *rest = line.split()
+        if stray := invisible_character("".join([word, *rest])):
+            raise InvalidConfiguration(f"{where} has {stray}; retype the line")
         hosts = _HOST.findall(" ".join(rest))
         if rest and not hosts:
             raise InvalidConfiguration(f"{where} has a comma and no host; remove it")
@@ -70,12 +75,14 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
             raise InvalidConfiguration(f"{where} has more than {MAX_HOSTS} hosts; use wildcards")
         if any(host.startswith("#") for host in hosts):
             raise InvalidConfiguration(f"{where} ends in a comment; give that a line of its own")
+        if any(host.startswith(("'", '"', *TYPOGRAPHIC_QUOTES)) for host in hosts):
+            raise InvalidConfiguration(f"{where} has a host in quotes; remove them")
         tokens[token] = tuple(hosts) or ALL_HOSTS
     return tokens
 
 
 def _is_wrapped(line: str, following: str) -> bool:
-    """Whether two lines are one token of a usual length that an editor or openssl has broken."""
+    """Return whether two lines are one token of a usual length that was wrapped."""
     whole = line + following
     if re.fullmatch("[0-9a-fA-F]+", whole):
         return len(whole) in _HEX_LENGTHS and len(line) not in _HEX_LENGTHS
@@ -84,22 +91,22 @@ def _is_wrapped(line: str, following: str) -> bool:
 
 
 def read_secret(path: Path) -> bytes:
-    """The key that a webhook's requests are signed with. Raises InvalidConfiguration."""
+    """Read the key that signs a webhook's requests. Raises InvalidConfiguration."""
     match _lines(path):
         case [(where, line)]:
             return _secret(line, where)
     raise InvalidConfiguration(
-        f"{path} has not exactly one secret; make one with `openssl rand -hex 32`"
+        f"{path} must hold exactly one secret; create one with `openssl rand -hex 32`"
     )
 
 
 def read_headers(path: Path) -> dict[str, str]:
-    """Of lines `Name: value`. Raises InvalidConfiguration."""
+    """Read lines of the form `Name: value`. Raises InvalidConfiguration."""
     headers = {}
     for where, line in _lines(path):
         name, _, value = (part.strip() for part in line.partition(":"))
         if not HEADER_VALUE.fullmatch(value):
-            raise InvalidConfiguration(f"{where} is no header; write `Name: value`, in ASCII")
+            raise InvalidConfiguration(f"{where} is not a header; write `Name: value`, in ASCII")
         if why := why_no_header(name):
             raise InvalidConfiguration(f"{where} {why}")
         headers[name] = value
@@ -109,7 +116,7 @@ def read_headers(path: Path) -> dict[str, str]:
 
 
 def _lines(path: Path) -> list[tuple[str, str]]:
-    """Of a file that nobody else may read, but for empty ones and comments: where, and what."""
+    """Return the location and text of each line of a private file, but blanks and comments."""
     try:
         with path.open("rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
@@ -122,11 +129,15 @@ def _lines(path: Path) -> list[tuple[str, str]]:
         raise InvalidConfiguration(
             f"{path} has more than {MAX_FILE_BYTES} bytes; is it the right file?"
         )
-    lines = enumerate(map(str.strip, decode_text(content, "replace").splitlines()), 1)
+    # Files that were joined with `cat` can have a byte order mark on any line.
+    text = decode_text(content, "replace").replace("\ufeff", "")
+    lines = enumerate(map(str.strip, text.splitlines()), 1)
     return [(f"line {n} of {path}", line) for n, line in lines if line and line[0] != "#"]
 
 
 def _secret(text: str, where: str) -> bytes:
+    if not text.isascii() and (stray := invisible_character(text)):
+        raise InvalidConfiguration(f"{where} has {stray}; retype the line")
     if len(text) < MIN_SECRET_CHARACTERS or not text.isascii():
         raise InvalidConfiguration(
             f"{where} has no secret of {MIN_SECRET_CHARACTERS} or more ASCII characters; "
@@ -136,46 +147,55 @@ def _secret(text: str, where: str) -> bytes:
 
 
 def server_context(config: ReactorConfig) -> SSLContext | None:
-    """What beacons are met with, TLS 1.2 or newer; None without `tls_cert_file`.
+    """Return the TLS context for beacons, or None without `tls_cert_file`.
 
-    Beacons are no nodes, so the rules of SPEC 7 for certificates are not theirs: here the TLS of
-    the standard library does.
-
-    Raises TLSFailed, whose detail `key` says which file it is about.
+    Beacons are not nodes, so the rules for node certificates do not apply, and the standard
+    library's TLS, 1.2 or newer, is enough. Raises TLSFailed, whose detail `key` is the
+    configuration key of the file.
     """
     if config.tls_cert_file is None or config.tls_key_file is None:
         return None
     import ssl
 
-    key_file = config.tls_key_file
+    certificates = _read_pem(config.tls_cert_file, "tls_cert_file", "certificate")
+    key = _read_pem(config.tls_key_file, "tls_key_file", "private key")
+    if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", key):
+        why = "is protected by a passphrase; remove it with `openssl pkey`"
+        raise TLSFailed(f"{config.tls_key_file} {why}", key="tls_key_file")
+    # OpenSSL wants the server's own certificate first, but some tools write the CA first.
+    blocks = _CERTIFICATE.findall(certificates)
+    reason = ""
+    for chain in (certificates, b"".join(reversed(blocks))):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        try:
+            with keystore.pem_in_memory(chain) as chain_path, keystore.pem_in_memory(key) as path:
+                # Without a password, OpenSSL could prompt on a terminal that a daemon lacks.
+                context.load_cert_chain(chain_path, path, password=b"")
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "reason", None) or str(error)
+        else:
+            return context
+    if reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+        reason = "the key belongs to neither the first nor the last certificate"
+    raise TLSFailed(
+        f"{config.tls_cert_file} and {config.tls_key_file} are not a certificate and its key in "
+        f"PEM form: {reason}",
+        key="tls_cert_file",
+    )
+
+
+def _read_pem(path: Path, key: str, wanted: str) -> bytes:
+    """Return the cleaned file, which must hold a `wanted`. Raises TLSFailed about `key`."""
+    read = keystore.read_secret if key == "tls_key_file" else keystore.read_file
     try:
-        if why := why_not_secret(key_file, key_file.stat()):
-            raise TLSFailed(f"{key_file} {why}", key="tls_key_file")
-        with key_file.open("rb") as file:
-            if re.search(rb"BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED", file.read(MAX_FILE_BYTES)):
-                why = "is protected by a passphrase; remove that with `openssl pkey`"
-                raise TLSFailed(f"{key_file} {why}", key="tls_key_file")
-    except OSError as error:
-        raise TLSFailed(
-            f"{key_file} cannot be read: {error.strerror}", key="tls_key_file"
-        ) from error
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        # A passphrase would be asked for on a terminal that a daemon does not have.
-        context.load_cert_chain(config.tls_cert_file, key_file, password=b"")
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
-        if reason == "KEY_VALUES_MISMATCH":
-            reason = (
-                "the key is not that of the first certificate; a chain begins with the server's"
-            )
-        raise TLSFailed(
-            f"{config.tls_cert_file} and {key_file} are not a certificate and its key in PEM "
-            f"form: {reason}",
-            key="tls_cert_file",
-        ) from error
-    return context
+        content = read(path)
+    except (Permission, TLSFailed) as error:
+        raise TLSFailed(error.message, key=key) from error
+    pem = keystore.clean_pem(content)
+    if f"{wanted.upper()}-----".encode() not in pem:
+        raise TLSFailed(f"{path} {keystore.why_not_pem(content, wanted)}", key=key)
+    return pem
 
 
 _READERS: dict[str, Callable[[Path], object]] = {
@@ -185,8 +205,8 @@ _READERS: dict[str, Callable[[Path], object]] = {
 }
 
 
-def mistakes_of(config: ReactorConfig) -> list[tuple[str, str]]:
-    """Keys and sentences, of all files that cannot be used."""
+def file_errors(config: ReactorConfig) -> list[tuple[str, str]]:
+    """Return a key and a message for each file that cannot be used."""
     found: list[tuple[str, str]] = []
     for key, value in values_of(config):
         if isinstance(value, Path) and (read := _READERS.get(key.rpartition(".")[2])):

@@ -1,7 +1,7 @@
-"""From the bytes of nefia.yaml to values by key, with every mistake and its line on the way.
+"""Parses nefia.yaml into values by key, and reports every error with its line.
 
-The file is read as YAML nodes, not as Python values: a node knows its line and its tag, and two
-keys of the same name are still two.
+The file is read as YAML nodes, not as Python values, because a node knows its line and its tag, and
+duplicate keys remain visible.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, assert_never
 
-from nefia.base.encodings import NotText, decode_text
+from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.base.text import MAX_SHOWN_CHARACTERS, InvalidValue, format_size, printable
 from nefia.config.report import Report
@@ -31,7 +31,7 @@ from nefia.config.schema.keys import (
     settings_of,
     shown,
 )
-from nefia.config.schema.top_level import Config
+from nefia.config.schema.top_level import KINDS, Config
 
 if TYPE_CHECKING:
     from ruamel.yaml.nodes import Node
@@ -39,22 +39,25 @@ if TYPE_CHECKING:
 MAX_CONFIG_BYTES = 64 * 1024
 
 Values = dict[str, Any]
-"""By key; a section's value is again such a dict. Keys that are absent or faulty are left out."""
+"""The values of a section by key, with a nested dict for a subsection. Absent and invalid keys are
+left out."""
 
 MAX_DEPTH = 32
-"""Levels of a document; nefia.yaml needs few."""
+"""The deepest nesting that is parsed. nefia.yaml needs far less."""
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SPACE = "[ \t\u00a0\u2007\u202f]"
 _AROUND_KEY = re.compile(
-    rf"^(?:(?!\t){_SPACE})*+(?:-{_SPACE}++)*+(?:[\w.<-]++:{_SPACE}++)?", re.MULTILINE
+    rf"^(?:(?!\t){_SPACE})*+(?:-{_SPACE}++)*+(?:[\w.<-]++:{_SPACE}++)?"
+    rf"|(?<!{_SPACE}){_SPACE}++(?=\r?$)",
+    re.MULTILINE,
 )
 
 
 def read_file(path: Path, report: Report) -> Values:
-    """The values of the file at `path`; an empty file has none. Relative paths are made absolute.
+    """Return the values in the file at `path`, with relative paths made absolute.
 
-    Raises InvalidConfiguration for a file that cannot be read at all, and Permission; every other
-    mistake is noted in `report`.
+    Raises InvalidConfiguration or Permission if the file cannot be parsed at all. Every other error
+    goes to `report`.
     """
     document = _compose(_read_text(path, report), report)
     return {} if document is None else _section(Config, document, "", report)
@@ -80,10 +83,10 @@ def _read_text(path: Path, report: Report) -> str:
 
 
 def yaml_text(content: bytes) -> str:
-    """The text of a nefia.yaml, with plain spaces around its keys. Raises NotText.
+    """Decode a nefia.yaml, with plain spaces around its keys and at line ends. Raises NotText.
 
-    Text from a web page has non-breaking spaces, and ruamel.yaml refuses a tab after a colon,
-    which YAML allows. A tab in the indentation stays a mistake, since its width is unknown.
+    Text from a web page has non-breaking spaces, and ruamel.yaml rejects a tab after a colon, which
+    YAML allows. A tab in the indentation remains an error, since its width is unknown.
     """
 
     def plain(found: re.Match[str]) -> str:
@@ -93,7 +96,7 @@ def yaml_text(content: bytes) -> str:
 
 
 def _compose(text: str, report: Report) -> Node | None:
-    """The root of the only document, None if there is nothing in it."""
+    """Return the root node of the only document, or None if it is empty."""
     from ruamel.yaml import YAML
     from ruamel.yaml.error import MarkedYAMLError
     from ruamel.yaml.reader import ReaderError
@@ -107,20 +110,22 @@ def _compose(text: str, report: Report) -> Node | None:
         why = printable(error.problem or "it cannot be understood")
         if error.context and error.context_mark:
             why += f", {printable(error.context)} that begins in line {error.context_mark.line + 1}"
-        report.fail(f"is not YAML: {why}", error.problem_mark.line + 1 if error.problem_mark else 1)
+        report.fail(
+            f"is not valid YAML: {why}", error.problem_mark.line + 1 if error.problem_mark else 1
+        )
     except ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         report.fail(f"has the control character U+{error.character:04X}; remove it", line)
     except ValueError:
-        # What ruamel makes of an escape for which `chr` has no character.
-        report.fail("has, somewhere, an escape beyond \\U0010FFFF; remove it")
+        # ruamel.yaml raises this for an escape that is out of range for `chr`.
+        report.fail("has an escape beyond \\U0010FFFF; remove it")
     except RecursionError:
-        report.fail("has brackets nested too deeply; nefia.yaml needs three levels")
+        report.fail("is nested too deeply; is this nefia.yaml?")
     return root
 
 
 def _bound_depth(composer: Any) -> None:
-    """More levels than `MAX_DEPTH` are a RecursionError: the deeper, the longer ruamel takes."""
+    """Raise RecursionError beyond `MAX_DEPTH` levels, since ruamel.yaml slows down with depth."""
     compose, depth = composer.compose_node, 0
 
     def compose_shallow(parent: object, index: object) -> object:
@@ -154,31 +159,33 @@ def _section(of: type, node: Node, key: str, report: Report) -> Values:
 def _pairs(
     node: Node, key: str, settings: dict[str, Setting], report: Report
 ) -> Iterator[tuple[str, Node]]:
-    """The known keys of a section, each once, with the nodes of their values."""
+    """Yield each known key of a section once, with the node of its value."""
     from ruamel.yaml.nodes import MappingNode, ScalarNode
 
     if _is_null(node):
         return
     if not isinstance(node, MappingNode):
         what = "is" if key else "the file is"
-        report.add(key, f"{what} {_described(node)}; write `key: value` lines")
+        report.add(key, f"{what} {_describe_node(node)}; write `key: value` lines")
         return
     for name_node, value in _entries(node):
         line = name_node.start_mark.line + 1
         name = printable(name_node.value) if isinstance(name_node, ScalarNode) else "?"
         inner = _joined(key, name)
-        if name not in settings:
-            report.add(inner, f"unknown key; {_nearest(name, settings)}", line)
+        if stray := invisible_character(name_node.value if name != "?" else ""):
+            report.add(inner, f"has {stray} in its name; retype the key", line)
+        elif name not in settings:
+            report.add(inner, f"unknown key; {_suggest_key(name, settings)}", line)
         elif inner in report.lines:
             first = report.lines[inner]
-            report.add(inner, f"is given a second time; line {first} has it already", line)
+            report.add(inner, f"appears twice; it is already on line {first}", line)
         else:
             report.lines[inner] = line
             yield name, value
 
 
 def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
-    """What the node stands for. Raises ValueError if this one value is wrong."""
+    """Convert a node. Raises ValueError if this value itself is invalid."""
     match kind:
         case Section(of):
             return _section(of, node, key, report)
@@ -194,26 +201,28 @@ def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
             )
         case Texts():
             return tuple(
-                _converted(item, kind.of) for _, item in _items(node, kind.limit, key, report)
+                _convert(item, kind.of) for _, item in _items(node, kind.limit, key, report)
             )
         case Pairs():
-            return tuple(_named(kind, node, key, report))
+            return tuple(_named_values(kind, node, key, report))
         case Kind():
-            value = _converted(node, kind)
-            # Relative to the file, since a daemon's working directory is anyone's guess.
+            value = _convert(node, kind)
+            # A path is relative to the file, since a daemon's working directory is arbitrary.
             return report.path.absolute().parent / value if isinstance(value, Path) else value
         case _:
             assert_never(kind)
 
 
-def _named(kind: Pairs, node: Node, key: str, report: Report) -> Iterator[tuple[str, object]]:
-    """Each name of the user's choice with its value, those with a mistake left out."""
+def _named_values(
+    kind: Pairs, node: Node, key: str, report: Report
+) -> Iterator[tuple[str, object]]:
+    """Yield the user-chosen names of a mapping with their values. Invalid ones are reported."""
     from ruamel.yaml.nodes import MappingNode, ScalarNode
 
     if _is_null(node):
         return
     if not isinstance(node, MappingNode):
-        raise InvalidValue(f"is {_described(node)}; write `name: value` lines")
+        raise InvalidValue(f"is {_describe_node(node)}; write `name: value` lines")
     if len(_entries(node)) > kind.limit:
         raise InvalidValue(f"has {len(node.value)} names; write at most {kind.limit}")
     for name_node, value in _entries(node):
@@ -221,20 +230,21 @@ def _named(kind: Pairs, node: Node, key: str, report: Report) -> Iterator[tuple[
         inner = _joined(key, printable(name))
         line = name_node.start_mark.line + 1
         if not name or not name.isprintable():
-            report.add(inner, "is not a name; write printable text", line)
+            cause = f": it has {invisible_character(name)}" if name else ""
+            report.add(inner, f"is not a name{cause}; write printable text", line)
         elif inner in report.lines:
             first = report.lines[inner]
-            report.add(inner, f"is given a second time; line {first} has it already", line)
+            report.add(inner, f"appears twice; it is already on line {first}", line)
         else:
             report.lines[inner] = line
             try:
-                yield name, _converted(value, kind.of)
+                yield name, _convert(value, kind.of)
             except ValueError as error:
                 report.add(inner, str(error))
 
 
 def _items(node: Node, limit: int, key: str, report: Report) -> Iterator[tuple[str, Node]]:
-    """Each item of a list with its full name."""
+    """Yield each item of a list with its full key."""
     nodes = _elements(node)
     if len(nodes) > limit:
         raise InvalidValue(f"has {len(nodes)} items; write at most {limit}")
@@ -245,7 +255,7 @@ def _items(node: Node, limit: int, key: str, report: Report) -> Iterator[tuple[s
 
 
 def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
-    """The section that its own `by` key names; without one nothing else can be judged."""
+    """Parse a section whose class is chosen by its `by` key. Without that, nothing is checked."""
     from ruamel.yaml.nodes import MappingNode
 
     name = _joined(key, kind.by)
@@ -264,10 +274,10 @@ def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
 
 
 def _entries(node: Node, depth: int = 0) -> list[tuple[Node, Node]]:
-    """The keys and values of a mapping, with those that a merge key `<<` brings in.
+    """Return the keys and values of a mapping, including those from a merge key `<<`.
 
-    Its own keys win, and then those that are merged first. The result is kept in the node, so that
-    a mapping that is merged many times is expanded once.
+    The mapping's own keys win, then those that are merged first. The result is stored in the node,
+    so a mapping that is merged many times is expanded only once.
     """
     from ruamel.yaml.nodes import MappingNode, SequenceNode
 
@@ -291,13 +301,24 @@ def _name_of(key: Node) -> object:
     return key.value if isinstance(key.value, str) else key
 
 
-def _converted(node: Node, kind: Kind) -> object:
-    """Raises ValueError. Digits such as 01234 are text wherever text will do."""
+def _convert(node: Node, kind: Kind) -> object:
+    """Convert a scalar. Digits such as 01234 stay text if the key takes text. Raises ValueError."""
     value = _scalar(node, kind)
+    if getattr(node, "style", None) is None:
+        _refuse_paste_errors(node.value, kind)
     if type(value) is int and str(value) != node.value:
         with suppress(ValueError):
             return kind.convert(node.value)
     return kind.convert(value)
+
+
+def _refuse_paste_errors(unquoted: str, kind: Kind) -> None:
+    """Raise ValueError for what a word processor or a web page has put around a value."""
+    if stray := invisible_character(unquoted[:1] + unquoted[-1:]):
+        raise InvalidValue(f"{shown(unquoted)} has {stray}; retype the value")
+    is_quoted = unquoted.startswith(TYPOGRAPHIC_QUOTES) and unquoted.endswith(TYPOGRAPHIC_QUOTES)
+    if is_quoted and not kind.is_free_text:
+        raise InvalidValue(f'{shown(unquoted)} is in typographic quotes; use plain ones (")')
 
 
 def _elements(node: Node) -> list[Node]:
@@ -306,19 +327,19 @@ def _elements(node: Node) -> list[Node]:
     if _is_null(node):
         return []
     if not isinstance(node, SequenceNode):
-        raise InvalidValue(f"is {_described(node)}; write a list")
+        raise InvalidValue(f"is {_describe_node(node)}; write a list")
     elements: list[Node] = node.value
     return elements
 
 
 def _scalar(node: Node, kind: Kind) -> Scalar:
-    """The plain value of a node. Raises ValueError if it has none."""
+    """Return the Python value of a scalar node. Raises ValueError for any other node."""
     from ruamel.yaml.nodes import ScalarNode
 
     if _is_null(node):
         raise InvalidValue(f"has no value; write one ({kind.description})")
     if not isinstance(node, ScalarNode):
-        raise InvalidValue(f"is {_described(node)}; write a single value ({kind.description})")
+        raise InvalidValue(f"is {_describe_node(node)}; write a single value ({kind.description})")
     text: str = node.value
     tag = str(node.tag)
     match tag.removeprefix(_TAG_PREFIX):
@@ -335,7 +356,7 @@ def _is_null(node: Node) -> bool:
     return str(node.tag) == _TAG_PREFIX + "null"
 
 
-def _described(node: Node) -> str:
+def _describe_node(node: Node) -> str:
     from ruamel.yaml.nodes import MappingNode, SequenceNode
 
     match node:
@@ -350,12 +371,16 @@ def _joined(key: str, name: str) -> str:
     return f"{key}.{name}" if key else name
 
 
-def _nearest(name: str, settings: dict[str, Setting]) -> str:
-    """Which key may have been meant: one of this very name, of the same section, of another."""
+def _suggest_key(name: str, settings: dict[str, Setting]) -> str:
+    """Suggest a key: the same name elsewhere, a similar one here, or a similar one elsewhere."""
     from difflib import get_close_matches
 
     if name in settings_of(Config):
         return f'did you mean "{name}" at the top level?'
+    if "start_timeout" in settings:  # The section is a service.
+        kinds = [kind for kind, of in KINDS.items() if name in settings_of(of)]
+        if kinds:
+            return f"only services of kind {' or '.join(kinds)} have it"
     elsewhere = {key.rpartition(".")[2]: key for key, _ in all_settings(Config)}
     if name in elsewhere:
         return f'did you mean "{elsewhere[name]}"?'

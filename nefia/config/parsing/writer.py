@@ -1,6 +1,6 @@
-"""nefia.yaml written by the program: TLS entered into one, and a new node's made from a member's.
+"""Edits nefia.yaml for `cluster init --tls`, `cluster join` and `tunnel init`.
 
-Text in, text out. ruamel.yaml keeps comments, quotes and the order of keys.
+The functions take and return text. ruamel.yaml preserves comments, quotes and the order of keys.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from nefia.base.encodings import decode_text
 from nefia.config.schema.keys import PATH, Items, Variants, settings_of
 from nefia.config.schema.top_level import KINDS
 
 if TYPE_CHECKING:
     from ruamel.yaml import YAML
 
-OF_ALL = (
+SHARED_KEYS = (
     "session_ttl_minutes",
     "session_idle_timeout_minutes",
     "session_gc_interval_minutes",
@@ -24,12 +25,12 @@ OF_ALL = (
     "state_limit",
     "services",
 )
-"""What all nodes should have alike, besides `cluster.raft`."""
+"""The top-level keys that should be equal on all nodes. So should `cluster.raft`."""
 LONG_LINE = 4096
 
 
 def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = None) -> str:
-    """`text` with `values` in its section `cluster:`, in place of those that are there."""
+    """Return `text` with `values` set in its `cluster:` section."""
     yaml, document = _load(text)
     if state_dir is not None:
         document.insert(0, "state_dir", str(state_dir))
@@ -40,13 +41,13 @@ def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = 
     for key, value in values.items():
         if key in cluster:
             cluster[key] = value
-        else:  # not at the end: what stands behind the last key is a comment on what follows
+        else:  # Not at the end, where a comment about the next section may follow the last key.
             cluster.insert(len(cluster) - 1, key, value)
     return _dump(yaml, document)
 
 
 def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
-    """`text` with more services behind those that it has."""
+    """Return `text` with `services` appended to its list of services."""
     yaml, document = _load(text)
     if not document.get("services"):
         document["services"] = []
@@ -57,19 +58,20 @@ def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
 
 
 def says_nothing(content: bytes) -> bool:
-    """Whether there are only comments in it, as in the file that a package brings."""
-    return all(line.startswith(b"#") for line in content.splitlines() if line.strip())
+    """Return whether the file has only comments, like the one that the package installs."""
+    lines = map(str.strip, decode_text(content, "replace").splitlines())
+    return all(line.startswith("#") for line in lines if line)
 
 
 def shared_part(text: str, directory: Path) -> tuple[str, list[Path]]:
-    """What another node needs of a member's nefia.yaml, and the files that its services name.
+    """Return the part of a member's nefia.yaml that a new node needs, and the files it names.
 
-    `directory` is the file's own: paths are absolute in what comes out.
+    Relative paths are resolved against `directory`, the directory of the file.
     """
     yaml, document = _load(text)
     raft = document.get("cluster", {}).get("raft")
     for key in [*document]:
-        if key not in OF_ALL:
+        if key not in SHARED_KEYS:
             del document[key]
     files: list[Path] = []
     for service in document.get("services") or []:
@@ -82,7 +84,7 @@ def shared_part(text: str, directory: Path) -> tuple[str, list[Path]]:
 
 
 def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
-    """Mapping and key of each path in a section of the class `of`, or in its lists."""
+    """Yield the mapping and the key of each path in a section of class `of`, recursively."""
     for key, setting in settings_of(of).items():
         if not section.get(key):
             continue
@@ -98,7 +100,7 @@ def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
 
 
 def _load(text: str) -> tuple[YAML, Any]:
-    """A parser that writes lists as `text` has them, and its document."""
+    """Return a parser that indents lists as `text` does, and the parsed document."""
     from ruamel.yaml import YAML
     from ruamel.yaml.comments import CommentedMap
     from ruamel.yaml.util import load_yaml_guess_indent

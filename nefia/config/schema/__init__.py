@@ -1,1 +1,5 @@
-"""The keys of nefia.yaml and the frozen values that they become."""
+"""The keys of nefia.yaml and the frozen classes that hold their values.
+
+`top_level` has the root and `cluster:`. `services`, `systemd` and `reactor` have the kinds of
+services. `keys` has the value types and the means to declare a key.
+"""

@@ -1,7 +1,7 @@
-"""What a key of nefia.yaml may hold, and how a class says which keys a section has.
+"""The types of values in nefia.yaml, and the way in which a class declares its keys.
 
-Kinds turn plain YAML values into those of the program. Types are strict: `500` is not a duration
-and `yes` is not true. A section is a frozen class; metadata on its fields makes them its keys.
+A `Kind` converts a YAML scalar into a Python value. Types are strict: `500` is not a duration and
+`yes` is not true. A section is a frozen class, and metadata on its fields makes them keys.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from attrs import field, fields, frozen, has
 
+from nefia.base.encodings import TYPOGRAPHIC_QUOTES, invisible_character
 from nefia.base.text import (
     InvalidValue,
     ip_of,
@@ -28,14 +29,13 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address
 
 
-_CURLY_QUOTES = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
 _VARIABLE = re.compile(r"(?:^|/)\$[A-Z{]")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 
 
 @frozen
 class Unusual:
-    """A YAML scalar that no key wants: a float, a date, hexadecimal, an own tag. Its text."""
+    """A YAML scalar that no key accepts, such as a float, a date, a hex number or a custom tag."""
 
     text: str
 
@@ -45,10 +45,13 @@ Scalar: TypeAlias = str | int | bool | Unusual
 
 @frozen
 class Kind:
-    """A kind of single value. `convert` raises ValueError, with a sentence like `InvalidValue`."""
+    """A type of scalar value."""
 
     description: str
     convert: Callable[[Scalar], object]
+    """Raises ValueError with a message that says what is wrong and what to write instead."""
+    is_free_text: bool = False
+    """True if the value is a message, in which typographic quotes may be intended."""
 
 
 @frozen
@@ -73,7 +76,7 @@ class Items:
 
 @frozen
 class Variants:
-    """A list of at most `limit` mappings; the key `by` of each says of which class it is."""
+    """A list of at most `limit` mappings, in each of which the key `by` selects the class."""
 
     by: str
     classes: Mapping[str, type]
@@ -98,9 +101,9 @@ class Texts:
 
 @frozen
 class Pairs:
-    """A mapping of at most `limit` names of the user's choice to single values, all of `of`.
+    """A mapping of at most `limit` user-chosen names to values of the kind `of`.
 
-    In the program it is a tuple of pairs, in the order of the file.
+    It becomes a tuple of pairs, in the order of the file.
     """
 
     of: Kind
@@ -121,7 +124,7 @@ def _is_unspecified(host: str) -> bool:
 
 
 def shown(raw: Scalar) -> str:
-    """`raw` as one would find it in the file, for messages; cut off where it is long."""
+    """Format `raw` for a message as it appears in the file. Long text is truncated."""
     match raw:
         case bool():
             return "true" if raw else "false"
@@ -136,10 +139,8 @@ def shown(raw: Scalar) -> str:
 def _text(raw: Scalar, wanted: str) -> str:
     if not isinstance(raw, str):
         raise InvalidValue(f"{shown(raw)} is not text; write {wanted} in quotes")
-    if "\N{NO-BREAK SPACE}" in raw:
-        raise InvalidValue(f"{shown(raw)} has a non-breaking space; type a plain one, or remove it")
-    if not raw.isprintable():
-        raise InvalidValue(f"{shown(raw)} has a character that cannot be printed; write {wanted}")
+    if stray := invisible_character(raw):
+        raise InvalidValue(f"{shown(raw)} has {stray}; retype the value")
     return raw
 
 
@@ -153,8 +154,8 @@ def _path(raw: Scalar) -> Path:
     text = _text(raw, "a path")
     if text.startswith("~"):
         raise InvalidValue(f'{shown(text)} begins with "~"; write the path in full')
-    if text.startswith(_CURLY_QUOTES):
-        raise InvalidValue(f'{shown(text)} is in typographic quotes; write it in plain ones, "so"')
+    if text.startswith(TYPOGRAPHIC_QUOTES):
+        raise InvalidValue(f'{shown(text)} is in typographic quotes; use plain ones (")')
     if _VARIABLE.search(text):
         raise InvalidValue(f"{shown(text)} has a variable, which is not expanded; write it in full")
     return Path(text)
@@ -165,8 +166,8 @@ def _dialable(raw: Scalar) -> str:
     host, _ = parse_address(text)
     if _is_unspecified(host):
         raise InvalidValue(
-            f"{shown(text)} cannot be dialled, since it means every address of a machine; "
-            "write the one address at which the other nodes reach this one"
+            f"{shown(text)} is a wildcard address, to which nobody can connect; write the address "
+            "at which the other nodes reach this one"
         )
     return text
 
@@ -186,12 +187,12 @@ DIAL_ADDRESS = Kind("address", _dialable)
 
 
 def optional(kind: Kind, *, absent: object) -> Kind:
-    """`kind`, or the empty text, which stands for the value `absent`."""
+    """Return a kind that also accepts the empty string, and converts it to `absent`."""
     return Kind(kind.description, lambda raw: absent if raw == "" else kind.convert(raw))
 
 
 def name_of(what: str) -> Kind:
-    """What a service or the like is called; `what` is "a service", for the message."""
+    """Return the kind for the name of `what`, such as "a service"."""
 
     def convert(raw: Scalar) -> str:
         if not isinstance(raw, str) or not _NAME.fullmatch(raw):
@@ -205,12 +206,12 @@ def name_of(what: str) -> Kind:
 
 
 def one_of(*words: str) -> Kind:
-    """One of a few words."""
+    """Return the kind that accepts exactly these words."""
     wanted = " or ".join(words)
 
     def convert(raw: Scalar) -> str:
         if raw not in words:
-            raise InvalidValue(f"{shown(raw)} is none of them; write {wanted}")
+            raise InvalidValue(f"{shown(raw)} is not allowed here; write {wanted}")
         return str(raw)
 
     return Kind(wanted, convert)
@@ -230,7 +231,7 @@ def whole_number(smallest: int, largest: int) -> Kind:
 
 
 def duration(shortest: str, longest: str) -> Kind:
-    """Go-style text in the file, float seconds in the program."""
+    """Return the kind that converts Go-style text, such as "500ms", to seconds."""
     smallest, largest = parse_duration(shortest), parse_duration(longest)
 
     def convert(raw: Scalar) -> float:
@@ -249,7 +250,7 @@ def duration(shortest: str, longest: str) -> Kind:
 
 
 def size(smallest: str, largest: str) -> Kind:
-    """Text with a unit in the file, bytes in the program."""
+    """Return the kind that converts text with a unit, such as "64MiB", to bytes."""
     least_bytes, most_bytes = parse_size(smallest), parse_size(largest)
 
     def convert(raw: Scalar) -> int:
@@ -272,30 +273,32 @@ _SETTING = "nefia setting"
 
 @frozen
 class Setting:
-    """One key. `default` is as it would stand in the file; None where the key must be given."""
+    """The definition of one key."""
 
     kind: AnyKind
     default: Scalar | None
+    """The default as it would be written in the file, or None if the key is required."""
     doc: str
+    """The description for the configuration reference, in Markdown."""
 
 
 def described(kind: AnyKind, default: Scalar | None, doc: str) -> dict[str, object]:
-    """The metadata of a field that the reader cannot fill by itself."""
+    """Return the metadata that makes a field a key. Simple fields use `setting` instead."""
     return {_SETTING: Setting(kind, default, doc)}
 
 
 def setting(kind: Kind, default: Scalar, doc: str) -> Any:
-    """A field of one value that has the same default in the file and in the program."""
+    """Declare a scalar key, whose default is converted like a value from the file."""
     return field(default=kind.convert(default), metadata=described(kind, default, doc))
 
 
 def variant(word: str, doc: str) -> Any:
-    """The field that names the class in the file, so that it can have no other value."""
+    """Declare the key that selects this class among `Variants`. Its only value is `word`."""
     return field(default=word, metadata=described(one_of(word), None, doc))
 
 
 def settings_of(section: type) -> dict[str, Setting]:
-    """The keys of a section, in order."""
+    """Return the keys of a section, in order."""
     return {
         attribute.name: attribute.metadata[_SETTING]
         for attribute in fields(section)
@@ -304,7 +307,7 @@ def settings_of(section: type) -> dict[str, Setting]:
 
 
 def all_settings(section: type, prefix: str = "") -> Iterator[tuple[str, Setting]]:
-    """Every key within a section, under its full name; `[]` stands for each item of a list."""
+    """Yield every key below a section by its full name, in which `[]` stands for any list item."""
     for name, each in settings_of(section).items():
         yield prefix + name, each
         match each.kind:
@@ -318,7 +321,7 @@ def all_settings(section: type, prefix: str = "") -> Iterator[tuple[str, Setting
 
 
 def values_of(section: object, prefix: str = "") -> Iterator[tuple[str, object]]:
-    """Every value within a section, under its full name, as mistakes and warnings name it."""
+    """Yield every value below a section by its full name, as errors and warnings write it."""
     for name in settings_of(type(section)):
         value, key = getattr(section, name), prefix + name
         items = value if isinstance(value, tuple) else ()

@@ -1,7 +1,7 @@
-"""The Reactor in nefia.yaml: its rules, and itself (SPEC 10).
+"""The keys of `kind: reactor`: its listener and its rules.
 
-A rule has a `match` and a list of things to `do`. Texts that an action makes are templates:
-`${host}` or `${data.disk.mount}` stands for a value of the event, and `$$` for a dollar.
+A rule has a `match` and a list of actions to `do`. Text in an action is a template, in which
+`${host}` or `${data.disk.mount}` stands for a field of the event, and `$$` for a dollar sign.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from nefia.config.schema.services import ServiceBase, kind_of
 
 MAX_RULES = 100
 MAX_ACTIONS = 10
-"""Of one rule. All of all rules are as many tasks as one change may push."""
+"""The limit for one rule. `MAX_RULES` times this is the most tasks that one write may push."""
 MAX_CONDITIONS = 20
 MAX_PAYLOAD_FIELDS = 50
 MAX_ARGUMENTS = 100
@@ -50,7 +50,8 @@ LONGEST_ACTION = "10m"
 LONGEST_DELAY = "8760h"
 MAX_ATTEMPTS = 1_000
 DEFAULT_ATTEMPTS = 500
-"""Of `exec` and `alert`: about six hours, with the pauses of `services.reactor.outbox`."""
+"""The default for `exec` and `alert`. With the backoff of `services.reactor.outbox`, these attempts
+take about six hours."""
 MAX_PRIORITY = 1_000_000
 MAX_URLS = 100
 MAX_PORT = 65_535
@@ -69,12 +70,12 @@ _OWN_HEADERS = (
 )
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]{1,128}", re.ASCII)
 HEADER_VALUE = re.compile(r"[ -~]{1,8192}")
-"""Both by RFC 9110, 5."""
+"""Header names and values follow RFC 9110, section 5."""
 
 SEVERITIES = ("debug", "info", "warning", "error", "critical")
 """From the least to the most severe."""
 DEFAULT_SEVERITY = "info"
-"""Of an event that says none."""
+"""The severity of an event that gives none."""
 
 EVENT_FIELDS = ("id", "type", "host", "severity", "data")
 
@@ -86,37 +87,37 @@ _WEBSOCKET_URL = re.compile(
 )
 
 Place: TypeAlias = tuple[str, ...]
-"""Where in an event a value stands: ("data", "disk", "mount")."""
+"""The path to a field of an event, such as ("data", "disk", "mount")."""
 
 
 @frozen
 class Template:
-    """Text and places in the event by turns. A lone place stands for the value of any type."""
+    """Literal text and field paths, in order. A path alone keeps the field's JSON type."""
 
     parts: tuple[str | Place, ...]
 
     @property
     def is_plain(self) -> bool:
-        """Whether it is the same for all events."""
+        """True if the template has no placeholder."""
         return all(isinstance(part, str) for part in self.parts)
 
 
 NOTHING = Template(("",))
 
 Rendered: TypeAlias = Template | int | bool
-"""A value of a payload: numbers and truth values stand for themselves."""
+"""A value in a payload. Numbers and booleans are taken literally."""
 
 
 @frozen
 class Condition:
-    """`operator` is one of the comparisons, or "glob" for text with wildcards."""
+    """A test on one field. `operator` is a comparison, or "glob" for text with wildcards."""
 
     operator: str
     operand: str | int | float | bool | None
 
 
 def parse_template(text: str) -> Template:
-    """Raises ValueError with a sentence."""
+    """Parse a value from a rule. Raises ValueError with a message for the operator."""
     parts: list[str | Place] = []
     literal, end = "", 0
     for match in _PLACEHOLDER.finditer(text):
@@ -129,8 +130,8 @@ def parse_template(text: str) -> Template:
             literal += "$"
         else:
             raise InvalidValue(
-                f"{shown(text)} has a dollar that begins nothing; write ${{data.mount}} for a "
-                "value of the event, or $$ for a dollar"
+                f"{shown(text)} has a lone dollar sign; write ${{data.mount}} for a field of the "
+                "event, or $$ for a dollar sign"
             )
     literal += text[end:]
     return Template((*parts, literal) if literal or not parts else tuple(parts))
@@ -140,19 +141,19 @@ def _place(text: str) -> Place:
     place = tuple(text.split("."))
     if place[0] not in EVENT_FIELDS or (place[0] != "data" and len(place) > 1) or "" in place:
         raise InvalidValue(
-            f'"${{{text}}}" is nothing that an event has; write one of '
+            f'"${{{text}}}" is not a field of an event; write one of '
             f"{', '.join(f'${{{name}}}' for name in EVENT_FIELDS)} or ${{data.NAME}}"
         )
     return place
 
 
 def parse_condition(raw: Scalar) -> Condition:
-    """Raises ValueError with a sentence."""
+    """Parse a value from a rule. Raises ValueError with a message for the operator."""
     if isinstance(raw, bool | int):
         return Condition("==", raw)
     if isinstance(raw, Unusual):
         raise InvalidValue(
-            f'{shown(raw)} is no text; write the value in quotes, such as ">= 0.5" or "== 0.5"'
+            f'{shown(raw)} is not text; write the value in quotes, such as ">= 0.5" or "== 0.5"'
         )
     match = _COMPARISON.fullmatch(raw)
     if match is None:
@@ -160,12 +161,14 @@ def parse_condition(raw: Scalar) -> Condition:
     operator, operand = match["operator"], _operand(match["operand"].strip())
     is_number = isinstance(operand, int | float) and not isinstance(operand, bool)
     if operator not in ("==", "!=") and not is_number:
-        raise InvalidValue(f'{shown(raw)} compares with no number; write one, such as ">= 90"')
+        raise InvalidValue(
+            f'{shown(raw)} does not compare with a number; write one, such as ">= 90"'
+        )
     return Condition(operator, operand)
 
 
 def _operand(text: str) -> str | int | float | bool | None:
-    """As JSON has it if it is a number, true, false or null; else the text itself."""
+    """Return `text` as a JSON number, boolean or null if it is one, and otherwise unchanged."""
     try:
         value = json.loads(text, parse_constant=lambda _: text)
     except (ValueError, RecursionError):
@@ -191,14 +194,14 @@ def _webhook(raw: Scalar) -> str:
     try:
         _ = urlsplit(raw).port
     except ValueError:
-        raise InvalidValue(f"has no possible host or port; ports go up to {MAX_PORT}") from None
+        raise InvalidValue(f"has an invalid host or port; ports go up to {MAX_PORT}") from None
     return raw
 
 
 def why_no_header(name: str) -> str | None:
-    """Why a webhook cannot be sent a header of this name; it goes on after where that stands."""
+    """Return why a webhook cannot send this header, as text that follows its location, or None."""
     if not _HEADER_NAME.fullmatch(name):
-        return "is no header; write a name of letters, digits and hyphens"
+        return "is not a header name; use letters, digits and hyphens"
     if name.lower() in map(str.lower, _OWN_HEADERS):
         return "is a header that nefia sets itself; leave it out"
     return None
@@ -206,12 +209,12 @@ def why_no_header(name: str) -> str | None:
 
 def _header_value(raw: Scalar) -> str:
     if not isinstance(raw, str) or not HEADER_VALUE.fullmatch(raw.strip()):
-        raise InvalidValue("is no value of a header; write one line of ASCII, in quotes")
+        raise InvalidValue("is not a header value; write one line of ASCII, in quotes")
     return raw.strip()
 
 
 def websocket_url(raw: Scalar) -> str:
-    """`raw`, if it can be dialled as `ws://` or `wss://`. Raises ValueError with a sentence."""
+    """Return `raw` if it is a valid `ws://` or `wss://` URL. Raises ValueError."""
     match = _WEBSOCKET_URL.fullmatch(raw) if isinstance(raw, str) else None
     if match is None or not 1 <= int(match["port"] or 1) <= MAX_PORT:
         raise InvalidValue(
@@ -230,7 +233,7 @@ def _queue(raw: Scalar) -> str:
 
 
 _TEMPLATE = Kind("text, may have `${...}`", _template)
-_VALUES = Pairs(Kind("value, may have `${...}`", _value), MAX_PAYLOAD_FIELDS)
+_VALUES = Pairs(Kind("value, may have `${...}`", _value, is_free_text=True), MAX_PAYLOAD_FIELDS)
 _CONDITIONS = Pairs(Kind("condition", parse_condition), MAX_CONDITIONS)
 _ATTEMPTS = whole_number(1, MAX_ATTEMPTS)
 _TIMEOUT = duration(SHORTEST_ACTION, LONGEST_ACTION)
@@ -240,42 +243,53 @@ Values: TypeAlias = tuple[tuple[str, Rendered], ...]
 
 @frozen(kw_only=True)
 class MatchConfig:
-    """An event has to pass all of it; what is left out passes all events."""
+    """The conditions of a rule. An event must meet all that are given."""
 
-    type: str = setting(TEXT, "*", "The event's `type`; `*`, `?` and `[...]` are wildcards.")
-    host: str = setting(TEXT, "*", "Its `host`, likewise.")
+    type: str = setting(
+        TEXT, "*", "A pattern for the event's `type`, with the wildcards `*`, `?` and `[...]`."
+    )
+    host: str = setting(TEXT, "*", "A pattern for the event's `host`, with the same wildcards.")
     severity: tuple[str, ...] = field(
         default=(),
         metadata=described(
-            Texts(one_of(*SEVERITIES), len(SEVERITIES)), "", "Its `severity` is one of these."
+            Texts(one_of(*SEVERITIES), len(SEVERITIES)),
+            "",
+            "The event's `severity` must be one of these.",
         ),
     )
     min_severity: str = setting(
-        one_of(*SEVERITIES), SEVERITIES[0], "Its `severity` is this or a worse one."
+        one_of(*SEVERITIES), SEVERITIES[0], "The event's `severity` must be at least this."
     )
     data: tuple[tuple[str, Condition], ...] = field(
         default=(),
         metadata=described(
             _CONDITIONS,
             "",
-            "By the name of a field of `data`, dots for fields within: a value, text with "
-            'wildcards, or a comparison such as `">= 90"`. A field that is missing does not pass.',
+            "Conditions on fields of the event's `data`, with dots for nested fields. Each is a "
+            'value, text with wildcards, or a comparison such as `">= 90"`. A missing field does '
+            "not match.",
         ),
     )
 
 
 @frozen(kw_only=True)
 class EnqueueConfig:
-    """A task for a queue."""
+    """Pushes a task to a queue."""
 
-    action: str = variant("enqueue", "What is done.")
-    queue: str = setting(Kind("text", _queue), "default", "Which queue.")
+    action: str = variant("enqueue", "The kind of action.")
+    queue: str = setting(Kind("text", _queue), "default", "The queue for the task.")
     host: Template = field(
         default=NOTHING, metadata=described(_TEMPLATE, "", "The host that the task is for.")
     )
-    priority: int = setting(whole_number(-MAX_PRIORITY, MAX_PRIORITY), 0, "Higher goes first.")
-    delay: float = setting(duration("0s", LONGEST_DELAY), "0s", "Not before so long from now.")
-    max_attempts: int = setting(_ATTEMPTS, 3, "Claims before it is dead.")
+    priority: int = setting(
+        whole_number(-MAX_PRIORITY, MAX_PRIORITY),
+        0,
+        "Tasks with a higher priority are claimed first.",
+    )
+    delay: float = setting(
+        duration("0s", LONGEST_DELAY), "0s", "How long the task waits before it can be claimed."
+    )
+    max_attempts: int = setting(_ATTEMPTS, 3, "The task is dead after this many attempts.")
     payload: Values = field(
         default=(),
         metadata=described(
@@ -286,53 +300,63 @@ class EnqueueConfig:
 
 @frozen(kw_only=True)
 class ExecConfig:
-    """A command on the leader, once, with the event on its standard input."""
+    """Runs a command on the leader, with the event on its standard input."""
 
-    action: str = variant("exec", "What is done.")
+    action: str = variant("exec", "The kind of action.")
     run: tuple[Template, ...] = field(
         metadata=described(Texts(_TEMPLATE, MAX_ARGUMENTS), None, "The program and its arguments.")
     )
-    timeout: float = setting(_TIMEOUT, "30s", "After so long it is killed and has failed.")
+    timeout: float = setting(
+        _TIMEOUT, "30s", "A command that runs longer is killed, and the attempt has failed."
+    )
     max_attempts: int = setting(
-        _ATTEMPTS, DEFAULT_ATTEMPTS, "How often it is tried; 80 take about an hour."
+        _ATTEMPTS,
+        DEFAULT_ATTEMPTS,
+        "The maximum number of attempts. With backoff, 80 take about an hour.",
     )
 
 
 @frozen(kw_only=True)
 class AlertConfig:
-    """Tell people: a webhook, or a line in the leader's log."""
+    """Sends an alert to a webhook, or writes it to the leader's log."""
 
-    action: str = variant("alert", "What is done.")
+    action: str = variant("alert", "The kind of action.")
     webhook: str = setting(
         optional(Kind("URL", _webhook), absent=""),
         "",
-        "Where JSON is posted to. Empty: a line in the leader's log.",
+        "The URL to which the alert is posted as JSON. Empty: it goes to the leader's log.",
     )
     payload: Values = field(
         default=(),
         metadata=described(
-            _VALUES, "", "The fields of that JSON. Empty: the rule's name and the event."
+            _VALUES, "", "The fields of the JSON body. Empty: the rule's name and the event."
         ),
     )
     headers: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
-            Pairs(Kind("text", _header_value), MAX_HEADERS), "", "More headers for the request."
+            Pairs(Kind("text", _header_value), MAX_HEADERS),
+            "",
+            "Extra HTTP headers for the request.",
         ),
     )
     headers_file: Path | None = setting(
         optional(PATH, absent=None),
         "",
-        "Headers that are secret, `Name: value` a line, which nobody else may read.",
+        "A file of secret headers, one `Name: value` a line. Other users must not be able to "
+        "read it.",
     )
     secret_file: Path | None = setting(
         optional(PATH, absent=None),
         "",
-        "The secret that requests are signed with, which nobody else may read. Empty: unsigned.",
+        "A file with the secret that signs requests (HMAC-SHA-256). Other users must not be able "
+        "to read it. Empty: requests are unsigned.",
     )
     timeout: float = setting(_TIMEOUT, "10s", "How long the webhook may take to answer.")
     max_attempts: int = setting(
-        _ATTEMPTS, DEFAULT_ATTEMPTS, "How often it is tried; 80 take about an hour."
+        _ATTEMPTS,
+        DEFAULT_ATTEMPTS,
+        "The maximum number of attempts. With backoff, 80 take about an hour.",
     )
 
 
@@ -348,15 +372,19 @@ ACTIONS: dict[str, type[ActionConfig]] = {
 @frozen(kw_only=True)
 class RuleConfig:
     name: str = field(
-        metadata=described(name_of("a rule"), None, "Unique among the rules of this Reactor.")
+        metadata=described(name_of("a rule"), None, "The rule's name, unique in this Reactor.")
     )
     match: MatchConfig = field(
         factory=MatchConfig,
-        metadata=described(Section(MatchConfig), "", "Which events. Empty: all."),
+        metadata=described(
+            Section(MatchConfig), "", "The events that the rule applies to. Empty: all."
+        ),
     )
     do: tuple[ActionConfig, ...] = field(
         metadata=described(
-            Variants("action", ACTIONS, MAX_ACTIONS), None, "What is done, all of it."
+            Variants("action", ACTIONS, MAX_ACTIONS),
+            None,
+            "The actions. All of them run for each matching event.",
         )
     )
 
@@ -366,57 +394,65 @@ _CONNECTIONS = whole_number(1, MAX_CONNECTIONS)
 
 @frozen(kw_only=True)
 class ReactorConfig(ServiceBase):
-    """What is done about the events of managed hosts, and the cluster's own (SPEC 10)."""
+    """Runs rules on events from managed hosts and from the cluster itself."""
 
     kind: str = kind_of("reactor")
     listen: str = setting(
         optional(BIND_ADDRESS, absent=""),
         "",
-        "Where it listens for beacons, `host:port`. Empty: nowhere; it has the cluster's own "
-        "events only.",
+        "The `host:port` on which the leader accepts events from beacons. Empty: the Reactor "
+        "handles only the cluster's own events.",
     )
     urls: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
             Pairs(Kind("URL", websocket_url), MAX_URLS),
             "",
-            "By node id: where beacons reach that node's Reactor. A node that is not here: its "
-            "host in the cluster with the port of `listen`.",
+            "The URL at which beacons reach each node's Reactor, by node id. An unlisted node "
+            "has its cluster host with the port of `listen`.",
         ),
     )
     token_file: Path | None = setting(
         optional(PATH, absent=None),
         "",
-        "The tokens that beacons have to send, one a line, each followed by the hosts that it may "
-        "speak for (none: all). Empty: no token is needed.",
+        "A file with the tokens that beacons must send, one a line. A token may be followed by "
+        "the hosts for which it is valid; otherwise it is valid for all. Empty: no "
+        "authentication.",
     )
     tls_cert_file: Path | None = setting(
         optional(PATH, absent=None),
         "",
-        "The certificate that beacons see, PEM, with what is between it and the authority. "
+        "The server certificate for beacons in PEM, with any intermediate CA certificates. "
         "Empty: no TLS.",
     )
     tls_key_file: Path | None = setting(
-        optional(PATH, absent=None), "", "The certificate's key, PEM, which nobody else may read."
+        optional(PATH, absent=None),
+        "",
+        "The certificate's private key in PEM. Other users must not be able to read it.",
     )
     max_connections: int = setting(
-        _CONNECTIONS, 1000, "Beacons that may be connected at a time; one more is turned away."
+        _CONNECTIONS, 1000, "The maximum number of connected beacons. Further ones are refused."
     )
     max_connections_per_address: int = setting(
-        _CONNECTIONS, 100, "Of these, from one IP address. Behind NAT many beacons share one."
+        _CONNECTIONS,
+        100,
+        "The maximum number of beacons from one IP address. Behind NAT, many share one.",
     )
     events_per_second: int = setting(
         whole_number(1, MAX_EVENTS_PER_SECOND),
         100,
-        "Of one connection, twice as many at once. What comes faster waits to be read.",
+        "The rate limit for one connection, with bursts of twice as many. Faster events are "
+        "delayed, not dropped.",
     )
     rules: tuple[RuleConfig, ...] = field(
         default=(),
-        metadata=described(Items(RuleConfig, MAX_RULES), "", "What is done about which events."),
+        metadata=described(
+            Items(RuleConfig, MAX_RULES), "", "The rules, which map events to actions."
+        ),
     )
 
     def url_of(self, node_id: str, address: str) -> str:
-        """Where beacons reach the Reactor of the member `node_id`, which is at `address`."""
+        """Return the URL at which beacons reach the Reactor of the member at `address`."""
         named = dict(self.urls)
         if node_id in named:
             return named[node_id]

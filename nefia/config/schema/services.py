@@ -1,4 +1,4 @@
-"""The leader's services in nefia.yaml: one class for each kind but the Reactor (SPEC 9)."""
+"""The keys that all services share, and the kinds wireguard, address, command and hook."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def _url(raw: Scalar) -> str:
     try:
         if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
             parts = urlsplit(raw)
-            # Encoding refuses what no resolver takes, such as an empty label.
+            # The encoding rejects names that no resolver accepts, such as one with an empty label.
             if (parts.hostname or "").encode("idna") and parts.port != 0 and parts.username is None:
                 return raw
     except ValueError:
@@ -141,30 +141,30 @@ RETRY, YIELD = "retry", "yield"
 
 @frozen(kw_only=True)
 class ServiceBase:
-    """What all kinds have. Durations in seconds."""
+    """The keys that every kind of service has. Durations are in seconds."""
 
     name: str = field(
-        metadata=described(name_of("a service"), None, "Unique among the services of this node.")
+        metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
     )
     start_timeout: float = setting(
-        _STOP, "10s", "A service that is not ready after so long has failed to start."
+        _STOP, "10s", "The start has failed if the service is not ready after this long."
     )
     stop_timeout: float = setting(
-        _STOP, "10s", "How long a planned stop may take before what is left is killed."
+        _STOP, "10s", "How long a planned stop may take before the remaining processes are killed."
     )
     on_failure: str = setting(
         one_of(RETRY, YIELD),
         RETRY,
-        "What happens when it fails: it is started again with back-off, or the leader hands over "
-        "to a node where it may work.",
+        "What happens when the service fails. `retry` restarts it on this node, with backoff. "
+        "`yield` makes the leader switch over to another node.",
     )
     env: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
             Pairs(TEXT, MAX_VARIABLES),
             "",
-            "Environment variables for all that this service runs, its checks included. Of the "
-            "daemon's own, commands inherit only `PATH`, `LANG`, `LC_ALL` and `TZ`.",
+            "Environment variables for the service's commands and checks. From the daemon they "
+            "inherit only `PATH`, `LANG`, `LC_ALL` and `TZ`.",
         ),
     )
     check: tuple[str, ...] = field(
@@ -172,40 +172,50 @@ class ServiceBase:
         metadata=described(
             _ARGUMENTS,
             "",
-            "A command that exits with 0 while the service works. At the start it is repeated "
-            "until it does: the service is ready then. Empty: it is ready once it runs.",
+            "A health check: a command that exits with 0 while the service works. The service is "
+            "ready when it first succeeds. Empty: the service is ready once it runs.",
         ),
     )
     check_tcp: str | None = setting(
-        _TCP, "", "A check without a command: this `host:port` accepts a TCP connection."
+        _TCP, "", "A health check that passes if this `host:port` accepts a TCP connection."
     )
     check_http: str | None = setting(
-        _URL, "", "A check without a command: this URL answers a GET with a status of 200 to 399."
+        _URL,
+        "",
+        "A health check that passes if a GET of this URL returns a status from 200 to 399.",
     )
-    check_interval: float = setting(_STOP, "2s", "From the end of one check to the next.")
-    check_timeout: float = setting(_STOP, "2s", "A check that takes longer has failed.")
+    check_interval: float = setting(_STOP, "2s", "The pause between two health checks.")
+    check_timeout: float = setting(
+        _STOP, "2s", "A health check that takes longer than this has failed."
+    )
     check_failures: int = setting(
         whole_number(1, MAX_CHECK_FAILURES),
         3,
-        "So many failed checks in a row are a failure of the service: it is killed.",
+        "After this many failed health checks in a row, the service has failed and is killed.",
     )
     can_run: tuple[str, ...] = field(
         default=(),
         metadata=described(
             _ARGUMENTS,
             "",
-            "A command that exits with 0 where the service could run. Every node repeats it, as "
-            "often as `check` and within its time; a node where it fails leads only while no "
-            "other can.",
+            "An eligibility check: a command that exits with 0 if this node could run the "
+            "service. Every node runs it, with `check_interval` and `check_timeout`. A node "
+            "where it fails leads only while no other node is eligible.",
         ),
     )
-    can_run_tcp: str | None = setting(_TCP, "", "Like `check_tcp`, but for `can_run`.")
-    can_run_http: str | None = setting(_URL, "", "Like `check_http`, but for `can_run`.")
+    can_run_tcp: str | None = setting(
+        _TCP, "", "An eligibility check that passes if this `host:port` accepts a TCP connection."
+    )
+    can_run_http: str | None = setting(
+        _URL,
+        "",
+        "An eligibility check that passes if a GET of this URL returns a status from 200 to 399.",
+    )
     can_run_failures: int = setting(
         whole_number(1, MAX_CHECK_FAILURES),
         3,
-        "So many failures of `can_run` in a row make a node unfit. Until its first success, one "
-        "failure does.",
+        "After this many failed eligibility checks in a row, the node is not eligible to lead. "
+        "Before the first success, one failure is enough.",
     )
 
     @property
@@ -218,38 +228,41 @@ class ServiceBase:
 
 
 def kind_of(word: str) -> str:
-    """The field `kind`: in the file it names the class, so that it can have no other value."""
-    kind: str = variant(word, "What kind of service this is.")
+    """Declare the key `kind`, which selects the service's class."""
+    kind: str = variant(word, "The kind of service.")
     return kind
 
 
 @frozen(kw_only=True)
 class WireguardConfig(ServiceBase):
-    """A tunnel from a file of wg-quick, by WireGuard in the kernel or of wireguard-go."""
+    """A WireGuard tunnel from a wg-quick file, run by the kernel or by wireguard-go."""
 
     kind: str = kind_of("wireguard")
     config: Path = field(
         metadata=described(
-            PATH, None, "wg-quick's file, the same on every node; it names the interface."
+            PATH,
+            None,
+            "The wg-quick file, which must be equal on all nodes. Its name gives the "
+            "interface: `wg0.conf` is `wg0`.",
         )
     )
     source: str | None = setting(
         _IP,
         "",
-        "The address from which the hub's packets leave: that of an `address` service that stands "
-        "before. Peers behind NAT need it. Empty: as the kernel routes.",
+        "The source address of the hub's packets: a virtual IP of an `address` service earlier "
+        "in the list. Peers behind NAT need it. Empty: the kernel chooses.",
     )
     endpoint: str | None = setting(
         optional(DIAL_ADDRESS, absent=None),
         "",
-        "Where clients reach the hub, as `host:port`: the `Endpoint` in what `nefia tunnel add` "
-        "prints. Empty: `source` with the file's `ListenPort`.",
+        "The `host:port` at which clients reach the hub. `nefia tunnel add` prints it as their "
+        "`Endpoint`. Empty: `source` with the file's `ListenPort`.",
     )
     keepalive: float = setting(
         duration(SHORTEST_KEEPALIVE, LONGEST_KEEPALIVE),
         "25s",
-        "A new leader sends to every peer whose endpoint is known so often, beginning at once: "
-        "that is how they find it.",
+        "The keepalive interval for every peer whose endpoint is known. A new leader sends the "
+        "first at once, so that peers reconnect after a failover.",
     )
 
     @property
@@ -272,7 +285,7 @@ class RouteConfig:
     metric: int = setting(
         whole_number(0, MAX_ROUTE_NUMBER),
         0,
-        "Of two routes to one destination, the kernel uses the one with the lower metric.",
+        "The route's metric. The kernel prefers the lower one.",
     )
     table: int = setting(
         whole_number(1, MAX_ROUTE_NUMBER), MAIN_TABLE, "The routing table; 254 is the main one."
@@ -280,12 +293,12 @@ class RouteConfig:
     src: str | None = setting(
         _ROUTE_IP,
         "",
-        "The source address of this node's own packets on the route. Empty: the kernel's.",
+        "The source address for this node's own packets on the route. Empty: the kernel chooses.",
     )
 
     @property
     def network(self) -> str:
-        """The destination with its prefix. A default route has its gateway's IP version."""
+        """The destination with its prefix. A default route takes its gateway's IP version."""
         if self.to != DEFAULT_ROUTE:
             return self.to
         return "::/0" if ":" in (self.via or self.src or "") else "0.0.0.0/0"
@@ -293,13 +306,14 @@ class RouteConfig:
 
 @frozen(kw_only=True)
 class AddressConfig(ServiceBase):
-    """Virtual IPs and their routes: they move with the leader, which announces them."""
+    """Virtual IPs and their routes. They move with the leader, which announces them."""
 
     kind: str = kind_of("address")
     address: str = setting(
         optional(_IP_WITH_PREFIX, absent=""),
         "",
-        "A virtual IP with its prefix, such as `192.0.2.10/24`. Needed without `addresses`.",
+        "A virtual IP (VIP, floating IP) with its prefix, such as `192.0.2.10/24`. Required "
+        "without `addresses`.",
     )
     addresses: tuple[str, ...] = field(
         default=(),
@@ -310,38 +324,41 @@ class AddressConfig(ServiceBase):
     interface: str | None = setting(
         optional(_INTERFACE_NAME, absent=None),
         "",
-        "The name or altname of the interface that gets them; it may differ between nodes. Empty: "
-        "for each address, the interface on which the node has its own address in that network.",
+        "The name or altname of the interface for the virtual IPs. It may differ between nodes. "
+        "Empty: for each virtual IP, the interface on which the node has its own address in that "
+        "network.",
     )
     routes: tuple[RouteConfig, ...] = field(
         default=(),
         metadata=described(
             Items(RouteConfig, MAX_ROUTES),
             "",
-            "Routes that move with the addresses, and are put back when they disappear.",
+            "Routes that move with the virtual IPs. They are restored if they disappear.",
         ),
     )
     announce_interval: float = setting(
         duration("1s", "24h"),
         "10s",
-        "How often the leader announces the addresses again, and probes for other owners.",
+        "How often the leader repeats its gratuitous ARP or neighbour advertisement, and probes "
+        "for an address conflict.",
     )
     flows: bool = setting(
         BOOLEAN,
         False,
-        "Connections through this gateway survive a failover: all of them, whichever address says "
-        "so. It needs conntrackd and nftables on every node.",
+        "Replicate connection tracking, so that connections through this gateway survive a "
+        "failover. It covers all of the machine's connections, whichever service sets it. "
+        "Requires conntrackd and nftables on every node.",
     )
     flows_interface: str | None = setting(
         optional(_INTERFACE_NAME, absent=None),
         "",
-        "Where the nodes tell each other of connections, by multicast that is neither encrypted "
-        "nor authenticated. Empty: the interface that has `advertise_addr`.",
+        "The interface for replicating connection tracking. It carries multicast that is neither "
+        "encrypted nor authenticated. Empty: the interface that has `advertise_addr`.",
     )
 
     @property
     def all_addresses(self) -> tuple[str, ...]:
-        """Those of `address` and `addresses`, with their prefixes."""
+        """The virtual IPs from `address` and `addresses`, with their prefixes."""
         return (self.address, *self.addresses) if self.address else self.addresses
 
     @property
@@ -356,29 +373,30 @@ class AddressConfig(ServiceBase):
 
 
 def with_flows(services: Iterable[ServiceBase]) -> list[AddressConfig]:
-    """The addresses that say `flows: true`."""
+    """Return the address services that have `flows: true`."""
     return [each for each in services if isinstance(each, AddressConfig) and each.flows]
 
 
 @frozen(kw_only=True)
 class ProgramBase(ServiceBase):
-    """What the kinds have that run programs of the operator's."""
+    """The keys of the kinds that run the operator's own programs."""
 
     user: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        "The user that its commands run as, without supplementary groups. Empty: the daemon's.",
+        "The user that the service's commands run as, without supplementary groups. Empty: the "
+        "daemon's user.",
     )
     group: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        "The group that its commands run as. Empty: the user's.",
+        "The group that the service's commands run as. Empty: the user's primary group.",
     )
 
 
 @frozen(kw_only=True)
 class CommandConfig(ProgramBase):
-    """A long-running child, started again with back-off while this node leads."""
+    """A long-running process, restarted with backoff while this node is the leader."""
 
     kind: str = kind_of("command")
     run: tuple[str, ...] = field(
@@ -389,21 +407,32 @@ class CommandConfig(ProgramBase):
         metadata=described(
             _ARGUMENTS,
             "",
-            "A command that is repeated at the start until it exits with 0: the service is ready "
-            "then. Unlike `check`, it is not repeated afterwards.",
+            "A readiness check: a command that is repeated during the start until it exits with "
+            "0. Unlike `check`, it does not run afterwards.",
         ),
     )
 
 
 @frozen(kw_only=True)
 class HookConfig(ProgramBase):
-    """One-shot commands at the beginning and the end of leadership."""
+    """Commands that run once when this node gains or loses leadership."""
 
     kind: str = kind_of("hook")
     on_promote: tuple[str, ...] = field(
         default=(),
-        metadata=described(_ARGUMENTS, "", "Run when this node begins to lead; ready at exit 0."),
+        metadata=described(
+            _ARGUMENTS,
+            "",
+            "The command to run when this node becomes the leader. The service is ready when it "
+            "exits with 0.",
+        ),
     )
     on_demote: tuple[str, ...] = field(
-        default=(), metadata=described(_ARGUMENTS, "", "Run when it has ceased to lead.")
+        default=(),
+        metadata=described(
+            _ARGUMENTS,
+            "",
+            "The command to run after this node has lost leadership. After a failover it can "
+            "overlap with the next leader's `on_promote`.",
+        ),
     )

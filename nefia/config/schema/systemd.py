@@ -1,4 +1,4 @@
-"""`kind: systemd` in nefia.yaml: a unit of the machine that only the leader runs."""
+"""The keys of `kind: systemd`: a systemd unit that only the leader runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nefia.config.schema.keys import Kind, Scalar, described, shown
 from nefia.config.schema.services import ServiceBase, kind_of
 
 MAX_UNIT_CHARACTERS = 200
-"""systemd allows 255, and the name is also part of the name of the unit that fences it."""
+"""systemd allows 255, but the name also becomes part of the name of the fencing unit."""
 
 # systemd.unit(5), "Description".
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9:_.\\-]*(@[A-Za-z0-9:_.\\-]+)?")
@@ -20,7 +20,7 @@ _OWN = re.compile(r"nefia(-guard|-fence-.*)?\.service")
 
 
 def _unit(raw: Scalar) -> str:
-    """The full name: as for systemctl, `nginx` means `nginx.service`."""
+    """Return the unit's full name. As for systemctl, `nginx` means `nginx.service`."""
     if not isinstance(raw, str) or len(raw) > MAX_UNIT_CHARACTERS or not _NAME.fullmatch(raw):
         raise InvalidValue(f'{shown(raw)} is not a unit\'s name; write one such as "nginx.service"')
     if _OTHER_TYPES.fullmatch(raw):
@@ -37,7 +37,7 @@ def _unit(raw: Scalar) -> str:
 
 @frozen(kw_only=True)
 class SystemdConfig(ServiceBase):
-    """A service unit of systemd. It can start only on the leader, and is killed with the lease."""
+    """A systemd service that can start only on the leader, and is killed when the lease ends."""
 
     kind: str = kind_of("systemd")
     unit: str = field(

@@ -1,6 +1,7 @@
-"""Every key of nefia.yaml: its kind, default and meaning, and the frozen values that it becomes.
+"""The top-level keys of nefia.yaml, and its `cluster:` and `http:` sections.
 
-The classes are the one table: the reader, the checks and docs/configuration.md are made from it.
+These classes are the only definition of the keys: the parser, the checks and docs/configuration.md
+are all derived from them.
 """
 
 from __future__ import annotations
@@ -47,13 +48,13 @@ KINDS: dict[str, type[ServiceConfig]] = {
 }
 
 EXTERNAL_KINDS = frozenset(KINDS) - {"reactor"}
-"""Those that only the guard starts and ends."""
+"""The kinds of services that the guard starts and stops."""
 
 MAX_SERVICES = 128
 MAX_PRIORITY = 100
 MAX_PEERS = 100
 SHORTEST = "10ms"
-"""Below it, the scheduling of an ordinary machine decides who leads."""
+"""With shorter timeouts, an ordinary machine's scheduling delays would cause elections."""
 LONGEST_ELECTION = "1m"
 LONGEST_TIMEOUT = "10m"
 LONGEST_INTERVAL = "24h"
@@ -78,79 +79,93 @@ _OPTIONAL_PATH = optional(PATH, absent=None)
 
 @frozen(kw_only=True)
 class RaftConfig:
-    """Durations in seconds."""
+    """The `cluster.raft` section. Durations are in seconds."""
 
-    apply_timeout: float = setting(_TIMEOUT, "10s", "How long a change may take to be applied.")
+    apply_timeout: float = setting(
+        _TIMEOUT, "10s", "How long a write may take to be committed and applied."
+    )
     leader_lease: float = setting(
         _ELECTION,
         "500ms",
-        "A leader that a quorum has not answered for so long steps down. "
-        "Shorter than `heartbeat_timeout`.",
+        "How long the leader's lease lasts. A leader that has not heard from a quorum for this "
+        "long steps down and stops its services, which prevents split brain. Must be shorter "
+        "than `heartbeat_timeout`.",
     )
     heartbeat_timeout: float = setting(
         _ELECTION,
         "1s",
-        "A follower that hears nothing for so long starts an election. At most `election_timeout`.",
+        "A follower that has not heard from the leader for this long starts an election. It sets "
+        "the failover time after a power loss or a network partition. At most `election_timeout`.",
     )
     election_timeout: float = setting(
-        _ELECTION, "1s", "A candidate that has not won for so long starts again."
+        _ELECTION, "1s", "A candidate that has not won an election after this long starts another."
     )
-    snapshot_retain: int = setting(whole_number(1, MAX_SNAPSHOTS), 2, "Snapshots that are kept.")
+    snapshot_retain: int = setting(
+        whole_number(1, MAX_SNAPSHOTS), 2, "The number of snapshots to keep."
+    )
     snapshot_threshold: int = setting(
-        _ENTRIES, 8192, "Entries since the last snapshot that call for the next."
+        _ENTRIES, 8192, "The number of new log entries after which a snapshot is taken."
     )
     snapshot_interval: float = setting(
-        _INTERVAL, "120s", "How often `snapshot_threshold` is looked at."
+        _INTERVAL, "120s", "How often `snapshot_threshold` is checked."
     )
     trailing_logs: int = setting(
-        _ENTRIES, 10240, "Entries that are kept behind a snapshot for slow followers."
+        _ENTRIES,
+        10240,
+        "The number of log entries to keep before a snapshot, so that a slow follower can "
+        "catch up.",
     )
     max_pool: int = setting(
-        whole_number(1, MAX_CONNECTIONS_PER_PEER), 3, "Connections to each peer."
+        whole_number(1, MAX_CONNECTIONS_PER_PEER),
+        3,
+        "The maximum number of connections to each peer.",
     )
     transport_timeout: float = setting(
-        _TIMEOUT, "10s", "A connection that makes no progress for so long is cut."
+        _TIMEOUT, "10s", "A connection that makes no progress for this long is closed."
     )
 
 
 @frozen(kw_only=True)
 class PeerConfig:
-    id: str = field(metadata=described(NODE_ID, None, "The node's id."))
+    id: str = field(metadata=described(NODE_ID, None, "The peer's `node_id`."))
     address: str = field(
-        metadata=described(DIAL_ADDRESS, None, "Its `advertise_addr`, as `host:port`.")
+        metadata=described(DIAL_ADDRESS, None, "The peer's `advertise_addr`, as `host:port`.")
     )
 
 
 @frozen(kw_only=True)
 class ClusterConfig:
-    """Ids and addresses are "" where they are not given; they are given if `enabled`."""
+    """The `cluster:` section. The id and the addresses can be "" only if `enabled` is false."""
 
     enabled: bool = setting(
         BOOLEAN,
         False,
-        "Whether this node is one of a cluster. If not, the daemon runs as a single active node.",
+        "Run this node in a cluster. If false, the daemon runs the services alone, without "
+        "failover.",
     )
     node_id: str = setting(
         optional(NODE_ID, absent=""),
         "",
         "The node's name, unique in the cluster: 1 to 63 letters, digits, dots, hyphens and "
-        "underscores, the first a letter or digit. Needed if enabled.",
+        "underscores, starting with a letter or digit. Required if `enabled`.",
     )
     bind_addr: str = setting(
         optional(BIND_ADDRESS, absent=""),
         "",
-        "Where Raft listens (TCP and UDP), as `host:port`; `0.0.0.0:9700` or `[::]:9700` for every "
-        "address. Needed if enabled.",
+        "The `host:port` on which this node listens for the other nodes, on both TCP and UDP. "
+        "Use `0.0.0.0:9700` or `[::]:9700` for all addresses. Required if `enabled`.",
     )
     advertise_addr: str = setting(
         optional(DIAL_ADDRESS, absent=""),
         "",
-        "What other nodes dial, as `host:port`, `1.2.3.4:port` or `[IPv6]:port`. Names are "
-        "resolved at each dial. Needed if enabled.",
+        "The address at which the other nodes reach this one: `host:port`, `1.2.3.4:port` or "
+        "`[IPv6]:port`. A name is resolved for each new connection. Required if `enabled`.",
     )
     data_dir: Path = field(
         metadata=described(
-            _OPTIONAL_PATH, "", "Where log and snapshots are kept. Empty: `<state-dir>/cluster`."
+            _OPTIONAL_PATH,
+            "",
+            "The directory for the Raft log and snapshots. Empty: `<state-dir>/cluster`.",
         )
     )
     peers: tuple[PeerConfig, ...] = field(
@@ -158,47 +173,57 @@ class ClusterConfig:
         metadata=described(
             Items(PeerConfig, MAX_PEERS),
             "",
-            "Nodes that this one may find a cluster through. None is added by being listed.",
+            "Other nodes through which this one can find its cluster. Listing a node does not "
+            "make it a member: use `nefia cluster add-peer`.",
         ),
     )
     tls_enabled: bool = setting(
         BOOLEAN,
         False,
-        "Whether nodes speak TLS to each other: the same in all of them. Needs the three files.",
+        "Use mutual TLS (mTLS) between nodes. Must be equal on all nodes, and requires the three "
+        "files below.",
     )
     tls_cert_file: Path | None = setting(
         _OPTIONAL_PATH,
         "",
-        "The node's certificate, PEM, with what is between it and the authority.",
+        "The node's certificate in PEM, with any intermediate CA certificates.",
     )
     tls_key_file: Path | None = setting(
-        _OPTIONAL_PATH, "", "The certificate's key, PEM, which nobody else may read."
+        _OPTIONAL_PATH,
+        "",
+        "The certificate's private key in PEM. Other users must not be able to read it.",
     )
     tls_ca_file: Path | None = setting(
-        _OPTIONAL_PATH, "", "The authority that signed the certificates of all nodes, PEM."
+        _OPTIONAL_PATH,
+        "",
+        "The certificate, in PEM, of the CA that signed all node certificates. The file may "
+        "hold several CAs.",
     )
     tls_require_names: bool = setting(
         BOOLEAN,
         True,
-        "Once every member has shown a certificate that names its node id, only such are accepted. "
-        "`false` takes any certificate of the authority that fits a node, with a warning at each "
-        "start.",
+        "Once every member has presented a certificate that names its node id, reject "
+        "certificates that name none. `false` accepts them from the CA, and logs a warning at "
+        "each start.",
     )
     may_lead: bool = setting(
         BOOLEAN,
         True,
-        "`false` makes this node a witness: it votes and stores, runs no services, leads only when "
-        "nobody else can, and then hands over at once.",
+        "`false` makes this node a witness. It votes and stores the log but runs no services. It "
+        "leads only when no other node can, and then transfers leadership at once.",
     )
     dead_peer_cleanup: float | None = setting(
         optional(duration(SHORTEST_CLEANUP, LONGEST_CLEANUP), absent=None),
         "",
-        "The leader removes a member that it has not heard for so long, as long as three voters "
-        "are left, and never at the cost of the quorum. Empty: it removes nobody.",
+        "The leader removes a member that has been unreachable for this long, provided that "
+        "three voters remain and the quorum is kept. Empty: members are never removed "
+        "automatically.",
     )
     raft: RaftConfig = field(
         factory=RaftConfig,
-        metadata=described(Section(RaftConfig), "", "Timing and sizes; every key has a default."),
+        metadata=described(
+            Section(RaftConfig), "", "Raft's timeouts and limits. Every key has a default."
+        ),
     )
 
 
@@ -215,78 +240,83 @@ class HttpConfig:
     listen: str | None = setting(
         optional(BIND_ADDRESS, absent=None),
         "",
-        "Where health, metrics and a page that shows the cluster are served, as `host:port`. It is "
-        "neither encrypted nor protected, so keep it on loopback or a trusted network. Empty: "
-        "nowhere.",
+        "The `host:port` for the status page, health endpoints and Prometheus metrics. It has no "
+        "encryption or authentication, so keep it on loopback or a trusted network. Empty: off.",
     )
 
 
 SINGLE_NODE_ID, SINGLE_DIRECTORY = "local", "single"
-"""Of a node that runs without a cluster."""
+"""The node id and the data directory of a node that runs without a cluster."""
 
 
 @frozen(kw_only=True)
 class Config:
-    """What a daemon runs on. `path` is the file it came from; None if a program made it."""
+    """The whole configuration of a daemon."""
 
     path: Path | None
+    """The file that it was read from, or None if a program built it."""
     state_dir: Path = field(
         metadata=described(
             _OPTIONAL_PATH,
             "",
-            "Where the daemon keeps its state and `admin.sock`; `--state-dir` and "
-            "`$NEFIA_STATE_DIR` come first. Empty: `/var/lib/nefia` for root, "
-            "`$XDG_STATE_HOME/nefia` (`~/.local/state/nefia`) for others.",
+            "The directory for the daemon's state and `admin.sock`. `--state-dir` and "
+            "`$NEFIA_STATE_DIR` override it. Empty: `/var/lib/nefia` for root, and "
+            "`$XDG_STATE_HOME/nefia` (`~/.local/state/nefia`) for other users.",
         )
     )
     admin_group: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        "A group of this machine that may use `admin.sock` (mode 0660). Empty: the owner only.",
+        "A Unix group that may use `admin.sock` (mode 0660). Empty: only the daemon's user may.",
     )
     cluster: ClusterConfig = field(
-        metadata=described(Section(ClusterConfig), "", "The cluster and this node's place in it.")
+        metadata=described(
+            Section(ClusterConfig), "", "This node's identity, its peers, mTLS and Raft."
+        )
     )
     http: HttpConfig = field(
         factory=HttpConfig,
-        metadata=described(Section(HttpConfig), "", "The HTTP listener, which only shows things."),
+        metadata=described(Section(HttpConfig), "", "The read-only HTTP server for monitoring."),
     )
-    session_ttl_minutes: int = setting(_MINUTES, 1440, "A session is closed so long after opening.")
+    session_ttl_minutes: int = setting(
+        _MINUTES, 1440, "A session expires this many minutes after it was opened."
+    )
     session_idle_timeout_minutes: int = setting(
-        _MINUTES, 30, "A session that nobody uses for so long is closed."
+        _MINUTES, 30, "A session expires when it has been unused for this many minutes."
     )
     session_gc_interval_minutes: int = setting(
         _MINUTES,
         5,
-        "How often sessions whose time is over are closed for good. Nobody finds them any more "
-        "from the moment they expire. The leader's counts, so it should be equal on all nodes.",
+        "How often expired sessions are deleted. They are invisible from the moment they expire. "
+        "The leader's value applies, so keep it equal on all nodes.",
     )
     task_retention: float = setting(
         duration(SHORTEST_RETENTION, LONGEST_RETENTION),
         "24h",
-        "How long the queue keeps finished tasks; those with a key at least 24 h. The leader's "
-        "counts, so it should be equal on all nodes.",
+        "How long the queue keeps finished tasks. Tasks with a key are kept for at least 24 h. "
+        "The leader's value applies, so keep it equal on all nodes.",
     )
     state_limit: int | None = setting(
         optional(size(SMALLEST_STATE_LIMIT, LARGEST_STATE_LIMIT), absent=None),
         "",
-        "How much memory clients can make the state take: tasks, sessions and request ids "
-        "([memory.md](memory.md)). It should be equal on all nodes; a SIGHUP takes up another. "
-        "Empty: the limit in force stays, and a new cluster derives one from its first node's "
-        "memory.",
+        "The most memory that tasks, sessions and request ids may take ([memory.md](memory.md)). "
+        "Keep it equal on all nodes; a reload applies a change. Empty: the current limit stays, "
+        "and a new cluster derives one from its first node's memory.",
     )
     priority: int = setting(
         whole_number(1, MAX_PRIORITY),
         DEFAULT_PRIORITY,
-        "Of the nodes that can run the services, the one with the highest leads; equal ones never "
-        "take the lead from each other. A SIGHUP takes up another.",
+        "The eligible node with the highest priority becomes the leader, and takes leadership "
+        "back when it returns (preemption). Nodes of equal priority never preempt each other. A "
+        "reload applies a change.",
     )
     services: tuple[ServiceConfig, ...] = field(
         default=(),
         metadata=described(
             Variants("kind", KINDS, MAX_SERVICES),
             "",
-            "What the leader runs, in this order; it stops in reverse. The same on every node.",
+            "The services that only the leader runs. They start in this order and stop in "
+            "reverse. Keep the list equal on all nodes.",
         ),
     )
 
@@ -296,5 +326,5 @@ class Config:
 
     @property
     def data_dir(self) -> Path:
-        """Where this node keeps its log and snapshots."""
+        """The directory of this node's log and snapshots."""
         return self.cluster.data_dir if self.cluster.enabled else self.state_dir / SINGLE_DIRECTORY

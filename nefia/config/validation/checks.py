@@ -1,7 +1,7 @@
-"""What no single value shows: whether the settings go together, and with this machine.
+"""Runs every check that needs more than a single value.
 
-Each check yields findings. A finding about a key that is faulty in itself is dropped, so that one
-slip gives one message. What is wrong with a service would else show only at the first failover.
+A finding about a key that already has an error is dropped, so that one slip gives one message.
+Without these checks, an error in a service would show only at the first failover.
 """
 
 from __future__ import annotations
@@ -20,11 +20,7 @@ from nefia.config.validation.cluster import (
     check_tls,
 )
 from nefia.config.validation.findings import Finding
-from nefia.config.validation.reactor import (
-    check_reactor_files,
-    check_rules,
-    check_single_reactor,
-)
+from nefia.config.validation.reactor import check_reactor_files, check_rules, check_single_reactor
 from nefia.config.validation.services import (
     check_accounts,
     check_commands,
@@ -34,21 +30,16 @@ from nefia.config.validation.services import (
     check_units,
 )
 from nefia.config.validation.virtual_ips import check_addresses, check_conntrack, check_routes
-from nefia.config.validation.wireguard import (
-    check_tunnels,
-)
+from nefia.config.validation.wireguard import check_tunnels
 
 
 def check(config: Config, report: Report, *, is_root: bool) -> None:
-    """Note in `report` every mistake that shows only in the whole.
-
-    `is_root`: whether it is for a daemon of root's.
-    """
-    for find in (*CHECKS, *(AS_ROOT if is_root else AS_ANOTHER)):
-        # What is wrong already makes no second mistake, but one check may find several of one key.
+    """Add the findings of all checks to `report`. `is_root` says whether root runs the daemon."""
+    for find in (*CHECKS, *(AS_ROOT if is_root else AS_OTHER_USER)):
+        # Filter before adding, since one check may have several findings for one key.
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:
-            report.add(finding.keys[0], finding.sentence)
+            report.add(finding.keys[0], finding.message)
 
 
 def check_admin_group(config: Config) -> Iterator[Finding]:
@@ -66,16 +57,20 @@ def check_admin_group(config: Config) -> Iterator[Finding]:
 
 
 def check_ownership(config: Config) -> Iterator[Finding]:
-    """Whether somebody else could decide what root runs."""
-    from nefia.config.validation.ownership import MADE_BY_THE_DAEMON, deciding, why_others_decide
+    """Find files through which another user could choose what root runs."""
+    from nefia.config.validation.ownership import (
+        CREATED_BY_DAEMON,
+        trusted_paths,
+        why_others_decide,
+    )
 
-    for key, path in deciding(config):
-        if why := why_others_decide(path, is_made_by_us=key in MADE_BY_THE_DAEMON):
-            yield Finding((key,), f"{why}: whoever can change it decides what root runs")
+    for key, path in trusted_paths(config):
+        if why := why_others_decide(path, is_made_by_us=key in CREATED_BY_DAEMON):
+            yield Finding((key,), f"{why}. Anyone who can change it can run commands as root")
     for place in os.get_exec_path() if config.services else ():
         if why := why_others_decide(Path(place)):
-            sentence = f"{why}: it is in the PATH, in which root's programs are looked for"
-            yield Finding(("services",), sentence)
+            message = f"{why}. It is in the PATH, where root's commands are looked up"
+            yield Finding(("services",), message)
 
 
 CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
@@ -97,4 +92,4 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     check_reactor_files,
     check_rules,
 )
-AS_ROOT, AS_ANOTHER = (check_accounts, check_ownership), (check_no_accounts,)
+AS_ROOT, AS_OTHER_USER = (check_accounts, check_ownership), (check_no_accounts,)

@@ -12,7 +12,8 @@ from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
 from nefia.config.validation.findings import Finding, duplicates
 
 MIN_STOP_BUDGET = 0.2
-"""Seconds between the end of a lease and the earliest successor: what services have to stop in."""
+"""The least time, in seconds, between the end of a lease and the earliest possible successor. The
+services must stop within it."""
 
 
 def check_required_keys(config: Config) -> Iterator[Finding]:
@@ -63,13 +64,13 @@ def check_stop_budget(config: Config) -> Iterator[Finding]:
 
 def check_peers(config: Config) -> Iterator[Finding]:
     cluster = config.cluster
-    alike = duplicates(enumerate(peer.id for peer in cluster.peers))
+    repeats = duplicates(enumerate(peer.id for peer in cluster.peers))
     for number, peer in enumerate(cluster.peers):
         key = f"cluster.peers[{number}]"
-        if number in alike:
+        if number in repeats:
             yield Finding(
                 (f"{key}.id",),
-                f'"{peer.id}" is also the id of peers[{alike[number]}]; every node has an '
+                f'"{peer.id}" is also the id of peers[{repeats[number]}]; every node has an '
                 "id of its own",
             )
         if peer.id == cluster.node_id and peer.address != cluster.advertise_addr:
@@ -99,7 +100,7 @@ def check_tls(config: Config) -> Iterator[Finding]:
 
 
 def _credentials(cluster: ClusterConfig) -> Iterator[Finding]:
-    """What is in the files: whether others would accept it, and nobody else may read the key."""
+    """Check the files' content: that peers would accept it, and that the key is private."""
     from nefia.tls.credentials import load_credentials
 
     try:

@@ -7,25 +7,24 @@ from typing import TypeAlias, TypeVar
 
 from attrs import frozen
 
-from nefia.config.schema.services import (
-    ServiceBase,
-)
+from nefia.config.schema.services import ServiceBase
 from nefia.config.schema.top_level import Config
 
 S = TypeVar("S", bound=ServiceBase)
-Sentences: TypeAlias = Iterator[str]
+Messages: TypeAlias = Iterator[str]
 
 
 @frozen
 class Finding:
-    """`keys` are those it rests on; it is reported at the first."""
+    """An error that a check has found."""
 
     keys: tuple[str, ...]
-    sentence: str
+    """The keys that the finding depends on. It is reported at the first."""
+    message: str
 
 
 def duplicates(values: Iterable[tuple[int, str]]) -> dict[int, int]:
-    """Of numbered values: by the number of each that stood before, the number of the first."""
+    """Map the index of each repeated value to the index of its first occurrence."""
     first_with: dict[str, int] = {}
     return {
         number: first
@@ -35,5 +34,5 @@ def duplicates(values: Iterable[tuple[int, str]]) -> dict[int, int]:
 
 
 def services_of_kind(config: Config, kind: type[S]) -> list[tuple[int, S]]:
-    """The services of one kind with their numbers in the list."""
+    """Return the services of one kind, each with its index in the list."""
     return [(n, each) for n, each in enumerate(config.services) if isinstance(each, kind)]

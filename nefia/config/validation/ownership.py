@@ -1,7 +1,7 @@
-"""Whether root alone decides what root runs: owners and modes of the files that say it (SPEC 1).
+"""Checks that only root can change the files that determine what root's daemon runs.
 
-A file is as safe as the way to it: whoever may write into a directory above it can put another in
-its place. So every directory and link that a look-up passes is looked at too, as sshd does.
+Anyone who can write to a parent directory can replace a file. So, as sshd does, the check covers
+every directory and symlink on the path.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ from nefia.config.validation.programs import run_by
 ROOT = 0
 OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 MAX_LINKS = 40
-"""As the kernel follows them."""
+"""The number of symlinks that the kernel follows in one lookup."""
 
 
 def why_others_decide(path: Path, *, is_made_by_us: bool = False) -> str | None:
-    """Who but root can change what is at `path`, and the command that ends that; None if nobody.
+    """Return how a user other than root can change `path`, with the remedy, or None.
 
-    What does not exist yet is judged by the way to it. Anybody can put it into a directory such as
-    /tmp, which matters unless the daemon makes it, and looks then whose it is.
+    For a missing file, only its parent directories count. Anyone can create it in a directory such
+    as /tmp. That is an error unless `is_made_by_us`: the daemon then creates it and checks its
+    owner.
     """
     if not path.is_absolute():
-        return f"{path} is another file wherever the daemon is started; write it in full, from / on"
+        return f"{path} depends on the daemon's working directory; write an absolute path"
     directory = Path("/"), 0
     try:
-        for place, found, is_end in _way_to(path):
+        for place, found, is_end in _walk(path):
             if why := _why_changeable(place, found, is_end=is_end):
                 return why
             if stat.S_ISDIR(found.st_mode):
@@ -41,16 +42,19 @@ def why_others_decide(path: Path, *, is_made_by_us: bool = False) -> str | None:
     except FileNotFoundError:
         where, mode = directory
         if mode & OTHERS_WRITE and not is_made_by_us:
-            return f"{path} is not there, and others may put it into {where}; keep it elsewhere"
+            return (
+                f"{path} does not exist, and other users could create it in {where}; keep it "
+                "elsewhere"
+            )
     except OSError:
-        pass  # whoever needs it says so
+        pass  # The code that opens the file reports this.
     return None
 
 
-def _way_to(path: Path) -> Iterator[tuple[Path, os.stat_result, bool]]:
-    """Every directory and link that leads to `path`, and last, with True, what is there.
+def _walk(path: Path) -> Iterator[tuple[Path, os.stat_result, bool]]:
+    """Yield each directory and symlink on the way to `path`, then the target, marked True.
 
-    Raises OSError where the way ends before.
+    Raises OSError if a component is missing.
     """
     place, links = Path("/"), 0
     yield place, place.lstat(), False
@@ -77,11 +81,12 @@ def _way_to(path: Path) -> Iterator[tuple[Path, os.stat_result, bool]]:
 def _why_changeable(place: Path, found: os.stat_result, *, is_end: bool) -> str | None:
     if found.st_uid != ROOT:
         whose = f"{place} belongs to the user {_name(found.st_uid)}"
-        if stat.S_ISDIR(found.st_mode) and not is_end:  # somebody's home should stay so
-            return f"{whose}, who can replace what is in it; keep this in a directory of root's"
+        # Do not suggest a chown of somebody's home directory.
+        if stat.S_ISDIR(found.st_mode) and not is_end:
+            return f"{whose}, who can replace its content; use a directory that root owns"
         return f"{whose}; chown root {place}"
     mode = stat.S_IMODE(found.st_mode)
-    # In a directory such as /tmp nobody can replace what is another's.
+    # In a sticky directory such as /tmp, users cannot replace each other's files.
     is_sticky = stat.S_ISDIR(found.st_mode) and mode & stat.S_ISVTX and not is_end
     if not mode & OTHERS_WRITE or stat.S_ISLNK(found.st_mode) or is_sticky:
         return None
@@ -97,17 +102,17 @@ def _name(uid: int) -> str:
         return str(uid)
 
 
-MADE_BY_THE_DAEMON = ("state_dir", "cluster.data_dir")
+CREATED_BY_DAEMON = ("state_dir", "cluster.data_dir")
 
 
-def deciding(config: Config) -> Iterator[tuple[str, Path]]:
-    """By its key, each file and directory that decides what root runs; the key of the file: ""."""
+def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
+    """Yield each path that determines what root runs, with its key. nefia.yaml has the key ""."""
     if config.path is not None:
         yield "", config.path.absolute()
     yield "state_dir", config.state_dir.absolute()
     yield "cluster.data_dir", config.data_dir.absolute()
     if config.cluster.tls_enabled and config.cluster.tls_ca_file:
-        # Who adds an authority can be a member, and a leader has the others run rules and services.
+        # Whoever adds a CA can become the leader, and so make the other nodes run commands.
         yield "cluster.tls_ca_file", config.cluster.tls_ca_file.absolute()
     for number, service in enumerate(config.services):
         if isinstance(service, WireguardConfig):
@@ -117,10 +122,10 @@ def deciding(config: Config) -> Iterator[tuple[str, Path]]:
 
 
 def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
-    """Not what it runs as another user: that can do no more than that user."""
+    """Yield the programs that a service runs as root. Those of another user gain no privilege."""
     if getattr(service, "user", None) not in (None, "root"):
         return
     for name, word in run_by(service):
         found = word if "/" in word else shutil.which(word)
-        if found:  # what is missing may come later, from a directory of the PATH
+        if found:  # A missing program can appear later only in the PATH, which is checked too.
             yield name, Path(found)

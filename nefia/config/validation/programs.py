@@ -1,6 +1,6 @@
-"""What a node's services have run: the programs and scripts that their command lines name.
+"""Finds the programs and scripts that the services' command lines name.
 
-As far as it shows: what a program runs by itself, and what a variable stands for, nobody can tell.
+The search is best effort: it cannot see what a program runs by itself, or what a variable holds.
 """
 
 from __future__ import annotations
@@ -21,42 +21,51 @@ CommandLine: TypeAlias = Sequence[str]
 
 SHELL = re.compile(r"(ba|da|z|k)?sh")
 SCRIPT_FOLLOWS = re.compile(r"-[a-zA-Z]*c")
-"""The option with which a shell runs the text behind it."""
+"""The option after which a shell takes a script as text."""
 INTERPRETERS = {
     SHELL: (("-s",), ("-o", "+o", "-O", "+O")),
     re.compile(r"python[0-9.]*"): (("-c", "-m"), ("-W", "-X")),
     re.compile(r"perl|ruby|node"): (("-e",), ("-I", "-r")),
 }
-"""The options with which each runs no file that is named, and those that a value follows."""
+"""For each interpreter: the options that replace a script file, and those that take a value."""
 
 _PROGRAMS = ("env", "nice", "ionice", "nohup", "setsid", "stdbuf", "sudo")
 _WORDS = ("exec", "command", "time")
 _WITH_OPERAND = ("timeout", "flock", "chrt", "taskset")
 WRAPPERS = dict.fromkeys((*_PROGRAMS, *_WORDS), 0) | dict.fromkeys(_WITH_OPERAND, 1)
-"""They go on to another program, behind so many words that are neither it nor an option."""
+"""Commands that run another program, each with the number of operands before that program."""
 
 KEYWORDS = frozenset({"if", "then", "else", "elif", "while", "until", "do", "!", "{"})
-"""The next word is the command, even one of the shell's own such as `[[`."""
+"""Shell keywords that are followed by a command, possibly a builtin such as `[[`."""
 
 QUOTED = r"""(?:'[^']*'|"[^"]*")"""
 SUBSTITUTION = re.compile(r"\$\((?!<)([^()$]*)|`([^`]*)`")
-"""It is run even within quotes."""
+"""A command substitution, which the shell runs even inside quotes."""
 SHELL_COMMAND = re.compile(rf"(?:{QUOTED}|[^;&|()`\n])+")
 REDIRECTION = re.compile(rf"""{QUOTED}|(?:>>?\s*|\$\(<)(?:{QUOTED}|[^\s<>;&|()'"])+""")
-"""A file that is written, or only read. Quoted text is matched so that it can be passed over."""
+"""A redirection, whose file is not run. Quoted text also matches, so that it can be skipped."""
 SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 
 def lacking(config: Config) -> list[str]:
-    """Programs and scripts that the services run and this machine does not have."""
+    """Return the programs and scripts that the services need and this machine lacks."""
     named = {word for service in config.services for _, word in run_by(service)}
     if with_flows(config.services):
         named.update(FLOWS_NEED)
     return sorted(word for word in named if not (shutil.which(word) or os.path.exists(word)))
 
 
+def missing_hook_files(config: Config) -> list[str]:
+    """Return the files, such as keys, that tunnels' hooks read and this machine does not have."""
+    from nefia.config.tunnel.references import files_read_by_hooks
+
+    tunnels = [each for each in config.services if isinstance(each, WireguardConfig)]
+    paths = {p for t in tunnels for p in files_read_by_hooks(_hooks_of(t.config), t.interface)}
+    return sorted(path for path in paths if not os.path.exists(path))
+
+
 def run_by(service: ServiceConfig) -> Iterator[tuple[str, str]]:
-    """What `service` runs, as it is written, each with the key below that of the service."""
+    """Yield each program that `service` runs, as written, with its key within the service."""
     for name, line in _command_lines(service):
         yield from ((name, word) for word in _programs(line))
 
@@ -77,33 +86,33 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
 
 
 def _hooks_of(tunnel: Path) -> tuple[str, ...]:
-    """The lines of shell in a tunnel's file."""
+    """Return the hooks in a wg-quick file."""
     from nefia.config.tunnel.wg_quick import read_tunnel_file
 
     try:
         return read_tunnel_file(tunnel).hooks
     except (OSError, ValueError):
-        return ()  # the check of the tunnel reports it
+        return ()  # The check of the tunnel reports this.
 
 
 def _programs(line: CommandLine) -> Iterator[str]:
-    """What is executed by `line`, in the order of its words."""
+    """Yield the programs that `line` executes, in order."""
     if not line:
         return
     program, *arguments = line
     yield program
     name = os.path.basename(program)
     if name in WRAPPERS:
-        yield from _programs(_behind(arguments, WRAPPERS[name]))
+        yield from _programs(_wrapped_command(arguments, WRAPPERS[name]))
     for interpreter in INTERPRETERS:
         if interpreter.fullmatch(name):
             yield from _interpreted(interpreter, arguments)
-    # Whatever else is there to be run may be run.
+    # Any other argument that is an executable file may be run too.
     yield from (each for each in arguments if os.path.isabs(each) and shutil.which(each))
 
 
-def _behind(arguments: CommandLine, operands: int) -> CommandLine:
-    """What a wrapper goes on to: it begins with the first word that can be a program."""
+def _wrapped_command(arguments: CommandLine, operands: int) -> CommandLine:
+    """Return the command that a wrapper runs. It starts at the first word that can be a program."""
     for number, each in enumerate(arguments):
         if each.startswith("-") or "=" in each:
             continue
@@ -115,7 +124,7 @@ def _behind(arguments: CommandLine, operands: int) -> CommandLine:
 
 
 def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterator[str]:
-    """The script, or what the text has run that stands in its place."""
+    """Yield an interpreter's script file, or the programs in its inline shell script."""
     no_script, value_follows = INTERPRETERS[interpreter]
     words = iter(arguments)
     for each in words:
@@ -132,7 +141,7 @@ def _interpreted(interpreter: re.Pattern[str], arguments: CommandLine) -> Iterat
 
 
 def _programs_in(script: str) -> Iterator[str]:
-    """Of a line of shell; names that are not in the PATH are taken for the shell's own."""
+    """Yield the programs in a shell script. Names outside the PATH are taken for builtins."""
     substituted = map("".join, SUBSTITUTION.findall(script))
     lines = "\n".join([script, *substituted])
     lines = REDIRECTION.sub(lambda found: found[0] if found[0][0] in "'\"" else " ", lines)

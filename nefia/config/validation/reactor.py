@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
 from nefia.base.text import quoted
-from nefia.config.parsing.reactor_files import mistakes_of
+from nefia.config.parsing.reactor_files import file_errors
 from nefia.config.schema.reactor import (
     AlertConfig,
     ExecConfig,
@@ -15,23 +15,23 @@ from nefia.config.schema.reactor import (
     why_no_header,
 )
 from nefia.config.schema.top_level import Config
-from nefia.config.validation.findings import Finding, Sentences, duplicates, services_of_kind
+from nefia.config.validation.findings import Finding, Messages, duplicates, services_of_kind
 
 
-def advice(config: Config) -> Sentences:
-    """What is allowed, and seldom meant."""
+def advice(config: Config) -> Messages:
+    """Yield notes on settings that are valid but rarely intended."""
     for number, reactor in services_of_kind(config, ReactorConfig):
         types = [rule.match.type for rule in reactor.rules]
         if number and any(t.startswith("nefia.") or fnmatchcase("nefia.", t) for t in types):
             before = " or ".join(each.name for each in config.services[:number])
             yield (
-                f"The Reactor {reactor.name} tells of none of the cluster's events while {before} "
-                "does not start. Put it first in services:, unless it needs what is before it."
+                f"The Reactor {reactor.name} cannot report cluster events while {before} fails to "
+                "start. Put it first in services:, unless it depends on an earlier service."
             )
 
 
 def check_single_reactor(config: Config) -> Iterator[Finding]:
-    """Two would take each other's orders for one's own."""
+    """Refuse a second Reactor, since each would take the other's queued actions for its own."""
     for number, _ in services_of_kind(config, ReactorConfig)[1:]:
         key = f"services[{number}].kind"
         yield Finding((key,), "is a second Reactor; one can have all rules, so keep one")
@@ -39,18 +39,18 @@ def check_single_reactor(config: Config) -> Iterator[Finding]:
 
 def check_reactor_files(config: Config) -> Iterator[Finding]:
     for number, reactor in services_of_kind(config, ReactorConfig):
-        for name, sentence in mistakes_of(reactor):
-            yield Finding((f"services[{number}].{name}",), sentence)
+        for name, message in file_errors(reactor):
+            yield Finding((f"services[{number}].{name}",), message)
 
 
 def check_rules(config: Config) -> Iterator[Finding]:
     for service, reactor in services_of_kind(config, ReactorConfig):
-        alike = duplicates(enumerate(rule.name for rule in reactor.rules))
+        repeats = duplicates(enumerate(rule.name for rule in reactor.rules))
         for number, rule in enumerate(reactor.rules):
             key = f"services[{service}].rules[{number}]"
-            if number in alike:
-                sentence = f'"{rule.name}" is also the name of rules[{alike[number]}]'
-                yield Finding((f"{key}.name",), sentence)
+            if number in repeats:
+                message = f'"{rule.name}" is also the name of rules[{repeats[number]}]'
+                yield Finding((f"{key}.name",), message)
             yield from _rule(key, rule)
 
 
@@ -64,7 +64,7 @@ def _rule(key: str, rule: RuleConfig) -> Iterator[Finding]:
                 yield Finding((name,), "is empty; write the program and its arguments")
             elif not action.run[0].is_plain or action.run[0].parts == ("",):
                 yield Finding(
-                    (name,), "begins with no fixed program; which one runs is not for an event"
+                    (name,), "must begin with a fixed program; an event must not choose what runs"
                 )
         elif isinstance(action, AlertConfig):
             yield from _alert(f"{key}.do[{number}]", action)

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nefia.config.schema.services import (
-    SET_BY_NEFIA,
-    CommandConfig,
-    ProgramBase,
-)
+from nefia.config.schema.services import SET_BY_NEFIA, CommandConfig, ProgramBase
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
@@ -35,22 +31,22 @@ def check_environments(config: Config) -> Iterator[Finding]:
         for name, _ in service.env:
             key = f"services[{number}].env.{name}"
             if not (name.isascii() and name.isidentifier()):
-                sentence = "write letters, digits and underscores that do not begin with a digit"
-                yield Finding((key,), f"is not a variable's name; {sentence}")
+                message = "write letters, digits and underscores that do not begin with a digit"
+                yield Finding((key,), f"is not a variable's name; {message}")
             elif name in SET_BY_NEFIA:
                 yield Finding((key,), "is set by nefia; write another name")
 
 
 def check_units(config: Config) -> Iterator[Finding]:
-    alike = duplicates(
+    repeats = duplicates(
         (number, each.unit) for number, each in services_of_kind(config, SystemdConfig)
     )
-    for number, first in alike.items():
-        yield Finding((f"services[{number}].unit",), f"is also that of services[{first}]")
+    for number, first in repeats.items():
+        yield Finding((f"services[{number}].unit",), f"is already used by services[{first}]")
 
 
 def check_accounts(config: Config) -> Iterator[Finding]:
-    """Whether the users and groups that commands are to run as are there."""
+    """Check that the users and groups of the services exist."""
     import grp
     import pwd
 
@@ -60,13 +56,13 @@ def check_accounts(config: Config) -> Iterator[Finding]:
             try:
                 _ = value is None or look_up(value)
             except KeyError:
-                sentence = f'"{value}" is not a {name} of this machine; create it, or write another'
-                yield Finding((f"services[{number}].{name}",), sentence)
+                message = f'"{value}" is not a {name} of this machine; create it, or write another'
+                yield Finding((f"services[{number}].{name}",), message)
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:
     for number, service in services_of_kind(config, ProgramBase):
         for name in ("user", "group"):
             if getattr(service, name) is not None:
-                sentence = "needs a daemon that runs as root; leave it out, or run the daemon so"
-                yield Finding((f"services[{number}].{name}",), sentence)
+                message = "needs a daemon that runs as root; leave it out, or run the daemon so"
+                yield Finding((f"services[{number}].{name}",), message)

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nefia.base.text import ip_of, parse_address
-from nefia.config.schema.services import (
-    AddressConfig,
-)
+from nefia.config.schema.services import AddressConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding, services_of_kind
 
 
 def check_addresses(config: Config) -> Iterator[Finding]:
-    """All that is wrong with the virtual IPs."""
+    """Check that each service has a virtual IP, and that no address is used twice."""
     owners: dict[tuple[str, str | None], int] = {}
     own = _host(config.cluster.advertise_addr) if config.cluster.enabled else None
     for number, service in services_of_kind(config, AddressConfig):
@@ -26,21 +24,42 @@ def check_addresses(config: Config) -> Iterator[Finding]:
             is_link_local = ip.startswith("fe80:")  # Each link may have the same one.
             place = (ip, service.interface if is_link_local else None)
             if place in owners:
-                yield Finding((key,), f"{subject}is also that of services[{owners[place]}]")
+                yield Finding((key,), f"{subject}is already used by services[{owners[place]}]")
             owners.setdefault(place, number)
             if is_link_local and not service.interface:
-                sentence = f"{ip} is link-local, and so in every interface's network; name one"
-                yield Finding((key, f"services[{number}].interface"), sentence)
+                message = f"{ip} is link-local, so it fits every interface; set `interface`"
+                yield Finding((key, f"services[{number}].interface"), message)
             if ip == own:
                 yield Finding(
                     (key, "cluster.advertise_addr"),
-                    f"{ip} is this node's advertise_addr too; a floating address moves with "
-                    "the leader, so write another for one of them",
+                    f"{ip} is also this node's advertise_addr; a virtual IP moves with the "
+                    "leader, so the two must differ",
+                )
+
+
+def unusual_addresses(config: Config) -> Iterator[str]:
+    """Yield a note for each virtual IP that is its network's own or broadcast address.
+
+    Linux accepts such an address, and a configuration may rely on that, so it is not an error.
+    """
+    from ipaddress import ip_interface
+
+    for _, service in services_of_kind(config, AddressConfig):
+        for address in map(ip_interface, service.all_addresses):
+            network = address.network
+            is_broadcast = address.version == 4 and address.ip == network.broadcast_address
+            # Both addresses of a point-to-point link are hosts: RFC 3021.
+            if network.num_addresses > 2 and (is_broadcast or address.ip == network[0]):
+                yield (
+                    f"The virtual IP {address.ip} of {service.name} is the "
+                    f"{'broadcast' if is_broadcast else 'network'} address of {network}, which "
+                    "other hosts may not reach. Use the address of a host, or the prefix "
+                    f"/{network.max_prefixlen}."
                 )
 
 
 def check_routes(config: Config) -> Iterator[Finding]:
-    """One service would remove a route that another has too."""
+    """Check the routes. A duplicate is refused, since stopping one service would remove it."""
     first_with: dict[tuple[str, str | None, int, int], str] = {}
     for number, service in services_of_kind(config, AddressConfig):
         for position, route in enumerate(service.routes):
@@ -54,20 +73,24 @@ def check_routes(config: Config) -> Iterator[Finding]:
 
 
 def check_conntrack(config: Config) -> Iterator[Finding]:
-    """A machine has one table of connections, and one conntrackd."""
+    """Check `flows`. A machine has only one connection table and one conntrackd."""
     named = ""
     for number, service in services_of_kind(config, AddressConfig):
         flows, key = f"services[{number}].flows", f"services[{number}].flows_interface"
         if service.flows and not config.cluster.enabled:
-            sentence = "needs a cluster, whose nodes could take them over; leave it out"
-            yield Finding((flows, "cluster.enabled"), sentence)
+            message = (
+                "needs a cluster to replicate connections to; remove it, or set cluster.enabled"
+            )
+            yield Finding((flows, "cluster.enabled"), message)
         if service.flows_interface is None:
             continue
         named = named or service.flows_interface
         if not service.flows:
-            yield Finding((key, flows), "does nothing by itself; write flows: true beside it")
+            yield Finding((key, flows), "has no effect without `flows: true`")
         elif service.flows_interface != named:
-            yield Finding((key,), f"is not {named}, as above; all flows go one way, so name one")
+            yield Finding(
+                (key,), f"differs from {named} above; all services must use the same interface"
+            )
 
 
 def _host(address: str) -> str | None:

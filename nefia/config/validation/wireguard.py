@@ -10,35 +10,32 @@ from glob import escape, glob
 from typing import TYPE_CHECKING
 
 from nefia.base.text import parse_address
-from nefia.config.schema.services import (
-    AddressConfig,
-    ServiceBase,
-    WireguardConfig,
-)
+from nefia.config.schema.services import AddressConfig, ServiceBase, WireguardConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.validation.findings import Finding, Sentences, duplicates, services_of_kind
+from nefia.config.validation.findings import Finding, Messages, duplicates, services_of_kind
 
 if TYPE_CHECKING:
     from nefia.config.tunnel.wg_quick import Interface, TunnelFile, WireguardPeer
 
 
 UNIT_LINKS = "/etc/systemd/system/*.wants/wg-quick@{}.service"
-"""What `systemctl enable` leaves."""
+"""The links that `systemctl enable` creates."""
 
 
 def check_tunnels(config: Config) -> Iterator[Finding]:
-    """All that is wrong with the `wireguard` services."""
+    """Check the `wireguard` services and their files."""
     services = services_of_kind(config, WireguardConfig)
-    alike = duplicates((number, service.interface) for number, service in services)
+    repeats = duplicates((number, service.interface) for number, service in services)
     for number, service in services:
         key = f"services[{number}].config"
-        if number in alike:
-            yield Finding((key,), f"is the interface of services[{alike[number]}] too")
-        yield from (Finding((key,), sentence) for sentence in _of_tunnel(config, service))
+        if number in repeats:
+            yield Finding((key,), f"names the same interface as services[{repeats[number]}]")
+        yield from (Finding((key,), message) for message in _check_tunnel_file(config, service))
         yield from _source(config, number, service)
 
 
-def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
+def _check_tunnel_file(config: Config, service: WireguardConfig) -> Messages:
+    from nefia.config.tunnel.references import competing_routes
     from nefia.config.tunnel.wg_quick import FILE_NAME, read_tunnel_file
 
     for tool, package in (("wg", "wireguard-tools"), ("ip", "iproute2"), ("bash", "bash")):
@@ -57,46 +54,54 @@ def _of_tunnel(config: Config, service: WireguardConfig) -> Sentences:
         yield f"{path} cannot be used: {getattr(error, 'strerror', None) or error}"
         return
     if stat.S_IMODE(mode) & stat.S_IRWXO:
-        yield f"{path} is open to everyone, and has the private key; chmod 0600 {path}"
+        yield f"{path} holds the private key, but other users can access it; chmod 0600 {path}"
     if glob(UNIT_LINKS.format(escape(service.interface))):
         yield (
             f"systemd would start the tunnel too, on every node; run "
             f"systemctl disable --now wg-quick@{service.interface}"
         )
-    for judge in HUB_RULES:
-        yield from (f"{path} {sentence}" for sentence in judge(hub))
+    for rule in HUB_RULES:
+        yield from (f"{path} {message}" for message in rule(hub))
     if config.cluster.enabled:
-        yield from (f"{path} {sentence}" for sentence in _raft_inside(config, hub))
+        yield from (f"{path} {message}" for message in _raft_inside(config, hub))
+
+    routes = competing_routes(hub, service.interface, config.services)
+    for peer in hub.peers:
+        for network in sorted(peer.networks & routes.keys()):
+            yield (
+                f"{path} gives {network} to the peer {peer.name}, but the service "
+                f"{routes[network]} has a route to it; remove one of the two"
+            )
 
 
-def _hub_settings(hub: TunnelFile) -> Sentences:
+def _hub_settings(hub: TunnelFile) -> Messages:
     if hub.saves_config:
         yield (
-            "has SaveConfig = true, with which a leader that stops would write over the file that "
-            "is the same on every node; leave it out"
+            "has SaveConfig = true, so a stopping leader would overwrite a file that must be "
+            "equal on all nodes; remove that line"
         )
     if hub.dns and shutil.which("resolvconf") is None:
         yield (
-            "has DNS, which is set through resolvconf, and that is not in the PATH; leave "
-            "DNS out, or install resolvconf"
+            "has DNS, which needs resolvconf, and that is not in the PATH; remove DNS, or "
+            "install resolvconf"
         )
     if hub.listen_port is None:
         yield (
-            "has no ListenPort, so that every leader would have another; write one, such as "
+            "has no ListenPort, so the port would change at each failover; add one, such as "
             "ListenPort = 51820"
         )
 
 
-def _default_route(hub: TunnelFile) -> Sentences:
+def _default_route(hub: TunnelFile) -> Messages:
     if hub.table == "auto" and any(_is_everything(ip) for p in hub.peers for ip in p.allowed_ips):
         yield (
-            "has a peer with AllowedIPs of prefix /0, by which wg-quick would send all traffic of "
-            "this node through the tunnel, the cluster's too; write Table = off, or the networks "
-            "behind that peer"
+            "has a peer with AllowedIPs of prefix /0, which would route all of this node's "
+            "traffic through the tunnel, including the cluster's; set Table = off, or list the "
+            "networks behind that peer"
         )
 
 
-def _faulty_peers(hub: TunnelFile) -> Sentences:
+def _faulty_peers(hub: TunnelFile) -> Messages:
     return hub.peer_errors()
 
 
@@ -104,17 +109,17 @@ def _is_everything(network: Interface) -> bool:
     return network.network.prefixlen == 0
 
 
-HUB_RULES: tuple[Callable[[TunnelFile], Sentences], ...] = (
+HUB_RULES: tuple[Callable[[TunnelFile], Messages], ...] = (
     _hub_settings,
     _default_route,
     _faulty_peers,
 )
 
 
-def _raft_inside(config: Config, hub: TunnelFile) -> Sentences:
-    """Whether nodes would reach each other through the tunnel, which only the leader has.
+def _raft_inside(config: Config, hub: TunnelFile) -> Messages:
+    """Find node addresses that would be routed through the tunnel, which only the leader has.
 
-    Host names are not looked up. Without routes of wg-quick's own, AllowedIPs lead nowhere.
+    Host names are not resolved. AllowedIPs matter only if wg-quick adds routes for them.
     """
     from ipaddress import ip_address
 
@@ -130,7 +135,7 @@ def _raft_inside(config: Config, hub: TunnelFile) -> Sentences:
         if any(ip in each.network for each in (*hub.addresses, *routed)):
             yield (
                 f"has the cluster's {name}, {address}, inside the tunnel. Only the leader has the "
-                "tunnel, so nobody could follow or succeed it; write the node's own address there"
+                "tunnel, so the nodes could not reach each other; use an address outside it"
             )
 
 
@@ -144,11 +149,11 @@ def _source(config: Config, number: int, service: WireguardConfig) -> Iterator[F
     key = f"services[{number}].source"
     before = config.services[:number]
     if any(type(each) is ServiceBase for each in before):
-        return  # one that is faulty, and may be it
-    floating = [ip for each in before if isinstance(each, AddressConfig) for ip in each.ips]
-    if service.source not in floating:
+        return  # An earlier service is invalid, and it may be the one with this address.
+    virtual_ips = [ip for each in before if isinstance(each, AddressConfig) for ip in each.ips]
+    if service.source not in virtual_ips:
         yield Finding(
             (key,),
-            f"{service.source} is not the address of an address service that stands before; write "
-            "such a service into the list above this one",
+            f"{service.source} is not a virtual IP of an earlier address service; add such a "
+            "service above this one",
         )
