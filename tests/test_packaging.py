@@ -129,7 +129,7 @@ def test_the_manual_page_is_of_these_commands() -> None:
 
 
 def test_the_manual_page_names_defaults() -> None:
-    assert "Valid so long.\nDefault: 3650.\n" in manual.render()
+    assert "The lifetime in days.\nDefault: 3650.\n" in manual.render()
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

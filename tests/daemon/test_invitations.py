@@ -261,7 +261,7 @@ async def test_without_the_authoritys_key_nobody_is_invited(place: Place) -> Non
 
 async def test_a_token_is_shown_to_no_other_cluster(place: Place) -> None:
     address, token = await place.invite()
-    with pytest.raises(TLSFailed, match="no member of the cluster that has invited"):
+    with pytest.raises(TLSFailed, match="not a member of the cluster that issued the invitation"):
         await join(address, Token(token.secret, bytes(len(token.authority))))
     [invitation] = place.inviter._invitations
     assert not invitation.key, "nothing was asked"
@@ -335,7 +335,7 @@ async def test_an_error_that_is_none_is_no_answer(place: Place, nursery: trio.Nu
     address, token = await place.invite()
     middle = Middle(place.directory, address)
     nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": "no"})
-    with pytest.raises(PeerUnreachable, match="it is no answer"):
+    with pytest.raises(PeerUnreachable, match="the answer is malformed"):
         await join(middle.address, token)
 
 

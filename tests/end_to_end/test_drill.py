@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from nefia.cli.drill import runner
-from nefia.cli.drill.runner import DrillCourse, DrillKind, prepare
+from nefia.cli.drill.runner import DrillKind, DrillRunner, prepare
 from nefia.cli.drill.verdict import judge
 from tests.cli.fake_daemon import run
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
@@ -84,7 +84,7 @@ def test_handing_over(cluster: Cluster, leader: Daemon) -> None:
 
 def test_on_the_leaders_own_machine(leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     """As in every real cluster, no other daemon is there to ask."""
-    monkeypatch.setattr(runner, "find_ways", lambda own, *_: [own])
+    monkeypatch.setattr(runner, "find_clients", lambda own, *_: [own])
     done = run("drill", "--yes", "--state-dir", str(leader.state_dir))
     assert done.exit_code == 0, done.output
     assert f"unknown  all nodes hold the same (only {leader.node_id} " in done.stdout
@@ -130,7 +130,7 @@ def test_killing_at_a_terminal(cluster: Cluster, leader: Daemon) -> None:
 
 def test_by_hand(cluster: Cluster, leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     """As where the leader is on another machine: it says what to run there, and watches."""
-    monkeypatch.setattr(runner, "find_ways", lambda own, *_: [own])
+    monkeypatch.setattr(runner, "find_clients", lambda own, *_: [own])
     own = follower(cluster, leader)
     plan = prepare(DrillKind.KILL, str(own.socket), own.pid)
     assert plan.by_hand
@@ -141,7 +141,7 @@ def test_by_hand(cluster: Cluster, leader: Daemon, monkeypatch: pytest.MonkeyPat
         leader.kill()
         leader.start()
 
-    evidence, left = DrillCourse(plan, 30.0, operator).run()
+    evidence, left = DrillRunner(plan, 30.0, operator).run()
     report = judge(evidence)
     assert left == 0
     assert report.passed, report

@@ -83,7 +83,7 @@ def test_all_that_is_in_the_way_is_named_at_once(
     if "unshare" in refused.stderr or "mount" in refused.stderr:
         pytest.skip("this machine has no mounts to give")
     assert refused.returncode == 1
-    for each in (f"{shared}/token", f"{second.state_dir}/cluster, of a node of another cluster"):
+    for each in (f"{shared}/token", f"{second.state_dir}/cluster (it belongs to another cluster)"):
         assert each in refused.stderr
     assert not second.config.exists()
 
@@ -92,7 +92,7 @@ def test_what_the_services_lack_is_said_at_the_end(
     machines: tuple[Machine, Machine], place: Path
 ) -> None:
     first, second = machines
-    says = f"what this machine does not have yet: {place}/missing.sh"
+    says = f"programs that this machine does not have: {place}/missing.sh"
     joined = second.cli(*invited(first, second))
     assert joined.returncode == 0
     assert says in joined.stderr

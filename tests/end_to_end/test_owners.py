@@ -76,7 +76,7 @@ def test_whatever_a_command_names_is_looked_at_and_where_it_is_looked_for(files:
     path = f"PATH={spoiled}:{os.environ['PATH']}"
     refused = files.daemon.run(["env", path, *files.daemon.argv("daemon")])
     assert refused.returncode == 2
-    assert f"services: {mend}: it is in the PATH" in refused.stderr
+    assert f"services: {mend}. It is in the PATH" in refused.stderr
 
 
 @pytest.mark.parametrize("spoil", [writable, given_away])

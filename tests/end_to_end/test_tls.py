@@ -117,7 +117,7 @@ def test_whoever_is_no_longer_trusted_is_cut(secured: Cluster, place: Path) -> N
     renew(follower, place, ca=signer("other").pem, recipe="other-authority", hup=True)
     assert "no_longer_trusted=0" not in follower.log_text
     until(
-        lambda: "is not signed by an authority in tls_ca_file" in leader.log_text,
+        lambda: "is not signed by a CA in tls_ca_file" in leader.log_text,
         "the leader refuses the follower",
     )
     until(lambda: leader.status()["failure_tolerance"] == 0, "the follower is alone")
@@ -143,7 +143,7 @@ def test_files_that_cannot_be_used_change_nothing(secured: Cluster, place: Path)
     until(lambda: "certificates_refused" in leader.log_text, "the refusal is logged")
     warning = leader.status()["warning"]
     assert str(files / "key.pem") in warning
-    assert "the certificates of before are still in use" in warning
+    assert "the previous certificates are still in use" in warning
     certified(place, leader.node_id)
     until(lambda: "warning" not in leader.status() or loaded(leader), "the repaired ones are used")
     assert leader.status()["term"] == term
@@ -169,7 +169,7 @@ def test_status_warns_in_time(place: Path) -> None:
     [
         (lambda files: files.key.chmod(0o644), "may be read by others (mode 0644)"),
         (lambda files: files.cert.write_bytes(bake("server-only", "n").certificate), "only the"),
-        (lambda files: files.ca.write_bytes(signer("other").pem), "is not signed by an authority"),
+        (lambda files: files.ca.write_bytes(signer("other").pem), "is not signed by a CA"),
     ],
 )
 def test_a_daemon_that_nobody_would_accept_does_not_start(

@@ -29,7 +29,9 @@ class Attempt:
 EXPECTED = (
     Attempt("nobody is invited", "nothing listens there"),
     Attempt("a guessed token", "this token is not valid here"),
-    Attempt("the token of another cluster", "no member of the cluster that has invited"),
+    Attempt(
+        "the token of another cluster", "not a member of the cluster that issued the invitation"
+    ),
     Attempt("a token whose hour is over", "its hour is over"),
     Attempt("a thief of a token, who is quick", IN),
     Attempt("the right machine behind the thief", "used already, by another machine"),

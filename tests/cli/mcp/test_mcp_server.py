@@ -204,7 +204,7 @@ async def test_init_says_whether_the_node_runs() -> None:
             [
                 "no_leader: no leader is known",
                 "changed: false",
-                "next: wait a few seconds; then look at the members for who cannot be reached",
+                "next: wait a few seconds, then list the members to see which are unreachable",
             ],
         ),
         (
@@ -220,7 +220,7 @@ async def test_init_says_whether_the_node_runs() -> None:
             [
                 "timeout: no majority has confirmed it",
                 "changed: unknown",
-                "next: look at the members before repeating it: it may have happened",
+                "next: list the members before repeating it: it may have happened",
             ],
         ),
         (
