@@ -73,10 +73,10 @@ class MeshEvents(Protocol):
     def on_other_cluster(self, peer: str, address: str) -> None:
         """A node of another cluster has sent a hello."""
 
-    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
-        """The control lane to `peer` is up."""
+    def on_peer_connected(self, peer: str, welcome: Welcome, round_trip_seconds: float) -> None:
+        """The control lane to `peer` is up. The dial and handshake took `round_trip_seconds`."""
 
-    def on_peer_refreshed(self, welcome: Welcome) -> None:
+    def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         """A connected peer was probed again. Its settings and its clock may have changed."""
 
     def on_first_attempt(self, peer: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from contextlib import suppress
 from enum import IntEnum
 from functools import partial
@@ -16,6 +15,7 @@ from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_discon
 from nefia.net.dialer import PeerRefused, hello_to, probe, reach
 from nefia.net.handshake import RAFT, KeyRevoked, OtherLineage, Welcome
 from nefia.net.interfaces import MeshContext, PeerTarget
+from nefia.net.liveness import LivenessDetector
 from nefia.net.trust import Trust
 from nefia.raft.messages import AppendEntries, Message
 from nefia.state.codec import MESSAGES, Malformed
@@ -39,12 +39,6 @@ REFRESH_SECONDS = 15.0
 SILENT_PINGS = 2.5
 """A lane is closed after this many ping intervals without an answer."""
 TICKS_PER_PING = 2
-
-REFUSAL_FRESH_SECONDS = 0.1
-"""A refused dial counts as evidence for this long before the last connection ends.
-
-A dying process closes its sockets one after the other, and the first close already causes a dial.
-"""
 
 
 class Lane(IntEnum):
@@ -113,17 +107,20 @@ class Link:
                 nursery.start_soon(self._refresh_welcome)
 
     async def _refresh_welcome(self) -> None:
+        clock = self._context.clock
         while True:
-            await sleep(self._context.clock, REFRESH_SECONDS)
+            await sleep(clock, REFRESH_SECONDS)
             if self.channels:
                 with suppress(NefiaError):  # The lanes report failures.
-                    self._seen(await self._probe())
+                    began = clock.now()
+                    welcome = await self._probe()
+                    self._refreshed(welcome, clock.now() - began)
 
-    def _seen(self, welcome: Welcome) -> None:
+    def _refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         """Accept a newer welcome, if it comes from the process that the lanes are connected to."""
         if self.welcome and self.channels and welcome.incarnation == self.welcome.incarnation:
             self.welcome = welcome
-            self._context.events.on_peer_refreshed(welcome)
+            self._context.events.on_peer_refreshed(welcome, round_trip_seconds)
 
     async def _probe(self) -> Welcome:
         """Return the peer's current welcome. Raises NefiaError, also if it refuses this node."""
@@ -206,7 +203,7 @@ class Link:
         self._context.events.report("warning", "peer_lost", peer=self.peer)
         self._context.events.on_peer_lost(self.peer)
 
-    def lane_up(self, welcome: Welcome, lane: int) -> None:
+    def lane_up(self, welcome: Welcome, lane: int, round_trip_seconds: float) -> None:
         events = self._context.events
         self.welcome = welcome
         if len(self.channels) == 1:
@@ -214,7 +211,7 @@ class Link:
             self._error = ""
             events.report("info", "peer_connected", peer=self.peer, address=self.reached_at)
         if lane == Lane.CONTROL:
-            events.on_peer_connected(self.peer, welcome)
+            events.on_peer_connected(self.peer, welcome, round_trip_seconds)
             self._have_tried()
 
     def lane_down(self, end: Disconnected | Malformed) -> None:
@@ -293,7 +290,8 @@ class _DialledLane:
         """Dial, and serve the connection. Return how long it was up, or None if the dial failed."""
         link, context = self._link, self._context
         hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
-        deadline = context.clock.now() + context.attempt_seconds
+        began = context.clock.now()
+        deadline = began + context.attempt_seconds
         try:
             address = link.address(self._failures)
             channel, welcome = await reach(context, address, hello, deadline)
@@ -308,7 +306,7 @@ class _DialledLane:
             channel.post(FrameKind.GOODBYE)
         try:
             link.opened(channel, welcome.incarnation)
-            link.lane_up(welcome, self._number)
+            link.lane_up(welcome, self._number, up_at - began)
             end = await run_until_disconnected(
                 channel.write_loop,
                 partial(self._read, channel),
@@ -346,66 +344,3 @@ class _DialledLane:
             silent_seconds = clock.now() - channel.heard_at
             if silent_seconds > SILENT_PINGS * period_seconds:
                 raise Disconnected(f"nothing heard for {silent_seconds:.1f} s")
-
-
-class LivenessDetector:
-    """Detects that a peer's process has died, which lets an election start early. It is pure.
-
-    A peer is lost if all connections to and from it have ended without a goodbye and a dial at
-    about that time was refused, or if another incarnation of it has connected. One closed lane or a
-    silent network loses no peer. A loss is no proof of death, so it may only trigger a pre-vote.
-
-    The methods return True when they detect a loss, once for each loss.
-    """
-
-    def __init__(self) -> None:
-        self._incarnation = ""
-        self._connections: set[object] = set()
-        """The open connections to and from `_incarnation`."""
-        self._refused_at = -math.inf
-        self.said_goodbye = False
-        self._settled = True
-        """True if there is no loss to report: the peer said goodbye, was reported, or never
-        came.
-        """
-
-    @property
-    def connected(self) -> bool:
-        return bool(self._connections)
-
-    def opened(self, connection: object, incarnation: str) -> bool:
-        """Note a completed handshake with the peer."""
-        lost = False
-        if incarnation != self._incarnation:
-            lost = not self._settled
-            # The old process has ended, even if its connections still look open here.
-            self._connections.clear()
-            self._incarnation = incarnation
-            self.said_goodbye = False
-        self._connections.add(connection)
-        self._settled = self.said_goodbye
-        return lost
-
-    def ended(self, connection: object, now: float) -> bool:
-        """Note the end of a connection. One of an earlier incarnation is ignored."""
-        if connection not in self._connections:
-            return False
-        self._connections.discard(connection)
-        return self._lost(now)
-
-    def refused(self, now: float) -> bool:
-        """Note that the peer's host refused a dial."""
-        self._refused_at = now
-        return self._lost(now)
-
-    def goodbye(self, connection: object) -> None:
-        if connection in self._connections:
-            self.said_goodbye = True
-            self._settled = True
-
-    def _lost(self, now: float) -> bool:
-        fresh = now - self._refused_at <= REFUSAL_FRESH_SECONDS
-        if self._settled or self._connections or not fresh:
-            return False
-        self._settled = True
-        return True

@@ -32,37 +32,37 @@ from nefia.net.mesh import Mesh
 from nefia.net.trust import Trust
 from nefia.node import status as report
 from nefia.node.claim_waiters import Waiters
+from nefia.node.cluster import followers
+from nefia.node.cluster.address_book import AddressBook
 from nefia.node.cluster.bootstrap import Bootstrapper, assign_cluster_id
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
 from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import Membership
-from nefia.node.cluster.peers import (
-    AddressBook,
-    WallClocks,
-    forward,
-    part_of,
-    received_from,
-    refusal_to,
-)
 from nefia.node.cluster.split_brain import SplitBrainDetector
-from nefia.node.leader_tasks import EventRecorder, Housekeeping, LeaderServices
+from nefia.node.history import EventRecorder
+from nefia.node.housekeeping import Housekeeping
+from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
+from nefia.node.placement.services import LeaderServices
+from nefia.node.replication.applier import Applier
+from nefia.node.replication.forwarding import forward, part_of, received_from, refusal_to
 from nefia.node.replication.log_repair import LogRepair
-from nefia.node.replication.proposals import Applier
 from nefia.node.replication.replica import Replica
 from nefia.node.replication.state_rebuild import StateRebuilder
 from nefia.node.replication.tail_check import TailCheck
 from nefia.node.settings import Settings
 from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.repair import SnapshotRepair
-from nefia.node.snapshot.snapshotter import SnapshotSender, Snapshotter
+from nefia.node.snapshot.sender import SnapshotSender
+from nefia.node.snapshot.snapshotter import Snapshotter
 from nefia.node.watchers import Watchers
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
@@ -125,25 +125,16 @@ async def open_node(
 
 
 class Node:
-    """Made by `open_node`. `run` it; all else is for tasks of the same event loop.
+    """One running node. `open_node` creates it, and all calls must come from the loop of `run`.
 
-    What can be asked of a node is asked of its parts: `replica` for the shared state, `membership`,
-    `joining`, `services`, `snapshotter`, and `waiters` and `watching` for whoever waits.
+    Callers use its public parts: `replica` for changes and reads, `membership`, `placement`,
+    `bootstrapper`, `snapshotter`, `waiters`, `watchers` and so on.
 
-    `answer` performs a request that another node forwarded, as bytes of the admin protocol.
+    The parts get their dependencies as constructor arguments, in the `_wire_...` methods. Where two
+    parts need each other, the earlier one is given a function that looks up the later one. The
+    layers above fill three hooks before `run`: `services`, `annotate` and
+    `health_events.certificate_due`.
     """
-
-    annotate: Callable[[dict[str, Any]], None] = staticmethod(lambda status: None)
-    """Adds to the status what is known where the node is wired."""
-    services = LeaderServices()
-    """To be set before `run`."""
-    _nursery: trio.Nursery | None = None
-    _untried: frozenset[str] = frozenset()
-    """Members that have not been dialled since the start."""
-    _locked_key = ""
-    """Of our own: the one that a member has refused last."""
-    _offset_ms = 0
-    _offset_read_at = -math.inf
 
     def __init__(
         self,
@@ -157,97 +148,41 @@ class Node:
         random: Random,
         answer: Callable[[bytes], Awaitable[bytes]],
     ) -> None:
+        self.services = LeaderServices()
+        """The services that run while this node leads. By default there are none."""
+        self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
+        """Adds the daemon's own fields to a status."""
         self._settings = settings
         self._store = store
         self._raft = raft
-        self._build = build_id()
         self._clock = clock
         self._answer = answer
-        self._wall_clocks = WallClocks()
-        self.drift_monitor = DriftMonitor(
-            clock,
-            settings.config_digests,
-            machine.machine_name,
-            lambda: self._mesh.met(raft.leader_id or ""),
-            self.forward,
-        )
+        """Performs a forwarded request. Request and answer are lines of the admin protocol."""
+        self._build = build_id()
         self._incarnation = secrets.token_hex(8)
-        self._mesh = self._make_mesh(network, random)
-        self._addresses = AddressBook(raft.node_id, self._mesh.set_peers)
-        self._installer = Installer(raft, store, settings.snapshots.retain, machine.host)
-        self.replica = Replica(
-            raft=raft,
-            store=store,
-            clock=clock,
-            cluster_clock=ClusterClock(clock.now(), machine.time_ms),
-            applier=Applier(machine, settings.features),
-            installer=self._installer,
-            apply_timeout=settings.apply_timeout,
-            send=self._mesh.send,
-            lead=self._lead,
-            on_configuration=self._configured,
-        )
-        around = self.prober = PeerProber(settings.peers, self._identity, self._mesh.look)
-        self.bootstrapper = Bootstrapper(self.replica, store, clock, settings, around, _utc_ms)
-        self.duplicates = DuplicateClusterResolver(
-            self.replica, clock, around, lambda: self.services
-        )
-        self._split_brain = SplitBrainDetector(raft, clock, around)
-        self.watchers = Watchers(self.replica)
-        self.waiters = Waiters(self.replica, clock)
-        self.snapshotter = Snapshotter(
-            self.replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
-        )
-        self._log_repair = LogRepair(self.replica, store, clock, self._mesh.ask, self._mesh.status)
-        self._tail_check = TailCheck(self.replica, store, clock, self._mesh)
-        self._repair = self._wire_snapshots()
-        self.fence_proofs = FenceProofs(self.replica, clock)
-        self.history = EventRecorder(self.replica, clock, _utc_ms)
-        self.membership = self._make_membership()
-        self._digest_checker = DigestChecker(self.history, store.snapshots, self._mesh.ask)
-        own = HealthReport(priority=settings.priority, may_lead=self.may_lead)
-        self.member_health = MemberHealth(self.replica, clock, self._mesh.ask, self._mesh.met, own)
-        self.placement = LeaderPlacement(self.membership, self.member_health)
-        self._reconciler = MemberReconciler(
-            self.membership, settings.features, settings.dead_peer_cleanup
-        )
-        self.limiter = StateLimiter(
-            self.history, self.member_health, settings.state_limit, settings.memory
-        )
-        self.health_events = HealthEvents(self._reconciler, self.member_health, store)
-        self.health_events.limit_troubles = self.limiter.problems
-        self.health_events.fullness = self.limiter.fullness
-        self._housekeeping = Housekeeping(self.replica, clock, settings.retention)
+        self._untried: frozenset[str] = frozenset()
+        """The members that have not been dialled since the start."""
+        self._revoked_key = ""
+        """The key of this node that a member last refused as revoked."""
+        self._offset_ms, self._offset_read_at = 0, -math.inf
+        """The cached result of `wall_offset_ms`, and the pass in which it was read."""
+        self._wire_network(network, random, machine.machine_name)
+        self._wire_replication(machine)
+        self._wire_snapshots()
+        self._wire_cluster()
+        self._wire_placement()
+        self._wire_monitors()
 
-    def _wire_snapshots(self) -> SnapshotRepair:
-        patience_seconds = self._settings.transport_timeout
-        sender = SnapshotSender(self.snapshotter, self._mesh.send_snapshot, patience_seconds)
-        self.replica.send_snapshot = sender.send
-        return SnapshotRepair(
-            self.replica,
-            self._store,
+    def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
+        # This monitor comes first, because its digest is part of the identity in each handshake.
+        self.drift_monitor = DriftMonitor(
             self._clock,
-            self._mesh,
-            self._installer,
-            sender,
-            lambda: self._log_repair.unfilled_index,
+            self._settings.config_digests,
+            machine_name,
+            leader=lambda: self._mesh.met(self._raft.leader_id or ""),
+            ask=self.forward,
         )
-
-    def _make_membership(self) -> Membership:
-        return Membership(
-            replica=self.replica,
-            clock=self._clock,
-            cluster_id=lambda: self.cluster_id,
-            probe=self._mesh.probe,
-            met=self._mesh.met,
-            shown_by=self._mesh.shown_by,
-            utc_ms=_utc_ms,
-            history=self.history,
-            services=lambda: self.services,
-        )
-
-    def _make_mesh(self, network: Network, random: Random) -> Mesh:
-        return Mesh(
+        self._mesh: Mesh = Mesh(
             clock=self._clock,
             network=network,
             local=self._identity,
@@ -257,6 +192,103 @@ class Node:
             random=random,
             trust=self._trust,
         )
+        self._addresses = AddressBook(self._raft.node_id, self._mesh.set_peers)
+
+    def _wire_replication(self, machine: Machine) -> None:
+        settings, store, clock, mesh = self._settings, self._store, self._clock, self._mesh
+        self._installer = Installer(
+            self._raft,
+            store,
+            clock,
+            settings.snapshots.retain,
+            machine.host,
+            on_ready_for_repair=lambda place: self._snapshot_repair.on_snapshot_ready(place),
+        )
+        self.replica = replica = Replica(
+            raft=self._raft,
+            store=store,
+            clock=clock,
+            cluster_clock=ClusterClock(clock.now(), machine.time_ms),
+            applier=Applier(machine, settings.features),
+            installer=self._installer,
+            apply_timeout=settings.apply_timeout,
+            send=mesh.send,
+            send_snapshot=lambda order: self._snapshot_sender.send(order),
+            lead=self._lead,
+            on_lease_renewed=lambda lease_end: self.services.renewed(lease_end),
+            on_configuration=self._on_configuration,
+        )
+        self.watchers = Watchers(replica)
+        self.waiters = Waiters(replica, clock)
+        self.history = EventRecorder(replica, clock, _utc_ms)
+        self._housekeeping = Housekeeping(replica, clock, settings.retention)
+        self._log_repair = LogRepair(replica, store, clock, mesh.ask, mesh.status)
+        self._tail_check = TailCheck(replica, store, clock, mesh)
+        replica.notice_observers.append(self._on_notice)
+
+    def _wire_snapshots(self) -> None:
+        settings, store, clock, replica = self._settings, self._store, self._clock, self.replica
+        self.snapshotter = Snapshotter(
+            replica, store.snapshots, clock, settings.snapshots, lambda: self.cluster_id
+        )
+        self._snapshot_sender: SnapshotSender = SnapshotSender(
+            self.snapshotter, self._mesh.send_snapshot, settings.transport_timeout
+        )
+        self._snapshot_repair: SnapshotRepair = SnapshotRepair(
+            replica,
+            store,
+            clock,
+            self._mesh,
+            self._installer,
+            self._snapshot_sender,
+            unfilled_index=lambda: self._log_repair.unfilled_index,
+        )
+        self._state_rebuilder = StateRebuilder(replica, store, self.snapshotter)
+
+    def _wire_cluster(self) -> None:
+        settings, clock, mesh, replica = self._settings, self._clock, self._mesh, self.replica
+        self.prober = prober = PeerProber(settings.peers, self._identity, mesh.look)
+        self.bootstrapper = Bootstrapper(replica, self._store, clock, settings, prober, _utc_ms)
+        self.duplicates = DuplicateClusterResolver(replica, clock, prober, lambda: self.services)
+        self._split_brain = SplitBrainDetector(self._raft, clock, prober)
+        self.membership = Membership(
+            replica=replica,
+            clock=clock,
+            cluster_id=lambda: self.cluster_id,
+            probe=mesh.probe,
+            met=mesh.met,
+            shown_by=mesh.shown_by,
+            utc_ms=_utc_ms,
+            services=lambda: self.services,
+        )
+        self._reconciler = MemberReconciler(
+            replica=replica,
+            clock=clock,
+            met=mesh.met,
+            shown_by=mesh.shown_by,
+            services=lambda: self.services,
+            features=settings.features,
+            dead_after_seconds=settings.dead_peer_cleanup,
+        )
+
+    def _wire_placement(self) -> None:
+        clock, mesh, replica = self._clock, self._mesh, self.replica
+        own = HealthReport(priority=self._settings.priority, may_lead=self.may_lead)
+        self.member_health = MemberHealth(
+            replica, clock, mesh.ask, mesh.met, own, on_change=self._on_eligibility
+        )
+        self.transfers = LeadershipTransfer(replica, clock, self.history, lambda: self.services)
+        self.placement = LeaderPlacement(self.transfers, self.member_health)
+        self.fence_proofs = FenceProofs(replica, clock)
+
+    def _wire_monitors(self) -> None:
+        settings, history, health = self._settings, self.history, self.member_health
+        self._clock_skew = ClockSkewMonitor()
+        self._digest_checker = DigestChecker(history, self._store.snapshots, self._mesh.ask)
+        self.limiter = StateLimiter(history, health, settings.state_limit, settings.memory)
+        self.health_events = HealthEvents(history, health, self.limiter, self._store)
+
+    # Tasks.
 
     async def run(self, listeners: Sequence[trio.abc.Listener[trio.abc.Stream]]) -> None:
         """Run until cancelled.
@@ -264,11 +296,7 @@ class Node:
         Raises DiskFailed or DataDamaged if the node has to be reopened, and NewerFormat if the log
         reaches an entry that this version does not support.
         """
-        self.replica.renewed = self.services.renewed
-        self.replica.notice_observers.append(self._noticed)
-        self.member_health.tell = self._eligibility_changed
         async with trio.open_nursery() as nursery:
-            self._nursery = nursery
             await nursery.start(self._mesh.run, listeners)
             self._untried = self._raft.log.configuration.ids - {self._raft.node_id}
             nursery.start_soon(self.replica.run)
@@ -277,12 +305,12 @@ class Node:
             nursery.start_soon(self.snapshotter.run)
             nursery.start_soon(self._log_repair.run)
             nursery.start_soon(self._tail_check.run)
-            nursery.start_soon(self._repair.run)
+            nursery.start_soon(self._snapshot_repair.run)
             nursery.start_soon(self._digest_checker.run)
             nursery.start_soon(self.drift_monitor.run)
             nursery.start_soon(self.member_health.run)
             nursery.start_soon(self.health_events.examine)
-            nursery.start_soon(StateRebuilder(self.replica, self._store, self.snapshotter).run)
+            nursery.start_soon(self._state_rebuilder.run)
             nursery.start_soon(self.bootstrapper.discover)
             if self._store.identity.lineage:
                 nursery.start_soon(self._split_brain.run)
@@ -318,7 +346,7 @@ class Node:
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:
-                await self.membership.transfer(None, reason, leaves=True)
+                await self.transfers.transfer(None, reason, leaves=True)
             except NefiaError as error:
                 _log.warning("hand_over_failed", reason=error.message)
         if self.leads:
@@ -362,7 +390,7 @@ class Node:
             now=now,
             cluster_id=self.cluster_id,
             lineage=self._store.identity.lineage,
-            reachable=self.membership.counting(now) if self.leads else self._connected(),
+            reachable=followers.counting(self._raft, now) if self.leads else self._connected(),
             digest="" if applier.failure else applier.machine.digest(),
             peers=self._mesh.status(),
         )
@@ -384,7 +412,7 @@ class Node:
             - self.member_health.placement.stopped
         ):
             shown["services_left_out"] = sorted(left_out)
-        self._repair.annotate(shown)
+        self._snapshot_repair.annotate(shown)
         self.annotate(shown)
         return shown
 
@@ -425,7 +453,7 @@ class Node:
         shown = report.members(
             self._raft,
             now=now,
-            reachable=self.membership.answering(now) if self.leads else self._connected(),
+            reachable=followers.answering(self._raft, now) if self.leads else self._connected(),
             estimate_ms=self._reconciler.estimate_ms,
         )
         own = {"version": nefia.__version__, "build": self._build}
@@ -490,7 +518,7 @@ class Node:
     def is_locked_out(self) -> bool:
         """True if a member has refused this node's current key as revoked."""
         own = self._mesh.shown_by(self._raft.node_id)
-        return own is not None and own.key == self._locked_key
+        return own is not None and own.key == self._revoked_key
 
     def view(self) -> ClusterView:
         raft = self._raft
@@ -530,7 +558,7 @@ class Node:
         if TailCheck.handles(request):
             return await self._tail_check.answer(request)
         if SnapshotRepair.handles(request):
-            return self._repair.answer(peer, request)
+            return self._snapshot_repair.answer(peer, request)
         if MemberHealth.handles(request):
             return self.member_health.answer(peer, request)
         return await self._answer(received_from(peer, request))
@@ -541,14 +569,14 @@ class Node:
     def on_stranger(self, peer: str, address: str) -> None:
         self._addresses.add_guest(peer, address)
 
-    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
+    def on_peer_connected(self, peer: str, welcome: Welcome, round_trip_seconds: float) -> None:
         self.replica.post(lambda now: self._raft.connected(now, peer))
         self.replica.post(self._reconciler.record_met)
         self.member_health.peer_connected(peer)
-        self.on_peer_refreshed(welcome)
+        self.on_peer_refreshed(welcome, round_trip_seconds)
 
-    def on_peer_refreshed(self, welcome: Welcome) -> None:
-        self._wall_clocks.heed(welcome, utc_ms=_utc_ms())
+    def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
+        self._clock_skew.check(welcome, utc_ms=_utc_ms(), round_trip_seconds=round_trip_seconds)
 
     def on_first_attempt(self, peer: str) -> None:
         if self._mesh.met(peer) is None:
@@ -564,7 +592,7 @@ class Node:
 
     def on_key_revoked(self, index: int, term: int) -> None:
         own = self._mesh.shown_by(self._raft.node_id)
-        self._locked_key = own.key if own else ""
+        self._revoked_key = own.key if own else ""
         self.replica.post(lambda now: self._raft.learn_removed(now, index, term))
 
     def on_peer_lost(self, peer: str) -> None:
@@ -573,15 +601,17 @@ class Node:
     def report(self, level: Level, event: str, **details: object) -> None:
         (_log.warning if level == "warning" else _log.info)(event, **details)
 
-    def _configured(self, configuration: Configuration) -> None:
+    # Events of the parts.
+
+    def _on_configuration(self, configuration: Configuration) -> None:
         self._addresses.follow(configuration)
         self._untried &= configuration.ids
 
-    def _eligibility_changed(self, node_id: str, eligibility: Eligibility) -> None:
+    def _on_eligibility(self, node_id: str, eligibility: Eligibility) -> None:
         event = {"event": "fitness", "id": node_id, **report.eligibility_view(eligibility)}
         self.watchers.publish("membership", event)
 
-    def _noticed(self, notice: Notice) -> None:
+    def _on_notice(self, notice: Notice) -> None:
         if isinstance(notice, ConfigurationChanged) and notice.committed:
             self._mesh.apply_trust()
 

@@ -66,8 +66,8 @@ FITNESS_MUTANTS = (
     Mutant(
         NUMBER,
         "services stop for a successor that lags",
-        "nefia/node/cluster/membership.py",
-        "            and progress.match_index >= enough\n",
+        "nefia/node/cluster/followers.py",
+        "        and progress.match_index >= enough\n",
         "",
         FITNESS,
         simulated=False,

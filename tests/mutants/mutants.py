@@ -114,8 +114,8 @@ MUTANTS = (
         6,
         "late votes count as pre-votes",
         ELECTION,
-        "        if self._raft.role is Role.CANDIDATE:  # a late answer is no pre-vote\n",
-        "        if True:\n",
+        "        if self._raft.role is Role.CANDIDATE:  # A late",
+        "        if True:  # A late",
         ELECTIONS,
     ),
     Mutant(
@@ -230,9 +230,8 @@ MUTANTS = (
         12,
         "who comes back empty is believed to have what it had",
         LEADER,
-        "                del self.progress[node_id]  # it may come back with an empty log: "
-        "believe nothing\n",
-        "                pass\n",
+        "del self.progress[node_id]  # It may return",
+        "pass  # It may return",
         IDENTITY,
     ),
     Mutant(

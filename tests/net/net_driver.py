@@ -84,10 +84,10 @@ class Recorder:
     def on_stranger(self, peer: str, address: str) -> None:
         self.strangers.append((peer, address))
 
-    def on_peer_refreshed(self, welcome: Welcome) -> None:
+    def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         self.seen.append(welcome)
 
-    def on_peer_connected(self, peer: str, welcome: Welcome) -> None:
+    def on_peer_connected(self, peer: str, welcome: Welcome, round_trip_seconds: float) -> None:
         assert welcome.node_id == peer
         self.met.append(peer)
 

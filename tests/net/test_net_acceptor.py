@@ -43,7 +43,7 @@ from nefia.net.handshake import (
     encode,
 )
 from nefia.net.interfaces import PeerTarget
-from nefia.node.cluster.peers import AddressBook
+from nefia.node.cluster.address_book import AddressBook
 from nefia.raft.messages import Message
 from nefia.state.codec import MAX_PLAIN_BYTES, MESSAGES
 from tests.net.net_driver import TIMEOUT_SECONDS, Meshes, Node, large, small

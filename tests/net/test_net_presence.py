@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nefia.net.link import REFUSAL_FRESH_SECONDS, LivenessDetector
+from nefia.net.liveness import REFUSAL_FRESH_SECONDS, LivenessDetector
 
 LONG = 10 * REFUSAL_FRESH_SECONDS
 

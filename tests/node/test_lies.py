@@ -7,8 +7,8 @@ import pytest
 
 from nefia.base.errors import OutcomeUnknown
 from nefia.net.handshake import ClusterView, Welcome, decode, encode
-from nefia.node.cluster.peers import part_of, result_of
 from nefia.node.replication.decoding import PayloadDecoder
+from nefia.node.replication.forwarding import part_of, result_of
 from nefia.state.cluster.placement import FAULTS, Faults, PlacementState
 from nefia.state.codec import Malformed, batch_of, encode_change
 from nefia.state.commands import AdvanceTime, Change, NewTask, PushTasks, Remember

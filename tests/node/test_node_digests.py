@@ -10,7 +10,7 @@ import pytest
 from nefia.base.errors import DataDamaged
 from nefia.node.monitors import state_digest as comparing
 from nefia.node.monitors.state_digest import VERSION, Digests, StateDigest, differing
-from nefia.node.replication.proposals import MAX_DIGESTS
+from nefia.node.replication.applier import MAX_DIGESTS
 from nefia.state.codec import Malformed
 from tests.node.cluster import Cluster, Process
 

@@ -18,6 +18,7 @@ from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.link import REFRESH_SECONDS
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.monitors import config_drift
+from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.settings import file_digests
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
@@ -89,6 +90,17 @@ async def test_a_snapshot_message_does_no_harm(cluster: Cluster) -> None:
     assert len(cluster.digests()) == 1
 
 
+@pytest.mark.parametrize(("by_ms", "warnings"), [(-280, 0), (-450, 1), (150, 1)])
+def test_a_slow_round_trip_is_not_taken_for_clock_skew(by_ms: int, warnings: int) -> None:
+    welcome = Welcome(node_id="n2", instance_id="", cluster_id="", incarnation="", utc_ms=10_000)
+    monitor = ClockSkewMonitor()
+    structlog.reset_defaults()
+    with capture_logs() as logs:
+        for _ in range(3):
+            monitor.check(welcome, utc_ms=10_000 - by_ms, round_trip_seconds=0.3)
+    assert len(logs) == warnings
+
+
 async def test_wall_clocks_that_differ_are_told(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,11 +111,11 @@ async def test_wall_clocks_that_differ_are_told(
     monkeypatch.setattr("nefia.node.node._utc_ms", lambda: welcome.utc_ms)
     structlog.reset_defaults()
     with capture_logs() as logs:
-        node.on_peer_connected("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50))
-        node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
+        node.on_peer_connected("n2", evolve(welcome, utc_ms=welcome.utc_ms + 50), 0.0)
+        node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000), 0.0)
         assert not [each for each in logs if each["event"] == "clocks_differ"], "it may be late"
         for _ in range(2):
-            node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000))
+            node.on_peer_refreshed(evolve(welcome, utc_ms=welcome.utc_ms - 3_600_000), 0.0)
     (warning,) = [each for each in logs if each["event"] == "clocks_differ"]
     assert warning["peer"] == "n2"
     assert warning["by_ms"] == -3_600_000

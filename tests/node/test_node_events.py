@@ -12,7 +12,7 @@ from attrs import evolve
 
 from nefia.base.errors import Overloaded
 from nefia.config.schema.reactor import EnqueueConfig, ReactorConfig
-from nefia.node.leader_tasks import EventRecorder
+from nefia.node.history import EventRecorder
 from nefia.node.monitors import health_events
 from nefia.services.reactor.cluster_events import MEMORY, ClusterEvents
 from nefia.services.reactor.service import Reactor

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
-from nefia.daemon.http.app import not_serving
+from nefia.daemon.http.probes import not_serving
 from nefia.state.cluster.placement import FAULTS
 from nefia.state.commands import Remember
 from tests.node.cluster import Cluster

@@ -22,9 +22,7 @@ from nefia.base.errors import (
     PeerUnreachable,
     WouldLoseQuorum,
 )
-from nefia.node.cluster.member_reconciler import MemberReconciler
 from nefia.node.cluster.membership import PREFLIGHT_AGAIN_SECONDS, PREFLIGHT_PATIENCE_SECONDS
-from nefia.state.codec import FEATURES
 from tests.node.cluster import Cluster
 
 
@@ -386,9 +384,8 @@ async def test_a_leader_may_lose_its_lease_while_it_records_an_instance(nodes: C
     process = nodes.up["n1"]
     params = {"id": "n3", "addr": "nowhere:1", "wait": False, "preflight": False}
     await nodes.ask("n1", "add_peer", **params)
-    known = process.node.membership
-    caretaker = MemberReconciler(evolve(known, met=lambda _: known.met("n2")), FEATURES, None)
-    caretaker.record_met(process.clock.now() + 10)
+    known = process.node._reconciler
+    evolve(known, met=lambda _: known.met("n2")).record_met(process.clock.now() + 10)
     assert process.raft.leader is None
     assert process.raft.log.configuration.members[-1].instance == ""
 

@@ -106,6 +106,6 @@ async def test_no_greeting_is_missed_of_a_leader_that_has_pledged_nothing(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:
     """As when `services:` was emptied: the last pledge stays in the state."""
-    await cluster.up["n1"].node.membership.transfer("n3")
+    await cluster.up["n1"].node.transfers.transfer("n3")
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning == ""

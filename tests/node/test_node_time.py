@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.base.errors import NefiaError
-from nefia.node.leader_tasks import MIN_ADVANCE_SECONDS, TIME_ENTRY_SECONDS
+from nefia.node.housekeeping import MIN_ADVANCE_SECONDS, TIME_ENTRY_SECONDS
 from nefia.state.codec import decode_batch
 from nefia.state.commands import AdvanceTime
 from tests.node.cluster import Cluster

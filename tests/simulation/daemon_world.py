@@ -16,7 +16,7 @@ from attrs import evolve
 from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.protocol import encode_error
 from nefia.base.errors import DataDamaged, DiskFailed, NefiaError, OutcomeUnknown
-from nefia.node.cluster.membership import Membership
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.raft.quorum import majority
 from tests.net.net_memory import MemoryNetwork
 from tests.node.cluster import SETTINGS, Cluster, PausableClock, Process
@@ -244,7 +244,7 @@ class World(Cluster):
 
     def counting_transfers(self) -> AbstractContextManager[object]:
         """Within it, `transfers` is kept up to date."""
-        transfer = Membership.transfer
+        transfer = LeadershipTransfer.transfer
 
         async def counted(*arguments: Any, **options: Any) -> dict[str, Any]:
             self.transfers += 1
@@ -253,7 +253,7 @@ class World(Cluster):
             finally:
                 self.transfers -= 1
 
-        return patch.object(Membership, "transfer", counted)
+        return patch.object(LeadershipTransfer, "transfer", counted)
 
     def leaders(self) -> list[str]:
         """Those that take themselves for the leader."""

@@ -43,9 +43,9 @@ def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatc
     All that is left out is what is told of wall clocks: the times that the history shows, and the
     warning that two of them differ.
     """
-    monkeypatch.setattr("nefia.node.cluster.peers.MAX_CLOCK_DIFFERENCE_MS", math.inf)
+    monkeypatch.setattr("nefia.node.monitors.clock_skew.MAX_CLOCK_DIFFERENCE_MS", math.inf)
     monkeypatch.setattr(
-        "nefia.node.leader_tasks.RecordEvent",
+        "nefia.node.history.RecordEvent",
         lambda **fields: RecordEvent(**fields | {"utc_ms": 0}),
     )
     seconds = 15.0

@@ -7,16 +7,21 @@ learners will catch up, and begins a new epoch after a snapshot restore.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable
 from contextlib import suppress
 
 import structlog
 from attrs import evolve, field, frozen
 
-from nefia.base.clock import sleep
+from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError, NotLeader
+from nefia.base.streams import PeerCertificate
 from nefia.base.text import format_duration
-from nefia.node.cluster.membership import Membership
+from nefia.net.handshake import Welcome
+from nefia.node.cluster import followers
+from nefia.node.cluster.membership import require_quorum_without
+from nefia.node.placement.services import LeaderServices
+from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import MET, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft
 from nefia.raft.timing import first_of_epoch
@@ -35,7 +40,11 @@ _log = structlog.get_logger("nefia.node")
 class MemberReconciler:
     """Keeps the configuration in step with the members. It runs in the leadership scope."""
 
-    membership: Membership
+    replica: Replica
+    clock: NodeClock
+    met: Callable[[str], Welcome | None]
+    shown_by: Callable[[str], PeerCertificate | None]
+    services: Callable[[], LeaderServices]
     features: int
     """This node's own feature level."""
     dead_after_seconds: float | None
@@ -46,11 +55,11 @@ class MemberReconciler:
         """Check the members until cancelled. A change that is refused is retried next time."""
         self._lags.clear()
         while True:
-            self.membership.replica.post(self._reconcile)
-            await sleep(self.membership.clock, CHECK_SECONDS)
+            self.replica.post(self._reconcile)
+            await sleep(self.clock, CHECK_SECONDS)
             if self._epoch_is_due:
-                await self.membership.services().stand_down("another state was restored")
-                self.membership.replica.post(self._begin_epoch)
+                await self.services().stand_down("another state was restored")
+                self.replica.post(self._begin_epoch)
 
     def _reconcile(self, now: float) -> None:
         self._sample_lags(now)
@@ -60,7 +69,7 @@ class MemberReconciler:
     @property
     def _next_epoch(self) -> int:
         """The first term of the epoch that the newest task token belongs to."""
-        return first_of_epoch(self.membership.replica.applier.machine.last_token)
+        return first_of_epoch(self.replica.applier.machine.last_token)
 
     @property
     def _epoch_is_due(self) -> bool:
@@ -91,12 +100,12 @@ class MemberReconciler:
                 return
 
     def _as_connected(self, member: Member) -> Member:
-        shown = self.membership.shown_by(member.id)
+        shown = self.shown_by(member.id)
         in_force = self._configuration.features if member.voter else 0
         if member.id == self._raft.node_id:
             known = evolve(member, features=max(in_force, self.features))
         else:
-            welcome = self.membership.met(member.id)
+            welcome = self.met(member.id)
             if welcome is None or (member.instance or welcome.instance_id) != welcome.instance_id:
                 return member  # It is not connected, or has another data directory.
             features = max(in_force, welcome.features)
@@ -116,28 +125,18 @@ class MemberReconciler:
         """Remove one member that has been silent for too long, if the quorum allows it."""
         if self.dead_after_seconds is None:
             return
-        for node_id in self.silent(now, self.dead_after_seconds):
+        for node_id in followers.silent(self._raft, now, self.dead_after_seconds):
             new = self._configuration.without(node_id)
             fewer = new.voters != self._configuration.voters
             if fewer and len(new.voters) < MIN_VOTERS_AFTER_CLEANUP:
                 continue
             with suppress(NefiaError):
-                self.membership.check_quorum_without(node_id, now, force=False)
+                require_quorum_without(self._raft, node_id, now, force=False)
                 why = f"silent for {format_duration(self.dead_after_seconds)} (dead_peer_cleanup)"
                 note = Note(REMOVED, node_id, why)
                 self._change(now, self._configuration.without(node_id, note))
                 _log.warning("dead_peer_removed", peer=node_id, reason=why)
                 return
-
-    def silent(self, now: float, seconds: float) -> Iterator[str]:
-        """Yield the members that have been silent for `seconds` during this leader's term."""
-        leader = self._raft.leader
-        if leader is None or not leader.may_change:
-            return
-        for node_id in sorted(self._configuration.ids & leader.progress.keys()):
-            heard_at = leader.progress[node_id].heard_at
-            if now - (leader.began_at if heard_at is None else heard_at) > seconds:
-                yield node_id
 
     # Estimating the progress of learners.
 
@@ -165,7 +164,7 @@ class MemberReconciler:
 
     @property
     def _raft(self) -> Raft:
-        return self.membership.replica.raft
+        return self.replica.raft
 
     @property
     def _configuration(self) -> Configuration:

@@ -15,7 +15,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config.diff import differing, listed
 from nefia.net.handshake import Welcome
-from nefia.node.cluster.peers import part_of
+from nefia.node.replication.forwarding import part_of
 from nefia.node.settings import digest_of
 
 CHECK_SECONDS = 5.0

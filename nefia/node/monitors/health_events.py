@@ -8,19 +8,20 @@ conditions and not at changes, so the next leader finds whatever its predecessor
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from nefia.base.clock import sleep
 from nefia.base.text import format_duration
-from nefia.node.cluster.member_reconciler import MemberReconciler
-from nefia.node.leader_tasks import (
+from nefia.node.cluster import followers
+from nefia.node.history import (
     CERTIFICATE_EXPIRING,
     DISK_LOW,
     LOG_CORRUPTED,
     UNFIT,
     UNREACHABLE,
+    EventRecorder,
 )
-from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL
+from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL, StateLimiter
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.node.status import low_disk_warning
 from nefia.raft.leader_preference import UNKNOWN, Ability
@@ -45,17 +46,18 @@ class HealthEvents:
     """Reports this node's problems and, on the leader, records those of all members."""
 
     def __init__(
-        self, reconciler: MemberReconciler, member_health: MemberHealth, store: LogStore
+        self,
+        history: EventRecorder,
+        member_health: MemberHealth,
+        limiter: StateLimiter,
+        store: LogStore,
     ) -> None:
         self.certificate_due: Callable[[], str | None] = lambda: None
         """Returns a warning if this node's certificate expires soon. A daemon with TLS sets it."""
-        self.limit_troubles: Callable[[], Iterable[tuple[str, str]]] = tuple
-        self.fullness: Callable[[], str] = str
-        """These two are set to `StateLimiter.troubles` and `StateLimiter.fullness`."""
-        self._silent = reconciler.silent
-        self._membership = reconciler.membership
-        self._replica = self._membership.replica
-        self._clock = self._membership.clock
+        self._history = history
+        self._replica = history.replica
+        self._clock = history.clock
+        self._limiter = limiter
         self._member_health = member_health
         self._store = store
         self._repair_report_left = (
@@ -77,7 +79,7 @@ class HealthEvents:
         raft = self._replica.raft
         if self._store.room.is_low:
             yield DISK_LOW, low_disk_warning(self._store.room)
-        yield from self.limit_troubles()
+        yield from self._limiter.problems()
         if due := self.certificate_due():
             yield CERTIFICATE_EXPIRING, due
         if self._repair_report_left > 0 and raft.hard_state.repair is None and raft.leader_id:
@@ -98,7 +100,7 @@ class HealthEvents:
                     *key
                 ):
                     recorded_at[key] = now
-                    await self._membership.history.record_with_retry(*key, detail)
+                    await self._history.record_with_retry(*key, detail)
             with self._clock.deadline_scope(now + CHECK_SECONDS):
                 await changed.wait()
 
@@ -106,9 +108,9 @@ class HealthEvents:
         """Yield each problem's kind, member and detail. A silent member's report is ignored."""
         raft = self._replica.raft
         limit = SILENT_TIMEOUTS * raft.options.heartbeat_timeout
-        if fullness := self.fullness():
+        if fullness := self._limiter.fullness():
             yield STATE_FULL, raft.node_id, fullness
-        silent = list(self._silent(now, limit))
+        silent = list(followers.silent(raft, now, limit))
         for node_id in sorted(raft.log.configuration.ids):
             if node_id in silent:
                 yield UNREACHABLE, node_id, f"silent for more than {format_duration(limit)}"

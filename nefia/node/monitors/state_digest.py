@@ -21,7 +21,7 @@ from attrs import frozen
 import nefia
 from nefia.base.clock import sleep
 from nefia.base.errors import DataDamaged, NefiaError
-from nefia.node.leader_tasks import EventRecorder
+from nefia.node.history import EventRecorder
 from nefia.raft.quorum import majority
 from nefia.state.codec import FEATURES, Codec, Malformed
 from nefia.storage.snapshot.interface import SnapshotStore

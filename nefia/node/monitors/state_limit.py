@@ -18,7 +18,7 @@ from attrs import asdict
 
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
-from nefia.node.leader_tasks import RETRY_SECONDS, EventRecorder
+from nefia.node.history import RETRY_SECONDS, EventRecorder
 from nefia.node.placement.member_health import MemberHealth
 from nefia.state.commands import SetStateLimit
 from nefia.state.limits import MAX_TASKS_BYTES

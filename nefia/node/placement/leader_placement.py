@@ -16,8 +16,9 @@ from attrs import evolve
 
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, NotMember
-from nefia.node.cluster.membership import Membership
-from nefia.node.leader_tasks import MAINTENANCE, SERVICE
+from nefia.node.cluster import followers
+from nefia.node.history import MAINTENANCE, SERVICE
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.leader_preference import (
     UNKNOWN,
@@ -62,11 +63,13 @@ _log = structlog.get_logger("nefia.node")
 class LeaderPlacement:
     """Its `run` runs in the leadership scope. The other methods also need the leader."""
 
-    def __init__(self, membership: Membership, member_health: MemberHealth) -> None:
-        self._membership = membership
+    def __init__(self, transfers: LeadershipTransfer, member_health: MemberHealth) -> None:
+        self._transfers = transfers
+        self._services = transfers.services
+        self._history = transfers.history
         self._member_health = member_health
-        self._replica = membership.replica
-        self._clock = membership.clock
+        self._replica = transfers.replica
+        self._clock = transfers.clock
         self._operator_lock = trio.Lock()
         self._steady_since: dict[str, float] = {}
         """Since when each other voter has been FIT and caught up without a break."""
@@ -105,24 +108,26 @@ class LeaderPlacement:
     def _own(self) -> Eligibility:
         """This node's eligibility. A leader that runs all its services is not suspect."""
         own = self._replica.raft.eligibility.get(self._replica.raft.node_id, UNKNOWN)
-        if own.ability is Ability.SUSPECT and self._membership.services().all_run:
+        if own.ability is Ability.SUSPECT and self._services().all_run:
             return Eligibility(Ability.FIT, own.priority)
         return own
 
     @property
     def has_better_leader(self) -> bool:
         """True if an answering voter would be a better leader once it has caught up."""
-        heard = self._membership.counting(self._clock.now())
+        heard = followers.counting(self._replica.raft, self._clock.now())
         others = [evolve(c, is_caught_up=c.node_id in heard) for c in self._candidates()]
         return choose_successor(self._own, others) is not None
 
     def _candidates(self) -> list[TransferCandidate]:
         now, raft = self._clock.now(), self._replica.raft
-        level = frozenset(filter(self._member_health.is_examined, self._membership.level(now)))
+        caught_up = frozenset(
+            filter(self._member_health.is_examined, followers.caught_up(raft, now))
+        )
         candidates = []
         for voter in sorted(raft.log.configuration.voters - {raft.node_id}):
             eligibility = raft.eligibility.get(voter, UNKNOWN)
-            if voter in level and eligibility.ability is Ability.FIT:
+            if voter in caught_up and eligibility.ability is Ability.FIT:
                 since = self._steady_since.setdefault(voter, now)
             else:
                 since = math.inf
@@ -131,7 +136,7 @@ class LeaderPlacement:
                 TransferCandidate(
                     node_id=voter,
                     eligibility=eligibility,
-                    is_caught_up=voter in level,
+                    is_caught_up=voter in caught_up,
                     steady_seconds=now - since,
                     patience_seconds=self._patience_seconds(voter),
                 )
@@ -153,7 +158,7 @@ class LeaderPlacement:
         # Record the target first: if it cannot win, this node no longer leads when that shows.
         await self._write(Remember(SERVED, CALLED, to.node_id))
         try:
-            await self._membership.transfer(to.node_id, reason)
+            await self._transfers.transfer(to.node_id, reason)
         except NefiaError as error:
             _log.warning("hand_over_failed", to=to.node_id, reason=error.message)
             await self._write(Remember(SERVED, CALLED, ""))
@@ -161,7 +166,7 @@ class LeaderPlacement:
 
     async def _stand_down(self) -> None:
         """Stop the services of a drained leader, even though it has no successor."""
-        services = self._membership.services()
+        services = self._services()
         if not services.is_serving:
             return
         await sleep(self._clock, SUCCESSOR_WAIT_SECONDS)
@@ -216,10 +221,7 @@ class LeaderPlacement:
 
     async def _record_state(self) -> None:
         self._write_failed, own_id = False, self._replica.raft.node_id
-        if (
-            self._member_health.placement.served != own_id
-            and self._membership.services().is_serving
-        ):
+        if self._member_health.placement.served != own_id and self._services().is_serving:
             await self._write(Remember(SERVED, NODE, own_id))
         await self._record_services()
         members = self._replica.raft.log.configuration.ids
@@ -278,14 +280,14 @@ class LeaderPlacement:
         self._replica.require_leader()
         if to == self._replica.raft.node_id:
             return {"leader_id": to, "term": self._replica.raft.term, "phases": {}}
-        target, _ = await self._membership.require_successor(to, able=True)
+        target, _ = await self._transfers.require_successor(to, able=True)
         node_id, passed_over = self._replica.raft.node_id, self._member_health.placement.passed_over
         await self._write(Remember(PASSED_OVER, node_id, YES))
         try:
             # Clear the target's failures, or it would transfer the leadership back at once.
             against = (FAULTS, self._member_health.placement.faults), (PASSED_OVER, passed_over)
             await self._write(*[Remember(of, target, "") for of, who in against if target in who])
-            return await self._membership.transfer(to, reason)
+            return await self._transfers.transfer(to, reason)
         except NefiaError:
             await self._write(Remember(PASSED_OVER, node_id, ""))
             raise
@@ -303,17 +305,15 @@ class LeaderPlacement:
             if node_id in self._member_health.placement.drained:
                 return {"changed": False}
             if not force:
-                self._membership.check_services_without(node_id)
+                followers.require_other_eligible(self._replica.raft, self._clock.now(), node_id)
             await self._commit_operator_change(
                 Remember(DRAINED, node_id, YES), f"{node_id} is drained", reason
             )
         raft = self._replica.raft
-        ends = self._membership.services().is_serving or choose_successor(
-            self._own, self._candidates()
-        )
+        ends = self._services().is_serving or choose_successor(self._own, self._candidates())
         if node_id == raft.node_id and ends:
             term = raft.term
-            await self._membership.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
+            await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
         return {"changed": True}
 
     async def resume(self, node_id: str, reason: str) -> dict[str, bool]:
@@ -336,7 +336,7 @@ class LeaderPlacement:
         The request is committed before the service is touched.
         """
         self._replica.require_leader()
-        services = self._membership.services()
+        services = self._services()
         services.view(name)
         async with self._operator_lock:
             await self._replica.read()
@@ -355,7 +355,7 @@ class LeaderPlacement:
         self._member_health.reload_state()
         kind = MAINTENANCE if command.service == DRAINED else SERVICE
         node_id = command.key if command.service == DRAINED else self._replica.raft.node_id
-        await self._membership.history.record(kind, node_id, detail, reason)
+        await self._history.record(kind, node_id, detail, reason)
 
     def _require_member(self, node_id: str) -> None:
         if node_id not in self._replica.raft.log.configuration.ids:

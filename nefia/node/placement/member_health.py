@@ -75,6 +75,7 @@ class MemberHealth:
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
         met: Callable[[str], object | None],
         own: HealthReport,
+        on_change: Callable[[str, Eligibility], None],
     ) -> None:
         self.own = own
         """This node's report. Change it with `update`."""
@@ -84,12 +85,12 @@ class MemberHealth:
         """Set, and replaced, whenever a report, an eligibility or the configuration changes."""
         self.placement_changed = trio.Event()
         """Set, and replaced, whenever `placement` is reloaded."""
-        self.tell: Callable[[str, Eligibility], None] = lambda node_id, eligibility: None
-        """Called with each member whose fitness has changed."""
         self._replica = replica
         self._clock = clock
         self._ask = ask
         self._met = met
+        self._on_change = on_change
+        """Called with each member whose eligibility has changed."""
         self._reports: dict[str, HealthReport] = {}
         """The latest report of each other member."""
         self._sent: dict[str, HealthReport] = {}
@@ -214,7 +215,7 @@ class MemberHealth:
             self.notify()
             for node_id in sorted(eligibility):
                 if eligibility[node_id] != before.get(node_id):
-                    self.tell(node_id, eligibility[node_id])
+                    self._on_change(node_id, eligibility[node_id])
 
     def notify(self) -> None:
         """Wake the tasks that wait for `changed`."""

@@ -7,34 +7,23 @@ a task: the proposer is called back, and deadlines are checked once a pass.
 
 from __future__ import annotations
 
-import heapq
 import math
-import time
-import traceback
 from collections import OrderedDict, deque
-from collections.abc import Callable, Hashable, Sequence
-from typing import Generic, TypeAlias, TypeVar
+from collections.abc import Callable, Hashable
+from typing import TypeAlias
 
-import structlog
-import trio
-from attrs import frozen
 from msgspec import Struct
-from outcome import Error, Value
 
 from nefia.base.errors import (
     NefiaError,
-    NoLeader,
     NoQuorum,
     NotLeader,
     OutcomeUnknown,
     Overloaded,
 )
 from nefia.node.replication.apply_budget import ApplyBudget
-from nefia.node.replication.decoding import PayloadDecoder
-from nefia.raft.entries import Entry
 from nefia.state.codec import batch_of, encode_change
 from nefia.state.commands import Change, Command
-from nefia.state.machine import CommandFailed, Machine
 from nefia.state.records import Outcome
 
 MAX_WAITING = 16_384
@@ -45,10 +34,6 @@ MAX_BATCH_CHANGES = 1024
 MAX_BATCH_BYTES = 1024 * 1024
 """The limits on the changes of one entry. An entry always takes at least one change."""
 
-DIGEST_INTERVAL_ENTRIES = 1024
-MAX_DIGESTS = 32
-
-MAX_TRACE_CHARACTERS = 4_000
 
 _NEVER_PROPOSED = NoQuorum(
     "the change waited for others, a transfer of leadership, or the disk; it was not made"
@@ -57,29 +42,6 @@ _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the
 
 Settle: TypeAlias = Callable[[Outcome | NefiaError], None]
 """Receives the outcome of a change, or its error."""
-
-T = TypeVar("T")
-
-_log = structlog.get_logger("nefia.node")
-
-
-class Promise(Generic[T]):
-    """A value that one task waits for and another supplies. Only the first result counts."""
-
-    def __init__(self) -> None:
-        self._event = trio.Event()
-        self._result: Value[T] | Error | None = None
-
-    def settle(self, result: T | Exception) -> None:
-        if self._result is None:
-            self._result = Error(result) if isinstance(result, Exception) else Value(result)
-            self._event.set()
-
-    async def wait(self) -> T:
-        """Wait for the value, or raise the error that was supplied instead."""
-        await self._event.wait()
-        assert self._result is not None
-        return self._result.unwrap()
 
 
 class Proposal(Struct, eq=False):
@@ -192,149 +154,6 @@ class Proposals:
         unsettled = self._unsettled
         while unsettled and unsettled[0].settled:
             unsettled.popleft()
-
-
-@frozen
-class _Proposed:
-    """A batch that this node proposed. The entry at its index holds it only if it has `term`."""
-
-    term: int
-    batch: Sequence[tuple[Change, Proposal]]
-
-
-class Applier:
-    """Owns the state machine. `features` is the newest feature level that this node supports."""
-
-    def __init__(self, machine: Machine, features: int) -> None:
-        self.machine = machine
-        self.on_applied: Callable[[float], None] = lambda seconds: None
-        """Called with the seconds that each batch of entries took to apply."""
-        self.decoder = PayloadDecoder(features)
-        self.applied = trio.Event()
-        """Set, and replaced, after each batch."""
-        self.digests: deque[tuple[int, str]] = deque(maxlen=MAX_DIGESTS)
-        """The index and state digest of the latest `DIGEST_INTERVAL_ENTRIES`th entries."""
-        self.failure: CommandFailed | None = None
-        """While it is set, `machine` is half changed and nothing is applied (`state_rebuild`)."""
-        self.failed = trio.Event()
-        self.committed_index = machine.applied_index
-        """The index of the newest entry that the core has emitted."""
-        self._failing: dict[int, int] = {}
-        """The position of the change that is known to fail, by entry index."""
-        self._proposed: dict[int, _Proposed] = {}
-        self._reads: list[tuple[int, int, Promise[Machine]]] = []  # heap: index, order, promise
-        self._read_order = 0
-        self._is_closed = False
-
-    def expect(self, index: int, term: int, batch: Sequence[tuple[Change, Proposal]]) -> None:
-        """Settle `batch` with the outcomes of the entry at `index`, if that entry has `term`."""
-        self._proposed[index] = _Proposed(term, batch)
-
-    def abandon_proposals(self, why: str) -> None:
-        """Fail the proposals in the log, because this node will never learn their outcomes."""
-        told = f"{why}, before the change was confirmed"
-        for proposed in self._proposed.values():
-            for _, proposal in proposed.batch:
-                proposal.end(outcome_unknown(told, proposal.request_id))
-        self._proposed.clear()
-
-    def restore(self, machine: Machine) -> None:
-        """Switch to a snapshot's state, which covers the entries that were still to be applied."""
-        self.abandon_proposals("another node leads and has sent a snapshot")
-        self.committed_index = max(self.committed_index, machine.applied_index)
-        self.replace_machine(machine)
-
-    def replace_machine(self, machine: Machine) -> None:
-        self.machine.retire()
-        self.machine, self.failure = machine, None
-        self._notify_applied()
-
-    def close(self) -> None:
-        """Free the state of a node that has stopped. Reads that are still under way fail."""
-        self._is_closed = True
-        self.machine.retire()
-
-    def answer_at(self, index: int, promise: Promise[Machine]) -> None:
-        """Settle `promise` with the machine once the entry at `index` is applied."""
-        self._read_order += 1
-        heapq.heappush(self._reads, (index, self._read_order, promise))
-        self._answer_reads()
-
-    def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries. Raises NewerFormat if this version does not support one."""
-        self.committed_index = entries[-1].index
-        if self.failure is not None:
-            return
-        began = time.perf_counter()
-        try:
-            for entry in entries:
-                self.apply_to(self.machine, entry)
-        except CommandFailed as failure:
-            self.fail(failure)
-            return
-        self.on_applied(time.perf_counter() - began)
-        self._notify_applied()
-
-    async def consistent_machine(self) -> Machine:
-        """Return the local state, waiting while it is rebuilt. Raises NoLeader after `close`."""
-        while self.failure is not None:
-            await self.applied.wait()
-        if self._is_closed:
-            raise NoLeader("this node is restarting", hint="try again in a moment")
-        return self.machine
-
-    def fail(self, failure: CommandFailed) -> None:
-        """Record a failed command. Nothing is applied until `replace_machine`."""
-        trace = "".join(traceback.format_exception(failure.__cause__))[-MAX_TRACE_CHARACTERS:]
-        _log.error("command_failed", entry=failure.index, reason=str(failure), trace=trace)
-        index, known = failure.index, self._failing.get(failure.index)
-        assert known != 0, f"entry {index} fails though none of its changes is performed"
-        self._failing[index] = failure.position if known is None else 0
-        self.failure = failure
-        self.failed.set()
-
-    def apply_to(self, machine: Machine, entry: Entry) -> None:
-        """Apply one entry. Raises NewerFormat, or CommandFailed, which leaves `machine`
-        unusable.
-        """
-        proposed = self._proposed.get(entry.index)
-        own = proposed is not None and proposed.term == entry.term
-        outcomes: list[Outcome] = []
-        if isinstance(entry.payload, bytes):
-            # The leader does not decode what it has encoded itself.
-            changes: Sequence[Change] = (
-                [change for change, _ in proposed.batch]
-                if proposed is not None and own
-                else self.decoder.changes(entry.index, entry.payload)
-            )
-            outcomes = machine.apply(entry.index, changes, self._failing.get(entry.index))
-        elif entry.payload is None:
-            machine.skip(entry.index)
-        else:
-            self.decoder.require_known(entry.payload.features)
-            machine.configure(entry.index, entry.term, entry.payload)
-        if not entry.index % DIGEST_INTERVAL_ENTRIES:
-            self.digests.append((entry.index, machine.digest()))
-        if proposed is None:
-            return
-        del self._proposed[entry.index]
-        if own:
-            for (_, proposal), outcome in zip(proposed.batch, outcomes, strict=True):
-                proposal.end(outcome)
-        else:
-            for _, proposal in proposed.batch:
-                proposal.end(entry_replaced())
-
-    def _notify_applied(self) -> None:
-        self._answer_reads()
-        self.applied.set()
-        self.applied = trio.Event()
-
-    def _answer_reads(self) -> None:
-        if self.failure is not None:
-            return
-        while self._reads and self._reads[0][0] <= self.machine.applied_index:
-            heapq.heappop(self._reads)[2].settle(self.machine)
 
 
 def entry_replaced() -> NotLeader:

@@ -28,7 +28,9 @@ from nefia.base.errors import (
     Overloaded,
 )
 from nefia.node.monitors.lease_monitor import LeaseMonitor
-from nefia.node.replication.proposals import Applier, Promise, Proposals, Settle
+from nefia.node.replication.applier import Applier
+from nefia.node.replication.promise import Promise
+from nefia.node.replication.proposals import Proposals, Settle
 from nefia.node.snapshot.installer import Installer
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
@@ -81,7 +83,9 @@ class Replica:
         installer: Installer,
         apply_timeout: float,
         send: Callable[[Message], object],
+        send_snapshot: SendTo,
         lead: Lead,
+        on_lease_renewed: Callable[[float], None],
         on_configuration: Callable[[Configuration], None],
     ) -> None:
         self.raft = raft
@@ -92,12 +96,8 @@ class Replica:
         self.lead = lead
         """Runs while this node may act as the leader, given the term. Its cancel scope, the
         leadership scope, has the end of the lease as its deadline, and each renewal extends it."""
-        self.send_snapshot: SendTo
-        """Brings a follower a snapshot, and tells the core how that ended. Set before `run`."""
         self.changed = trio.Event()
         """Set, and replaced, when the role, leader, configuration or applied state changes."""
-        self.renewed: Callable[[float], None] = lambda lease_end: None
-        """Called with each later end of the lease."""
         self.observers: list[Callable[[], None]] = []
         """Called whenever `changed` is set."""
         self.notice_observers: list[Callable[[Notice], None]] = []
@@ -107,6 +107,10 @@ class Replica:
         self._installer = installer
         self._clock = clock
         self._send = send
+        self._send_snapshot = send_snapshot
+        """Sends a follower a snapshot, and tells the core the result."""
+        self._on_lease_renewed = on_lease_renewed
+        """Called with each new end of the lease."""
         self._on_configuration = on_configuration
         self._nursery: trio.Nursery | None = None
         self._wake = trio.Event()
@@ -167,6 +171,13 @@ class Replica:
     async def pulse(self) -> None:
         """Wait for one pass, which proves that the loop is alive."""
         await self.ask(lambda now: None)
+
+    async def until(self, done: Callable[[], bool], seconds: float) -> bool:
+        """Wait up to `seconds` for `done()`, checking it whenever `changed` is set."""
+        with self._clock.deadline_scope(self._clock.now() + seconds):
+            while not done():
+                await self.changed.wait()
+        return done()
 
     # Changes and reads.
 
@@ -396,7 +407,7 @@ class Replica:
             if effects.restore == EMPTY_BASE:
                 nursery.start_soon(self._discard_snapshots)
         for order in effects.snapshots:
-            nursery.start_soon(self.send_snapshot, order)
+            nursery.start_soon(self._send_snapshot, order)
         if effects.committed:
             self.applier.apply(effects.committed)
         for ready in effects.reads:
@@ -433,7 +444,7 @@ class Replica:
             return
         self._lease_end = lease_end
         if lease_end > now:
-            self.renewed(lease_end)
+            self._on_lease_renewed(lease_end)
         if self._leadership is not None:
             self._clock.move_deadline(self._leadership, lease_end)
         elif lease_end > now:

@@ -7,6 +7,7 @@ two entries. A snapshot requested for a repair (`node.snapshot.repair`) takes th
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -14,6 +15,7 @@ from functools import partial
 import structlog
 from attrs import frozen
 
+from nefia.base.clock import NodeClock
 from nefia.base.errors import (
     DataDamaged,
     MachineFailed,
@@ -49,13 +51,22 @@ class Installer:
     `host` builds the state machine of an embedding program.
     """
 
-    def __init__(self, raft: Raft, store: LogStore, retain: int, host: Host | None) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        store: LogStore,
+        clock: NodeClock,
+        retain: int,
+        host: Host | None,
+        on_ready_for_repair: Callable[[SnapshotMeta], None],
+    ) -> None:
         self.source: str | None = None
         """The member that this node has asked for a snapshot. It may send one like the leader."""
-        self.arrived: Callable[[SnapshotMeta], None] = lambda place: None
-        """Called when a snapshot is ready that this node needs for a repair."""
-        self.received: Callable[[], None] = lambda: None
-        """Called with each step of a transfer."""
+        self.received_at = -math.inf
+        """When a transfer last made progress."""
+        self._on_ready_for_repair = on_ready_for_repair
+        """Called when a snapshot that this node needs for a repair is ready."""
+        self._clock = clock
         self._building = 0
         self._raft = raft
         self._store = store
@@ -107,7 +118,7 @@ class Installer:
             finally:
                 self._building -= 1
         if self.source is not None or self._raft.repair.lacks_snapshot:
-            self.arrived(info.place)
+            self._on_ready_for_repair(info.place)
 
     def _is_needless(self, place: SnapshotMeta) -> bool:
         if self._raft.repair.lacks_snapshot:
@@ -146,7 +157,7 @@ class Installer:
             yield
         finally:
             self._raft.storing_since = None
-            self.received()
+            self.received_at = self._clock.now()
 
     @property
     def is_busy(self) -> bool:

@@ -26,7 +26,7 @@ from nefia.base.errors import DataDamaged, NefiaError
 from nefia.net.mesh import Mesh
 from nefia.node.replication.replica import Replica
 from nefia.node.snapshot.installer import Installer
-from nefia.node.snapshot.snapshotter import SnapshotSender
+from nefia.node.snapshot.sender import SnapshotSender
 from nefia.raft.entries import SnapshotMeta
 from nefia.state.codec import Codec, Malformed
 from nefia.storage.interface import LogStore
@@ -107,9 +107,6 @@ class SnapshotRepair:
         self._sending: set[str] = set()
         self._problems: dict[str, str] = {}
         """Why the last transfer to a member failed, until that member has been told."""
-        self._received_at = -math.inf
-        installer.received = self._received
-        installer.arrived = lambda place: replica.post(partial(self._install, place))
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -117,7 +114,7 @@ class SnapshotRepair:
             recheck_at = self._clock.now() + RECHECK_SECONDS
             while self._raft.repair.lacks_snapshot or self._raft.hard_state.repair is not None:
                 await sleep(self._clock, POLL_SECONDS)
-                is_idle = self._clock.now() - self._received_at > STALLED_SECONDS
+                is_idle = self._clock.now() - self._installer.received_at > STALLED_SECONDS
                 if is_idle and not self._installer.is_busy:  # A second transfer ends the first.
                     await self._ask_members()
                 if self._clock.now() >= recheck_at and not self._raft.election.hears_leader:
@@ -170,8 +167,9 @@ class SnapshotRepair:
         except Malformed:
             return "it does not know this node as a member"
 
-    def _received(self) -> None:
-        self._received_at = self._clock.now()
+    def on_snapshot_ready(self, place: SnapshotMeta) -> None:
+        """Give a snapshot that the installer has loaded to the core, in the next pass."""
+        self._replica.post(partial(self._install, place))
 
     def _install(self, place: SnapshotMeta, now: float) -> None:
         if self._installer.is_ready(place):

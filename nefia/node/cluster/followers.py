@@ -1,0 +1,79 @@
+"""The leader's view of its followers: which answer, have caught up, and could run the services."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nefia.base.errors import CannotServe
+from nefia.raft.core import Raft
+from nefia.raft.leader_preference import UNKNOWN
+
+CAUGHT_UP_ENTRIES = 64
+"""A voter that lags by at most this many entries can become the leader at once."""
+
+
+def answering(raft: Raft, now: float) -> frozenset[str]:
+    """Return the members that the leader has heard within a heartbeat timeout, and itself."""
+    if raft.leader is None:
+        return frozenset()
+    since = now - raft.options.heartbeat_timeout
+    heard = {
+        node_id
+        for node_id, progress in raft.leader.progress.items()
+        if progress.heard_at is not None and progress.heard_at >= since
+    }
+    return frozenset(heard | {raft.node_id})
+
+
+def silent(raft: Raft, now: float, seconds: float) -> Iterator[str]:
+    """Yield the members that have been silent for `seconds` during this leader's term."""
+    leader = raft.leader
+    if leader is None or not leader.may_change:
+        return
+    for node_id in sorted(raft.log.configuration.ids & leader.progress.keys()):
+        heard_at = leader.progress[node_id].heard_at
+        if now - (leader.began_at if heard_at is None else heard_at) > seconds:
+            yield node_id
+
+
+def counting(raft: Raft, now: float) -> frozenset[str]:
+    """Return the answering members that count for a majority, which excludes amnesia."""
+    leader = raft.leader
+    return frozenset(filter(leader.repairs.counts, answering(raft, now)) if leader else ())
+
+
+def caught_up(raft: Raft, now: float, enough: int | None = None) -> frozenset[str]:
+    """Return the other voters that answer and have the log up to the index `enough`.
+
+    By default they may lack the newest `CAUGHT_UP_ENTRIES` entries.
+    """
+    leader = raft.leader
+    if leader is None:
+        return frozenset()
+    since = now - raft.options.leader_lease
+    if enough is None:
+        enough = max(raft.log.last_index - CAUGHT_UP_ENTRIES, 1)
+    return frozenset(
+        node_id
+        for node_id, progress in leader.progress.items()
+        if node_id in raft.log.configuration.voters
+        and leader.repairs.counts(node_id)
+        and progress.heard_at is not None
+        and progress.heard_at >= since
+        and progress.match_index >= enough
+    )
+
+
+def eligible(raft: Raft, now: float, enough: int | None = None) -> set[str]:
+    """Return the eligible nodes among the leader and the voters that have caught up."""
+    voters = caught_up(raft, now, enough) | {raft.node_id}
+    return {voter for voter in voters if raft.eligibility.get(voter, UNKNOWN).ability.is_eligible}
+
+
+def require_other_eligible(raft: Raft, now: float, node_id: str) -> None:
+    """Raise CannotServe if that member is the only one that could run the services now."""
+    if eligible(raft, now) == {node_id}:
+        raise CannotServe(
+            f"{node_id} is the last node that can run the services",
+            hint="see in nefia cluster members -o wide what the others lack, or add --force",
+        )

@@ -1,0 +1,39 @@
+"""Revokes the keys and certificates of a member whose machine was lost or stolen.
+
+A revocation is part of the configuration, so it takes effect on every node once it is committed.
+`net.trust` enforces it. These functions return a configuration that must be the log's next entry.
+"""
+
+from __future__ import annotations
+
+from nefia.base.errors import InvalidArgument
+from nefia.raft.configuration import MAX_REVOCATIONS, Configuration, Member
+from nefia.raft.core import Raft
+
+
+def require_revocable(
+    configuration: Configuration, member: Member, keys: tuple[str, ...], *, has_tls: bool
+) -> None:
+    """Raise InvalidArgument if the member's `keys` cannot be revoked."""
+    if not member.keys and not has_tls:
+        raise InvalidArgument(
+            f"{member.id} has no key to revoke, because this cluster does not use TLS",
+            hint="remove it without --revoke, and block its access to the other nodes",
+        )
+    revoked = len(configuration.revoked_keys)
+    if revoked + len(keys) > MAX_REVOCATIONS:
+        raise InvalidArgument(
+            f"{revoked} keys are already revoked, and the limit is {MAX_REVOCATIONS}",
+            hint="replace the CA (docs/certificates.md), or remove the node without --revoke",
+        )
+
+
+def revoke_keys(raft: Raft, new: Configuration, keys: tuple[str, ...]) -> Configuration:
+    return new.revoking_keys(keys, raft.log.last_index + 1, raft.term)
+
+
+def revoke_certificates(
+    raft: Raft, new: Configuration, node_id: str, before_s: int
+) -> Configuration:
+    """Revoke the certificates for `node_id` whose validity began before `before_s` (UTC)."""
+    return new.revoking_name(node_id, before_s, raft.log.last_index + 1, raft.term)

@@ -1,0 +1,168 @@
+"""Performs a switchover: it stops the services, then transfers the leadership (3.10).
+
+`leader_placement` decides when to do so, and a leader that shuts down does it too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from attrs import frozen
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import (
+    CannotServe,
+    NotMember,
+    OutcomeUnknown,
+    PeerUnreachable,
+)
+from nefia.node.cluster import followers
+from nefia.node.history import TRANSFER, EventRecorder
+from nefia.node.placement.services import LeaderServices, services_stopped
+from nefia.node.replication.replica import Replica
+from nefia.raft.leader_preference import best_first, rank
+
+RECORD_SECONDS = 0.5
+"""The time allowed for recording a transfer in the history. The transfer then goes ahead anyway."""
+TRANSFER_SECONDS = 10.0
+LEAVING_SECONDS = 2.0
+"""Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
+POLL_SECONDS = 0.01
+
+
+@frozen
+class LeadershipTransfer:
+    """Its methods raise NotLeader or NoLeader unless this node leads."""
+
+    replica: Replica
+    clock: NodeClock
+    history: EventRecorder
+    services: Callable[[], LeaderServices]
+
+    async def transfer(
+        self, to: str | None, reason: str = "", *, leaves: bool = False
+    ) -> dict[str, Any]:
+        """Stop the services, transfer the leadership (3.10) and wait for the new leader.
+
+        Returns {"leader_id", "term", "phases"}. The phases are `record_ms`, `stop_ms`,
+        `catch_up_ms` and `election_ms`. `leaves` means that this node is shutting down, so an
+        ineligible successor is accepted too.
+
+        Raises ChangeInProgress, NotMember, PeerUnreachable, CannotServe and OutcomeUnknown.
+        """
+        raft = self.replica.raft
+        _, enough = await self.require_successor(to, able=not leaves)
+        asked = self.clock.now()
+        with self.clock.deadline_scope(asked + RECORD_SECONDS):
+            await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
+        self.replica.require_leader()
+        recorded = self.clock.now()
+        async with services_stopped(
+            self.replica, self.services(), reason or "leadership is transferred"
+        ):
+            stopped = self.clock.now()
+            to = to or self._successor(enough)
+            phases = await self._run_transfer(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)
+        before = {
+            "record_ms": _milliseconds(recorded - asked),
+            "stop_ms": _milliseconds(stopped - recorded),
+        }
+        return {"leader_id": raft.leader_id, "term": raft.term, "phases": before | phases}
+
+    async def require_successor(self, to: str | None, *, able: bool) -> tuple[str, int]:
+        """Check that a transfer can succeed, before any service is stopped for it.
+
+        Returns the target and an index that its log has reached. Raises NotMember and
+        PeerUnreachable. With `able`, raises CannotServe if the target is ineligible although
+        another node is eligible.
+        """
+        self.replica.require_leader()
+        raft = self.replica.raft
+        if to is not None and (to not in raft.log.configuration.voters or to == raft.node_id):
+            raise NotMember(f"{to} is no other voter of this cluster")
+        # A voter that reaches the current end of the log has a working disk.
+        enough = raft.log.last_index
+        with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
+            while not self._has_caught_up(to, enough):
+                await sleep(self.clock, POLL_SECONDS)
+        target = to or self._successor(enough)
+        if target is None or not self._has_caught_up(target, enough):
+            self.replica.require_leader()
+            raise PeerUnreachable(
+                f"{self._why_behind(to)}, so that this node goes on leading",
+                hint="see nefia cluster members -o wide",
+            )
+        eligible = followers.eligible(raft, self.clock.now(), enough)
+        if able and eligible and target not in eligible:
+            raise CannotServe(
+                f"{target} could not run the services: {raft.eligibility[target].reason}",
+                hint="see nefia cluster members -o wide",
+            )
+        return target, enough
+
+    def _has_caught_up(self, to: str | None, enough: int) -> bool:
+        """Return whether `to` has reached `enough`. None stands for any voter of the best rank."""
+        raft = self.replica.raft
+        caught_up, eligibility = (
+            followers.caught_up(raft, self.clock.now(), enough),
+            raft.eligibility,
+        )
+        if to is None and (best := self._successor(0)):
+            return any(rank(each, eligibility) == rank(best, eligibility) for each in caught_up)
+        return to in caught_up
+
+    def _why_behind(self, to: str | None) -> str:
+        raft = self.replica.raft
+        others = raft.log.configuration.voters - {raft.node_id}
+        answering = followers.counting(raft, self.clock.now()) & others
+        if to is None:
+            return "no other voter is up to date" if answering else "no other voter answers"
+        return f"{to} is not up to date" if to in answering else f"{to} does not answer"
+
+    def _successor(self, enough: int) -> str | None:
+        """Return the preferred voter among those that have reached `enough`."""
+        caught_up = followers.caught_up(self.replica.raft, self.clock.now(), enough)
+        return next(iter(best_first(caught_up, self.replica.raft.eligibility)), None)
+
+    async def _run_transfer(self, to: str | None, seconds: float) -> dict[str, int]:
+        """Run the Raft transfer within `seconds`. Return its phases in milliseconds."""
+        raft = self.replica.raft
+        began = self.clock.now()
+        await self.replica.until(lambda: raft.leader is None or not raft.leader.changing, seconds)
+        self.replica.require_leader()
+        term = raft.term
+        target = await self.replica.ask(lambda now: raft.transfer(now, to))
+
+        def decided() -> bool:
+            return raft.leader is None or raft.leader.transfer_sent or not raft.leader.transferring
+
+        def elected() -> bool:
+            return raft.term > term and raft.leader_id is not None
+
+        await self.replica.until(decided, seconds)
+        caught_up = self.clock.now()
+        if raft.leader and not raft.leader.transferring:
+            raise PeerUnreachable(
+                f"{target} did not catch up in time, and has not taken over",
+                hint="see the lag in nefia cluster members -o wide",
+            )
+        if not await self.replica.until(elected, began + seconds - caught_up):
+            raise OutcomeUnknown(
+                f"leadership was handed to {target}, but no new leader is known yet",
+                changed=True,
+                hint="see nefia cluster status",
+            )
+        if raft.leader is not None:
+            raise PeerUnreachable(
+                f"{target} did not take over, so this node leads again",
+                hint=f"see in nefia cluster members whether {target} answers",
+            )
+        return {
+            "catch_up_ms": _milliseconds(caught_up - began),
+            "election_ms": _milliseconds(self.clock.now() - caught_up),
+        }
+
+
+def _milliseconds(seconds: float) -> int:
+    return round(seconds * 1000)

@@ -1,0 +1,84 @@
+"""The node's interface to the services, which the `services` package implements."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from nefia.base.errors import NefiaError, NotFound
+from nefia.node.replication.replica import Replica
+
+
+class LeaderServices:
+    """The node's interface to the services. This base class is for a node without services."""
+
+    async def lead(self, term: int) -> None:
+        """Run the services for as long as this node leads `term`.
+
+        It is cancelled at the end of the lease. It then returns once the services have stopped, and
+        at the latest when the stop budget is over.
+        """
+
+    def renewed(self, lease_end: float) -> None:
+        """Note that the lease now ends at `lease_end`, on the node's clock."""
+
+    async def stand_down(self, reason: str) -> bool:
+        """Stop the services gracefully and commit that, before leadership is given up.
+
+        No service starts for the rest of the term. Returns False at once if there are no services.
+        """
+        return False
+
+    @property
+    def is_serving(self) -> bool:
+        """True if any service may be running now."""
+        return False
+
+    @property
+    def all_run(self) -> bool:
+        """True if every service runs, except those that an operator has stopped."""
+        return True
+
+    def status(self) -> list[dict[str, Any]]:
+        """Return the status of each service, in the configured order."""
+        return []
+
+    def view(self, name: str) -> dict[str, Any]:
+        """Return the status of one service. Raises NotFound."""
+        raise _none_configured()
+
+    async def settle(self, name: str) -> None:
+        """Wait until the service is started or stopped as requested, or a timeout has passed."""
+
+    def restart(self, name: str) -> None:
+        """Request a restart of the service. Raises NotFound and ServiceFailed."""
+        raise _none_configured()
+
+    async def reload(self, name: str) -> str | None:
+        """Make the service reload its files. Raises NotFound and ServiceFailed."""
+        raise _none_configured()
+
+
+def _none_configured() -> NotFound:
+    return NotFound("this node has no services", hint="list them under services: in nefia.yaml")
+
+
+@asynccontextmanager
+async def services_stopped(
+    replica: Replica, services: LeaderServices, reason: str
+) -> AsyncIterator[None]:
+    """Stop the services gracefully for the block, and resign if the block fails.
+
+    Services start only once a term, so that a guard never confuses two tenures. They therefore
+    need an election to start again.
+    """
+    were_stopped = await services.stand_down(reason)
+    try:
+        yield
+    except NefiaError as error:
+        if were_stopped:
+            replica.resign("the services have stopped, and the leadership transfer failed")
+            error.changed = error.changed or True
+            error.hint = f"the services have stopped, and start after an election; {error.hint}"
+        raise
