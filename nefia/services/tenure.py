@@ -32,8 +32,9 @@ from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.schema.services import YIELD
 from nefia.guard.ipc import FencingSupport
-from nefia.node.leader_tasks import SERVICE, SERVICE_FAILED, SERVICES_RUNNING, LeaderServices
+from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
+from nefia.node.placement.services import LeaderServices
 from nefia.services import fencing_status
 from nefia.services.interface import (
     Guard,

@@ -17,7 +17,7 @@ from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, Result, encode_answer
 from nefia.base.errors import NefiaError, NotLeader, OtherMachine, Overloaded
 from nefia.node import node as node_module
-from nefia.node.leader_tasks import LeaderServices
+from nefia.node.placement.services import LeaderServices
 from nefia.node.watchers import Watcher
 from nefia.state.commands import Change, Command, validate
 from nefia.state.machine import Machine

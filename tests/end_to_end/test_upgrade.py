@@ -51,7 +51,7 @@ class AdvanceTime(""",
             ),""",
     ),
     Patch(
-        "nefia/node/leader_tasks.py",
+        "nefia/node/history.py",
         "raft.campaign_reason)\n",
         f"""raft.campaign_reason)
         from nefia.state.commands import Greet
@@ -63,7 +63,7 @@ class AdvanceTime(""",
     ),
 )
 """A command that this build cannot read, which each leader proposes once all voters can."""
-UNGATED = Patch("nefia/node/leader_tasks.py", GATE, "while False:")
+UNGATED = Patch("nefia/node/history.py", GATE, "while False:")
 
 
 def run_from(tree: Path, daemon: Daemon) -> None:

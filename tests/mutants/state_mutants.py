@@ -31,7 +31,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a node goes on with half a command",
-        "nefia/node/replication/proposals.py",
+        "nefia/node/replication/applier.py",
         "        self.failure = failure\n        self.failed.set()\n",
         "",
         MENDING,
@@ -40,7 +40,7 @@ STATE_MUTANTS = (
     Mutant(
         NUMBER,
         "a command that failed is tried again when the state is made anew",
-        "nefia/node/replication/proposals.py",
+        "nefia/node/replication/applier.py",
         "machine.apply(entry.index, changes, self._failing.get(entry.index))",
         "machine.apply(entry.index, changes)",
         MENDING,

@@ -10,7 +10,7 @@ from contextlib import closing
 import msgspec
 
 from nefia.base.errors import NefiaError
-from nefia.node.replication.proposals import Applier
+from nefia.node.replication.applier import Applier
 from nefia.state import codec
 from nefia.state.machine import Machine
 from nefia.storage.snapshot import backup

@@ -34,7 +34,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, O
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
 from nefia.config.tunnel.references import competing_routes
-from nefia.node.replication.proposals import Promise
+from nefia.node.replication.promise import Promise
 from nefia.services.tenure import TenureManager
 from nefia.services.tunnel.peer_directory import (
     FilePeers,

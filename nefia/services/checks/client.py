@@ -12,7 +12,7 @@ import trio
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.system import own_program
-from nefia.node.replication.proposals import Promise
+from nefia.node.replication.promise import Promise
 from nefia.services.checks.helper import READY, CheckRequest
 
 GRACE_SECONDS = 1.0

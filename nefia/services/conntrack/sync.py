@@ -22,7 +22,7 @@ from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig, WireguardConfig, with_flows
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
-from nefia.node.leader_tasks import SERVICE
+from nefia.node.history import SERVICE
 from nefia.node.node import Node
 from nefia.services.conntrack import conntrackd
 from nefia.services.conntrack.conntrackd import CacheStats, Control, SyncLink

@@ -16,7 +16,7 @@ import trio
 from nefia.base.clock import LogThrottle, NodeClock, sleep
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import format_instant
-from nefia.node import leader_tasks
+from nefia.node import history
 from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.node.node import Node
 from nefia.raft.configuration import ADDED, MOVED, PROMOTED, RECOVERED, REMOVED
@@ -28,17 +28,17 @@ from nefia.state.machine import Machine
 from nefia.state.records import Event, Refusal
 
 TYPES = {
-    leader_tasks.ELECTED: ("leader_changed", "warning"),
-    leader_tasks.SERVICES_RUNNING: ("services_running", "info"),
-    leader_tasks.SERVICE_FAILED: ("service_failed", "error"),
+    history.ELECTED: ("leader_changed", "warning"),
+    history.SERVICES_RUNNING: ("services_running", "info"),
+    history.SERVICE_FAILED: ("service_failed", "error"),
     **dict.fromkeys((ADDED, PROMOTED, MOVED, REMOVED, RECOVERED), ("members_changed", "info")),
-    leader_tasks.UNREACHABLE: ("member_unreachable", "error"),
-    leader_tasks.UNFIT: ("node_unfit", "warning"),
-    leader_tasks.DISK_LOW: ("disk_low", "warning"),
+    history.UNREACHABLE: ("member_unreachable", "error"),
+    history.UNFIT: ("node_unfit", "warning"),
+    history.DISK_LOW: ("disk_low", "warning"),
     MEMORY_LOW: ("memory_low", "warning"),
     STATE_FULL: ("state_full", "warning"),
-    leader_tasks.LOG_CORRUPTED: ("log_damaged", "error"),
-    leader_tasks.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
+    history.LOG_CORRUPTED: ("log_damaged", "error"),
+    history.CERTIFICATE_EXPIRING: ("certificate_expiring", "warning"),
 }
 """The event's type and severity for each kind of history line. Other kinds are not events."""
 
@@ -68,7 +68,7 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
         "reason": line.reason,
         "asked_by": line.asked_by,
     }
-    if line.kind == leader_tasks.SERVICE_FAILED:
+    if line.kind == history.SERVICE_FAILED:
         data["service"] = line.detail.partition(" ")[0]
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
