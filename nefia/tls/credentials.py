@@ -48,7 +48,7 @@ class Credentials:
     chain: tuple[x509.Certificate, ...]
     """The other certificates in the node's certificate file."""
     key: PrivateKey = field(repr=False)
-    authorities: tuple[x509.Certificate, ...]
+    cas: tuple[x509.Certificate, ...]
     """The trusted CA certificates."""
     path: tuple[Description, ...]
     """The verified chain, from the node's own certificate to a trusted CA."""
@@ -81,7 +81,7 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     Raises TLSFailed. Its message names the file, and its detail `key` the configuration key.
     """
     ca, cert = _File(files.ca, "tls_ca_file"), _File(files.cert, "tls_cert_file")
-    authorities = ca.certificates()
+    cas = ca.certificates()
     # Tools write a chain in any order. The node's certificate is the one that issued no other.
     given = cert.certificates()
     issuers = {each.issuer for each in given if each.issuer != each.subject}
@@ -95,23 +95,23 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     if own.public_key() != key.public_key():
         key_file.refuse(f"is not the key of {files.cert}")
     try:
-        path = path_to_authority(own, chain, trust_store(authorities))
+        path = path_to_authority(own, chain, trust_store(cas))
     except crypto.X509StoreContextError as error:
         cert.refuse(f"is not signed by a CA in {files.ca} ({error})")
     return Credentials(
         certificate=own,
         chain=tuple(chain),
         key=key,
-        authorities=authorities,
+        cas=cas,
         path=tuple(describe(each.to_cryptography()) for each in path),
     )
 
 
-def trust_store(authorities: tuple[x509.Certificate, ...]) -> crypto.X509Store:
+def trust_store(cas: tuple[x509.Certificate, ...]) -> crypto.X509Store:
     """Return a store that trusts these CAs and ignores validity in time."""
     store = crypto.X509Store()
     store.set_flags(NO_CHECK_TIME | PARTIAL_CHAIN)
-    for ca in authorities:
+    for ca in cas:
         store.add_cert(crypto.X509.from_cryptography(ca))
     return store
 

@@ -50,12 +50,12 @@ class Token:
     """The token that `nefia cluster invite` prints."""
 
     secret: bytes = field(repr=False)
-    authority: bytes
+    ca_fingerprint: bytes
     """The SHA-256 of the CA certificate."""
 
     @classmethod
-    def make(cls, authority: x509.Certificate) -> Token:
-        return cls(secrets.token_bytes(SECRET_BYTES), authority.fingerprint(hashes.SHA256()))
+    def make(cls, ca: x509.Certificate) -> Token:
+        return cls(secrets.token_bytes(SECRET_BYTES), ca.fingerprint(hashes.SHA256()))
 
     @classmethod
     def parse(cls, text: str) -> Token:
@@ -75,7 +75,7 @@ class Token:
         return cls(decoded[:SECRET_BYTES], decoded[SECRET_BYTES:])
 
     def __str__(self) -> str:
-        return urlsafe_b64encode(self.secret + self.authority).decode()
+        return urlsafe_b64encode(self.secret + self.ca_fingerprint).decode()
 
 
 def prove(secret: bytes, purpose: bytes, *parts: bytes) -> str:
@@ -104,7 +104,7 @@ def require_authority(token: Token, leaf: bytes, presented: Sequence[bytes]) -> 
         chain = [certificate for pem in presented for certificate in in_pem(pem)]
         certificate = untrusted(partial(x509.load_der_x509_certificate, leaf))
         why_not = why_no_node(untrusted(partial(describe, certificate)))
-        named = [c for c in chain if c.fingerprint(hashes.SHA256()) == token.authority]
+        named = [c for c in chain if c.fingerprint(hashes.SHA256()) == token.ca_fingerprint]
         path_to_authority(certificate, chain, trust_store(tuple(named[:1])))
     except (ValueError, crypto.X509StoreContextError):
         why_not = "is not signed by the CA that the token names"
@@ -159,7 +159,7 @@ def fingerprint_of(key: ec.EllipticCurvePublicKey) -> str:
 
 
 def vouch_for(
-    authority: KeyPair,
+    ca: KeyPair,
     *,
     cluster_id: str,
     node_id: str,
@@ -172,13 +172,13 @@ def vouch_for(
     It expires at `until`, in Unix seconds. `Membership.add` explains `first_second`.
     """
     claims = [cluster_id, node_id, address, first_second, until]
-    signature = private_key(authority.key).sign(_signed_bytes(claims), ec.ECDSA(hashes.SHA256()))
+    signature = private_key(ca.key).sign(_signed_bytes(claims), ec.ECDSA(hashes.SHA256()))
     return b64encode(json.dumps([until, b64encode(signature).decode()]).encode()).decode()
 
 
 def is_vouched(
     text: str,
-    authorities: Iterable[x509.Certificate],
+    cas: Iterable[x509.Certificate],
     *,
     cluster_id: str,
     node_id: str,
@@ -191,9 +191,7 @@ def is_vouched(
     def check() -> bool:
         until, signature = json.loads(b64decode(text, validate=True))
         claims = _signed_bytes([cluster_id, node_id, address, first_second, until])
-        return now < until and any(
-            _has_signed(each, b64decode(signature), claims) for each in authorities
-        )
+        return now < until and any(_has_signed(each, b64decode(signature), claims) for each in cas)
 
     try:
         return untrusted(check)
@@ -205,8 +203,8 @@ def _signed_bytes(claims: list[Any]) -> bytes:
     return json.dumps(["nefia: invited", *claims]).encode()
 
 
-def _has_signed(authority: x509.Certificate, signature: bytes, claims: bytes) -> bool:
-    key = authority.public_key()
+def _has_signed(ca: x509.Certificate, signature: bytes, claims: bytes) -> bool:
+    key = ca.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return False
     try:

@@ -205,7 +205,7 @@ class TlsSetup:
 
 def prepare(credentials: Credentials) -> TlsSetup:
     """Build the OpenSSL objects. Raises TLSFailed as `tls_context` does."""
-    return TlsSetup(credentials, tls_context(credentials), trust_store(credentials.authorities))
+    return TlsSetup(credentials, tls_context(credentials), trust_store(credentials.cas))
 
 
 def tls_context(credentials: Credentials) -> SSL.Context:
@@ -220,7 +220,7 @@ def tls_context(credentials: Credentials) -> SSL.Context:
     assert store is not None
     store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
     try:
-        for ca in credentials.authorities:
+        for ca in credentials.cas:
             store.add_cert(crypto.X509.from_cryptography(ca))
         context.use_certificate(credentials.certificate)
         for certificate in credentials.chain:

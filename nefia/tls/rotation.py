@@ -139,7 +139,7 @@ class Rotation:
         """Return whether one of this node's CAs signed the voucher `invitation`."""
         return is_vouched(
             invitation,
-            self._credentials.authorities,
+            self._credentials.cas,
             cluster_id=cluster_id,
             node_id=node_id,
             address=address,

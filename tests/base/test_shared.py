@@ -1,4 +1,4 @@
-"""What several floors share: groups of errors, news, secret files, a service manager."""
+"""Exception groups, log throttling, secret files, and notifying the service manager."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command line against a fake daemon: outputs to the letter, errors, exit codes (SPEC 3)."""
+"""The command line against a fake daemon: outputs to the letter, errors, exit codes."""
 
 from __future__ import annotations
 

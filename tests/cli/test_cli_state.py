@@ -246,7 +246,7 @@ class TestQueue:
 
 
 class TestWhoIsAsked:
-    """Commands pass on by themselves what is the leader's (SPEC 3)."""
+    """Commands pass on by themselves what is the leader's."""
 
     @pytest.mark.parametrize(
         ("action", "answer", "args"),

@@ -405,7 +405,7 @@ def test_the_example_of_the_reactor_is_right(tmp_path: Path) -> None:
 
 
 def test_importing_it_imports_nothing_slow() -> None:
-    """SPEC 3: a command that only asks the daemon answers within 0.3 s, imports included."""
+    """A command that only asks the daemon answers within 0.3 s, imports included."""
     slow = {"trio", "cattrs", "structlog", "msgpack", "ruamel", "ruamel.yaml"}
     program = "import sys, nefia.config; print(' '.join(sys.modules))"
     ran = subprocess.run(

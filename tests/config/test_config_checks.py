@@ -384,7 +384,7 @@ def test_a_mistake_is_told_of_its_own_service_whatever_is_wrong_before_it(place:
 
 
 def test_a_mistake_is_told_of_its_own_rule(place: Place) -> None:
-    """A Reactor with a faulty rule is judged as a whole once that is mended."""
+    """A Reactor with a faulty rule is judged as a whole once that is fixed."""
     rule = {"name": "r", "on": "x", "do": []}
     reactor = {"name": "r", "kind": "reactor", "listen": "127.0.0.1:1", "token_file": "/t"}
     mistakes = place.mistakes(reactor | {"rules": [{"name": "a"}, rule]})

@@ -1,4 +1,4 @@
-"""Where nefia.yaml and the state directory are looked for (SPEC 1), and in which order."""
+"""Where nefia.yaml and the state directory are looked for, and in which order."""
 
 from __future__ import annotations
 

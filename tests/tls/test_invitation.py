@@ -1,4 +1,4 @@
-"""What a token proves, and to whom (SPEC 2)."""
+"""What a token proves, and to whom."""
 
 from __future__ import annotations
 

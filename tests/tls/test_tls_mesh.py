@@ -43,7 +43,7 @@ async def start(nursery: trio.Nursery, *nodes: Node) -> None:
         await nursery.start(node.run)
 
 
-async def take_up(node: Node, files: TlsFiles) -> int:
+async def load_files(node: Node, files: TlsFiles) -> int:
     """Give `node` other certificates; returns how many connections that has cut."""
     assert isinstance(node.network, TlsNetwork)
     return await node.network.replace(prepare(load_credentials(files)))
@@ -108,7 +108,7 @@ async def test_new_certificates_for_all_connections(
     """Lane by lane: the peer is never without one, and so is never taken for lost."""
     one, two = make("one"), make("two")
     await connect(nursery, one, two)
-    assert await take_up(one, write(tmp_path / "new", bake("any", "one"))) == 0
+    assert await load_files(one, write(tmp_path / "new", bake("any", "one"))) == 0
     await one.mesh.renew()
     await eventually(lambda: one.lanes_up == LANES)
     assert one.events.broken == LANES * ["two"]
@@ -123,7 +123,7 @@ async def test_nothing_is_cut_for_certificates_that_the_peer_refuses(
     one, two = make("one"), make("two")
     await connect(nursery, one, two)
     both = signer("other").pem + signer("authority").pem
-    await take_up(one, write(tmp_path / "new", bake("other-authority", "one"), ca=both))
+    await load_files(one, write(tmp_path / "new", bake("other-authority", "one"), ca=both))
     await one.mesh.renew()
     assert "(TLS alert" in str(one.events.reported("not_renewed"))
     await trio.testing.wait_all_tasks_blocked(0.05)
@@ -138,7 +138,7 @@ async def test_whoever_is_no_longer_trusted_is_cut_on_both_sides(
     one, two = make("one"), make("two")
     await connect(nursery, one, two)
     files = write(tmp_path / "new", bake("other-authority", "one"), ca=signer("other").pem)
-    assert await take_up(one, files) == 2 * LANES
+    assert await load_files(one, files) == 2 * LANES
     await eventually(lambda: one.lanes_up == two.lanes_up == 0)
     nursery.cancel_scope.cancel()
 
@@ -180,7 +180,7 @@ async def test_a_key_that_is_locked_out_as_its_lane_comes_up_is_cut(
         one.trust = lock
         one.mesh.apply_trust()
 
-    monkeypatch.setattr(one.events, "peer_met", met)
+    monkeypatch.setattr(one.events, "on_peer_connected", met)
     one.knows(thief)
     await nursery.start(thief.run)
     await nursery.start(one.run)

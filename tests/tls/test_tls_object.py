@@ -207,7 +207,7 @@ def test_no_session_can_be_resumed(context: SSL.Context, python_context: ssl.SSL
 
 
 def test_we_resume_no_session_either(context: SSL.Context, tmp_path: Path) -> None:
-    """Whatever tickets a server sends: each connection looks at its certificate anew."""
+    """Whatever tickets a server sends: each connection verifies its certificate again."""
     files = write(tmp_path / "python", bake("both", "node-2"))
     python = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     python.load_cert_chain(files.cert, files.key)

@@ -49,6 +49,12 @@ Empty its data directory before you start it and add it again."""
     type=click.Path(path_type=Path),
     help="A summary that --export wrote on another survivor.",
 )
+@click.option(
+    "--from-log",
+    metavar="NAME",
+    help="Roll back to a log that this node set aside, such as discarded-log-1. All changes made "
+    "since then are lost.",
+)
 @click.option("--plan", is_flag=True, help="Show what would be done, and change nothing.")
 @click.option(
     "--export", metavar="FILE", help="Only write this node's summary to FILE, or - for stdout."

@@ -36,20 +36,26 @@ MEMBER_COLUMNS = ("id", "address", "state", "local")
 MEMBER_WIDTHS = (8, 17, 10)
 EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
 REMARKS = ("note", "warning", "hint")
-"""What an answer says besides the object asked for: shown on stderr, in tables only."""
+"""Fields that comment on a result. Table output prints them to stderr."""
 FOR_PROGRAMS = ("evidence",)
-"""What `nefia cluster why` says in words: in JSON and YAML only."""
+"""Fields that only JSON and YAML show. `nefia cluster why` puts them into words."""
 
 
 @click.command(cls=NefiaCommand)
 @reading
-@click.option("--check", is_flag=True, help="Exit with 3, and say why, if anything is amiss.")
+@click.option(
+    "--check", is_flag=True, help="Exit with 3, and print the reasons, if the cluster is degraded."
+)
 @pass_setup
 def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
-    """How this node sees itself and its cluster."""
+    """Show this node's role and the current leader.
+
+    -o wide adds the term, the lease, the services, the disk and more.
+    """
     try:
         result = setup.ask("status", timeout=timeout)
-    except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:  # no node runs yet
+    # The node has not started.
+    except (AddressUnavailable, DataDamaged, DataInUse, DiskFailed) as error:
         if not check:
             raise
         note(f"degraded: {error.message}")
@@ -73,7 +79,7 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
 @reading
 @pass_setup
 def members(setup: Setup, form: str, timeout: float | None) -> None:
-    """All members, unreachable ones too."""
+    """List all members, including unreachable ones."""
     result = setup.ask("members", timeout=timeout)
     if form in STRUCTURED:
         STRUCTURED[form](result)
@@ -86,7 +92,7 @@ def members(setup: Setup, form: str, timeout: float | None) -> None:
 
 
 def _services(status: dict[str, Any]) -> str | None:
-    """Those of the leader, with their states on this node if it leads or nobody does."""
+    """Summarize the services. A follower names the leader instead of showing their states."""
     services, leader = status.get("services", []), status["leader_id"]
     if services and leader and not status["is_leader"]:
         return f"{', '.join(each['name'] for each in services)} (on {leader})"
@@ -94,7 +100,7 @@ def _services(status: dict[str, Any]) -> str | None:
 
 
 def _flattened(fields: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, object]]:
-    """Nested objects as fields of their own: `disk: {free_bytes: 1}` is `disk_free_bytes: 1`."""
+    """Flatten nested objects: `disk: {free_bytes: 1}` becomes `disk_free_bytes: 1`."""
     for key, value in fields.items():
         if isinstance(value, list) and any(isinstance(each, dict) for each in value):
             value = {str(number): each for number, each in enumerate(value, 1)}
@@ -111,7 +117,7 @@ def _member_cell(member: dict[str, Any], key: str) -> object:
 
 
 def _with_others(keys: tuple[str, ...], objects: Iterable[dict[str, Any]]) -> tuple[str, ...]:
-    """`keys`, then whatever else the objects have."""
+    """Return `keys`, followed by the objects' other keys."""
     others = dict.fromkeys(key for each in objects for key in each)
     return (*keys, *(key for key in others if key not in (*keys, *REMARKS, *FOR_PROGRAMS)))
 
@@ -123,13 +129,21 @@ def _remark(result: dict[str, Any]) -> None:
 
 
 @click.command(cls=NefiaCommand)
-@click.option("--limit", type=click.IntRange(1), metavar="N", help="The newest so many; else 100.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Show only the newest N events. By default, 100.",
+)
 @reading_state
 @pass_setup
 def history(
     setup: Setup, limit: int | None, form: str, timeout: float | None, consistency: str | None
 ) -> None:
-    """Elections, transfers, changes of members and recoveries, the oldest first."""
+    """Show past failovers, switchovers, membership changes and recoveries.
+
+    The oldest event comes first.
+    """
     result = setup.read("history", limit=limit, consistency=consistency, timeout=timeout)
     if form in STRUCTURED:
         STRUCTURED[form](result)

@@ -1,4 +1,4 @@
-"""nefia.yaml written by the program: nothing of the user's is lost (SPEC 2)."""
+"""nefia.yaml written by the program: nothing of the user's is lost."""
 
 from __future__ import annotations
 

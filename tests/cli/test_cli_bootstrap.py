@@ -1,4 +1,4 @@
-"""`nefia cluster init --tls`: what it writes, and that a refusal leaves nothing behind (SPEC 2)."""
+"""`nefia cluster init --tls`: what it writes, and that a refusal leaves nothing behind."""
 
 from __future__ import annotations
 
