@@ -186,7 +186,7 @@ async def test_who_is_not_invited_gets_nothing(place: Place) -> None:
     """No token, one that was replaced, one that was used, one whose hour is over."""
     address, replaced = await place.invite()
     _, token = await place.invite()
-    guessed = Token(bytes(len(token.secret)), token.authority)
+    guessed = Token(bytes(len(token.secret)), token.ca_fingerprint)
     for wrong in (replaced, guessed):
         with pytest.raises(Permission, match="not valid here"):
             await join(address, wrong)
@@ -262,7 +262,7 @@ async def test_without_the_authoritys_key_nobody_is_invited(place: Place) -> Non
 async def test_a_token_is_shown_to_no_other_cluster(place: Place) -> None:
     address, token = await place.invite()
     with pytest.raises(TLSFailed, match="not a member of the cluster that issued the invitation"):
-        await join(address, Token(token.secret, bytes(len(token.authority))))
+        await join(address, Token(token.secret, bytes(len(token.ca_fingerprint))))
     [invitation] = place.inviter._invitations
     assert not invitation.key, "nothing was asked"
 
@@ -374,7 +374,7 @@ async def test_strangers_who_guess_do_not_end_the_invitations_of_others(place: P
     address, token = await place.invite()
     for _ in range(120):
         with pytest.raises(Permission):
-            await join(address, Token(bytes(len(token.secret)), token.authority))
+            await join(address, Token(bytes(len(token.secret)), token.ca_fingerprint))
     assert (await join(address, token))["node_id"] == "node-2"
 
 
