@@ -1,5 +1,5 @@
-# Alerts on what nefia's /metrics says. Load it through `rule_files:` in prometheus.yml; the scrape
-# job of all nodes of one cluster is called nefia here. docs/observability.md explains the metrics.
+# Alert rules for nefia's /metrics. Load them through `rule_files:` in prometheus.yml; the scrape
+# job of all nodes of one cluster is called nefia here. docs/monitoring.md explains the metrics.
 groups:
   - name: nefia
     rules:
@@ -8,7 +8,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: No node of {{ $labels.job }} knows a leader; nothing can change and no service runs.
+          summary: No node of {{ $labels.job }} has a leader, so the services are down.
           action: Run `nefia cluster why` on each node.
 
       - alert: NefiaTwoLeaders
@@ -16,7 +16,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} nodes of {{ $labels.job }} say that they lead."
+          summary: "{{ $value }} nodes of {{ $labels.job }} claim to be the leader (possible split brain)."
           action: Are all of them of one cluster? Compare their terms; the largest is the leader's.
 
       - alert: NefiaNodeDown
@@ -32,7 +32,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The next failure of a voter stops the cluster.
+          summary: If another voter fails, the cluster stops.
           action: Run `nefia cluster members` for who is Unreachable.
 
       - alert: NefiaPeerSilent
@@ -48,7 +48,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} lacks {{ $value }} entries of the leader's log."
+          summary: "{{ $labels.peer }} is {{ $value }} entries behind the leader."
           action: Look at its disk and at the network to it.
 
       - alert: NefiaApplyLags
@@ -88,7 +88,7 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: A write of {{ $labels.instance }} has been out for {{ $value | humanizeDuration }}.
+          summary: A log write on {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}.
           action: The node cannot vote or lead until it ends. Look at the disk.
 
       - alert: NefiaDiskSlow
@@ -96,7 +96,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One write in a hundred of {{ $labels.instance }} takes over {{ $value | humanizeDuration }}.
+          summary: The 99th percentile of log writes on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
           action: Every change waits for the disks of a majority. Move raft.db to a faster one.
 
       - alert: NefiaLoopStalls
@@ -104,7 +104,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The daemon of {{ $labels.instance }} often runs {{ $value | humanizeDuration }} late.
+          summary: The event loop of {{ $labels.instance }} is often delayed by {{ $value | humanizeDuration }}.
           action: The machine is overloaded. A leader that is too late loses its lease.
 
       - alert: NefiaManyElections
@@ -126,7 +126,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The leader {{ $labels.instance }} does not run {{ $labels.service }}.
+          summary: Service {{ $labels.service }} is down on the leader {{ $labels.instance }}.
           action: Run `nefia cluster status -o json` there for its last error.
 
       - alert: NefiaDeadTasks

@@ -1,16 +1,21 @@
-"""The admin API: one JSON object a line over a Unix socket (SPEC 4).
+"""The admin API: one JSON object a line over a Unix socket. See docs/admin-api.md.
 
-What both ends must agree on is here, since the client imports nothing heavier than json.
+- `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
+- `client`, `typed_client` and `worker` are the clients.
+- `protocol`, `parser` and `parameters` decode and check requests, and `views` builds results.
+- `why` and `history` explain a status and the history in plain words.
+
+The constants that both ends share are here, since the client must import nothing heavy.
 """
 
 SOCKET_NAME = "admin.sock"
 """The socket's name within the state directory."""
 
 MAX_LINE_BYTES = 1 << 20
-"""The longest request or answer, without and with its newline respectively."""
+"""The longest request (without its newline) and the longest answer (with it)."""
 
 MAX_IMPORTED_PEERS = 1_000
-"""In one `tunnel_import`."""
+"""The most peers in one `tunnel_import`."""
 
 READING_ACTIONS = frozenset(
     {
@@ -28,4 +33,4 @@ READING_ACTIONS = frozenset(
         "watch",
     }
 )
-"""Actions that change nothing, so that a lost answer to one of them leaves no doubt behind."""
+"""The actions that change nothing, so that a lost answer has no unknown outcome."""

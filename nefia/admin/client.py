@@ -1,6 +1,6 @@
-"""A small blocking client of the admin API, from the standard library alone.
+"""A small blocking client of the admin API.
 
-The command line asks through it and has to answer within 0.3 s, imports included (SPEC 3).
+It uses only the standard library, since a command must finish within 0.3 s, including imports.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ READ_CHUNK_BYTES = 64 << 10
 
 
 def connect(path: str) -> socket.socket:
-    """A connection to the daemon that serves at `path`. Raises NoDaemon and Permission."""
+    """Connect to the admin socket at `path`. Raises NoDaemon and Permission."""
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.settimeout(CONNECT_TIMEOUT_SECONDS)
@@ -43,9 +43,9 @@ def connect(path: str) -> socket.socket:
 
 
 class AdminClient:
-    """A connection to the daemon that serves at `path`. Usable as a context manager.
+    """A connection to the admin socket at `path`. It can be used as a context manager.
 
-    Raises NoDaemon if nobody serves there and Permission if we may not connect.
+    Raises NoDaemon if no daemon listens there, and Permission if this user may not connect.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -71,11 +71,11 @@ class AdminClient:
     def call(
         self, action: str, /, *, timeout: float = DEFAULT_TIMEOUT_SECONDS, **params: Any
     ) -> dict[str, Any]:
-        """The result of one action, within `timeout` seconds.
+        """Return the result of one action, within `timeout` seconds.
 
-        Raises what the daemon answered, as `NefiaError.from_json`. Without an answer: for a
-        change OutcomeUnknown, with the `request_id` under which it may be repeated if it has one;
-        for a reading action NoDaemon, or OutcomeUnknown with `changed=False` at the timeout.
+        An error in the answer is raised as its NefiaError. If no answer comes, a change raises
+        OutcomeUnknown, with its `request_id` if it has one. A read raises NoDaemon if the
+        connection closes, and OutcomeUnknown with `changed=False` on a timeout.
         """
         self._seq += 1
         try:
@@ -91,9 +91,9 @@ class AdminClient:
         raise NefiaError.from_json(answer.get("error") or {})
 
     def watch(self, **params: Any) -> Iterator[dict[str, Any]]:
-        """The events of the action `watch` as they come, without their `seq`.
+        """Yield the events of the action `watch`, without their `seq`.
 
-        Ends by raising what the daemon ends the stream with, or NoDaemon where it breaks off.
+        It ends by raising the daemon's error, or NoDaemon if the connection closes.
         """
         self._seq += 1
         request = json.dumps({"action": "watch", "seq": self._seq, **params}).encode()
@@ -107,12 +107,12 @@ class AdminClient:
                 elif seq in (self._seq, None):
                     raise NefiaError.from_json(answer.get("error") or {})
         except (OSError, EOFError, ValueError):
-            raise self._broken_off() from None
+            raise self._connection_lost() from None
 
-    def _broken_off(self) -> NoDaemon:
+    def _connection_lost(self) -> NoDaemon:
         return NoDaemon(
             f"the daemon at {self.path} broke off the connection",
-            hint="it has stopped, or begins anew: try again, and look at its log",
+            hint="it has stopped or is restarting; retry, and check its log",
             socket=self.path,
         )
 
@@ -122,18 +122,18 @@ class AdminClient:
         deadline = time.monotonic() + timeout
         try:
             self._wait_until(deadline)
-            with suppress(BrokenPipeError):  # who turns us away may have said why, and closed
+            with suppress(BrokenPipeError):  # A daemon that rejects us may have said why.
                 self._socket.sendall(line)
             while True:
                 answer = json.loads(self._line(deadline))
-                # None: of a line that the daemon cannot read, or of no line at all.
+                # `seq` is None if the daemon could not parse the request or rejects the connection.
                 if answer.get("seq") in (self._seq, None):
                     return dict(answer)
         except TimeoutError:
             raise _unanswered(action, params, f"no answer within {timeout:g} s") from None
         except (OSError, EOFError, ValueError):
             if action in READING_ACTIONS:
-                raise self._broken_off() from None
+                raise self._connection_lost() from None
             raise _unanswered(action, params, "the daemon broke off without an answer") from None
 
     def _line(self, deadline: float) -> bytes:
@@ -171,7 +171,7 @@ def _not_connected(path: str, error: OSError) -> NefiaError:
 
 def _unanswered(action: str, params: dict[str, Any], what: str) -> OutcomeUnknown:
     if action in READING_ACTIONS:
-        hint = "try again; if it stays so, look at the daemon's log"
+        hint = "retry; if it persists, check the daemon's log"
         return OutcomeUnknown(f"{what} to {action}", changed=False, hint=hint)
     details = {"request_id": params["request_id"]} if "request_id" in params else {}
     return OutcomeUnknown(f"{what} to {action}, which may still happen", **details)

@@ -24,7 +24,7 @@ SENTENCES = {
     "unfit": "{node} is not eligible to lead: {detail}",
     "log_damaged": "{node} found corruption in its log ({detail})",
     "log_healed": "the log of {node} was repaired ({detail})",
-    "state_differs": "the replicated state of {node} differs from the leader's {detail}",
+    "state_differs": "the replicated state of {node} differs from the majority's {detail}",
     "state_limit": "the state limit was {detail}",
 }
 """The sentence for each kind. The detail of any other kind is a sentence by itself."""

@@ -1,10 +1,10 @@
-"""What parameters of the admin API are: how JSON is checked and becomes what the node wants.
+"""The types of the admin API's parameters: how JSON values are checked and converted.
 
-How long a host name or how large a payload may be is the business of `nefia.state`.
+Limits on the state, such as the length of a host name, are checked by `nefia.state`.
 
-There are two ways from a JSON object to values, and both come to the same. `Shape.check` goes from
-parameter to parameter and says what is wrong. A `Decoding` has msgspec fill in a class at one step:
-nearly all requests go that way, and what it refuses may be right nevertheless.
+There are two ways from a JSON object to values, with the same results. A `Decoding` lets msgspec
+fill in a class in one step, which handles nearly all requests but may reject a valid one.
+`Shape.check` checks one parameter after the other, and says what is wrong.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from nefia.base.text import format_duration, parse_duration
 from nefia.state.commands import OWN_QUEUE_PREFIX
 
 MAX_NESTING = 200
-"""Levels of arrays and objects in a request: far from where Python's own recursion ends."""
+"""The deepest nesting of arrays and objects in a request, far below Python's recursion limit."""
 
 MAX_CONTAINERS = 50_000
-"""Arrays and objects in a request: each takes a microsecond, in which nobody else is served."""
+"""The most arrays and objects in a request. Each blocks the event loop for a microsecond."""
 
 LEVELS_ABOVE_JSON = 3
-"""How deep in a request a payload may lie: in it, its tasks, one of them."""
+"""The levels above a payload: the request, its list of tasks, and the task."""
 
 MAX_SHOWN_CHARACTERS = 60
 """How much of a wrong value or unknown name an error message repeats."""
@@ -43,7 +43,7 @@ MAX_REQUEST_ID_CHARACTERS = 128
 DURATION_LABEL = "duration"
 
 INTEGER_RANGE = range(-(2**63), 2**63)
-"""What msgpack holds."""
+"""The integers that MessagePack can hold."""
 
 
 def _plain(value: msgspec.Raw | msgspec.Struct) -> Any:
@@ -62,10 +62,10 @@ _careful_encoder = json.JSONEncoder(
 
 
 def json_bytes(value: Any) -> bytes:
-    """Compact JSON in UTF-8; msgspec's classes may be part of `value`, and JSON as its `Raw`.
+    """Encode compact JSON in UTF-8. `value` may contain msgspec's structs and `Raw` JSON.
 
-    Lone surrogates, which UTF-8 has no bytes for, are escaped. There must be no infinities and
-    no NaN in it, which JSON does not have.
+    Lone surrogates are escaped, since UTF-8 cannot encode them. `value` must not contain infinities
+    or NaN.
     """
     try:
         return _encode(value)
@@ -74,7 +74,7 @@ def json_bytes(value: Any) -> bytes:
 
 
 def append_json(text: bytearray, value: Any) -> None:
-    """Put the same behind `text`; for much that is sent together, a copy less."""
+    """Append `json_bytes(value)` to `text`, which saves a copy."""
     start = len(text)
     try:
         _encoder.encode_into(value, text, start)
@@ -83,7 +83,7 @@ def append_json(text: bytearray, value: Any) -> None:
 
 
 def shown(value: Any) -> str:
-    """`value` for a message: as JSON, shortened."""
+    """Return `value` as shortened JSON, for an error message."""
     text = json.dumps(value)
     if len(text) <= MAX_SHOWN_CHARACTERS:
         return text
@@ -91,7 +91,7 @@ def shown(value: Any) -> str:
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """A hint that names the known word most like `name`, or lists all if none is."""
+    """Return a hint with the known word that is closest to `name`, or with all of them."""
     known = sorted(known)
     if matches := get_close_matches(name[:MAX_SHOWN_CHARACTERS], known, n=1):
         return f'did you mean "{matches[0]}"?'
@@ -99,20 +99,20 @@ def nearest(name: str, known: Iterable[str]) -> str:
 
 
 def brackets(text: bytes) -> int:
-    """Of JSON; no less than its levels. To count them takes a hundredth of the time."""
+    """Count the opening brackets. This upper bound on the nesting is 100 times faster to get."""
     return text.count(b"{") + text.count(b"[")
 
 
 Check: TypeAlias = Callable[[str, Any], Any]
-"""Given a parameter's name and a value of it, the value for who performs the request."""
+"""Takes a parameter's name and value, and returns the converted value or raises InvalidArgument."""
 
 
 @frozen
 class ParameterKind:
-    """`check(name, value)` gives the checked value; `label` is how the reference calls it.
+    """The type of a parameter. `label` is its name in the reference, and `check` converts a value.
 
-    `decoded` is the type that a decoder can see to by itself. Of a value of that type `finish` does
-    what is left for `check` to do; None if that is nothing.
+    `decoded` is the type that msgspec can check by itself. `finish` does the rest of `check` for a
+    value of that type, and is None if nothing is left to do.
     """
 
     label: str
@@ -143,7 +143,8 @@ def _name(name: str, value: Any) -> str:
 
 
 def _not_own(name: str, queue: str) -> str:
-    """Its tasks would be taken for nefia's own orders, or be missed by those who wait for them."""
+    """Refuse nefia's internal queues. A pushed task would pass for an internal one, and a claimed
+    one would never be performed."""
     if queue.startswith(OWN_QUEUE_PREFIX):
         raise InvalidArgument(
             f'"{name}" must not begin with "{OWN_QUEUE_PREFIX}": such queues are nefia\'s own',
@@ -186,7 +187,7 @@ def _json(_: str, value: Any) -> bytes:
 
 
 def _surely_flat_json(name: str, value: Any) -> bytes:
-    """Of a value whose levels nobody has counted. Raises InvalidArgument if somebody should."""
+    """Encode a value whose nesting is unknown. Raises InvalidArgument if it may be too deep."""
     text = _encode(value)
     if isinstance(value, _CONTAINERS) and brackets(text) > MAX_NESTING - LEVELS_ABOVE_JSON:
         raise InvalidArgument(f'"{name}" may have too many levels of arrays and objects')
@@ -196,7 +197,7 @@ def _surely_flat_json(name: str, value: Any) -> bytes:
 _CONTAINERS = (dict, list)
 
 _copied = b"%b"
-"""For what is kept for long: the encoder's own bytes lie in a block half as large again."""
+"""Copies bytes that are kept for long, since the encoder's buffer is half as large again."""
 
 
 def _from_to(lowest: int, highest: int) -> Any:
@@ -251,12 +252,12 @@ def text_up_to(most_characters: int) -> ParameterKind:
 
 @lru_cache(maxsize=1024)
 def _milliseconds(text: str) -> int:
-    """Kept, since most durations are one of a few. Raises ValueError, for long texts too."""
+    """Parse a duration, or raise ValueError. It is cached, since few distinct values occur."""
     return ceil(round(parse_duration(text) * 1000, 3))
 
 
 def duration(most_ms: int | None = None) -> ParameterKind:
-    """Go-style text to whole milliseconds, rounded up so that no wait becomes none."""
+    """Convert text such as "1m30s" to milliseconds, rounding up so that no wait becomes zero."""
 
     def check(name: str, value: Any) -> int:
         if not isinstance(value, str):
@@ -272,11 +273,11 @@ def duration(most_ms: int | None = None) -> ParameterKind:
     return ParameterKind(DURATION_LABEL, check, str)
 
 
-# Parameters that go together.
+# Sets of parameters.
 
 
 class Default(Enum):
-    """What stands in `Request.params` for a parameter that was not given, if not a value."""
+    """The defaults that are not values: what happens if the parameter is left out."""
 
     REQUIRED = "an error"
     ABSENT = "nothing: it has no such attribute"
@@ -284,7 +285,7 @@ class Default(Enum):
 
 @frozen
 class Parameter:
-    """`kind` checks and converts the value; `key` is the attribute of `Request.params`."""
+    """One parameter. `kind` converts its value, and `key` is its name in `AdminRequest.params`."""
 
     name: str
     kind: ParameterKind
@@ -295,7 +296,7 @@ class Parameter:
 
 @frozen
 class Shape:
-    """Which keys an object may have. Made from a list of parameters, in a form fast to use."""
+    """The parameters that a JSON object may have, indexed for fast checks."""
 
     parameters: tuple[Parameter, ...]
     known: dict[str, Parameter] = field(init=False)
@@ -316,7 +317,7 @@ class Shape:
         return {parameter.key: parameter.default for parameter in given}
 
     def check(self, raw: dict[str, Any], ignored: Container[str] = ()) -> dict[str, Any]:
-        """The checked parameters by their keys, with defaults. Raises InvalidArgument."""
+        """Return the converted values by key, with defaults. Raises InvalidArgument."""
         params = self.defaults.copy()
         known = self.known
         for name, value in raw.items():
@@ -333,31 +334,30 @@ class Shape:
 
 @frozen
 class Form:
-    """Parameters that go together. `made` of their values, in this order, is `Request.params`."""
+    """Parameters that are given together. `made(*values)` becomes `AdminRequest.params`."""
 
     parameters: tuple[Parameter, ...]
     made: Callable[..., Any] = field()
 
     @made.default
     def _namespace(self) -> Callable[..., Any]:
-        """An object that has them as attributes, by their keys."""
+        """By default the values become the attributes of a plain object."""
         keys = [parameter.key for parameter in self.parameters]
         return lambda *values: SimpleNamespace(**dict(zip(keys, values, strict=True)))
 
     def fits(self, raw: dict[str, Any]) -> bool:
-        """Whether all that it requires is there."""
+        """Return whether `raw` has all required parameters."""
         required = [p.name for p in self.parameters if p.default is Default.REQUIRED]
         return raw.keys() >= set(required)
 
     def of(self, checked: dict[str, Any]) -> Any:
-        """What is made of these, which `Shape.check` gives; there may be more than the form's."""
+        """Build the `params` from the result of `Shape.check`, which may have further keys."""
         return self.made(*[checked[parameter.key] for parameter in self.parameters])
 
 
 class Decoding:
-    """`kind` is what JSON is decoded into, and `make` gives what `form` makes of such an object.
-
-    msgspec sees to all that a type can say, and `make` to the rest.
+    """The fast path for one form: msgspec decodes into the class `kind`, and `make` converts
+    that.
     """
 
     def __init__(
@@ -367,7 +367,7 @@ class Decoding:
         base: type[Struct] = Struct,
         tag: str | None = None,
     ) -> None:
-        """`more`: parameters that belong to no form; `tag`: the value of the base's tag field."""
+        """`more` are parameters outside the form. `tag` is the value of `base`'s tag field."""
         parameters = form.parameters + more
         self.kind: type[Struct] = defstruct(
             "Decoded",
@@ -388,7 +388,8 @@ class Decoding:
         ]
 
     def make(self, decoded: Any) -> Any:
-        """Raises InvalidArgument."""
+        """Run the checks that a type cannot express, and build the `params`. Raises
+        InvalidArgument."""
         values = [getattr(decoded, key) for key in self._keys]
         for place, name, finish, default in self._unfinished:
             if values[place] is not default:
@@ -397,7 +398,7 @@ class Decoding:
 
 
 def _field(parameter: Parameter) -> tuple[str, Any] | tuple[str, Any, Any]:
-    assert parameter.default is not Default.ABSENT, "such a one belongs to a form without it"
+    assert parameter.default is not Default.ABSENT, "an absent parameter belongs to another form"
     if parameter.default is Default.REQUIRED:
         return parameter.key, parameter.kind.decoded
     return parameter.key, parameter.kind.decoded, parameter.default

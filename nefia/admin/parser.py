@@ -33,9 +33,9 @@ from nefia.base.text import containers
 
 
 def parse_request(line: bytes | None) -> AdminRequest | BadLine:
-    """`line` is without its newline, or None if it was longer than `MAX_LINE_BYTES`.
+    """Parse a line without its newline. None stands for a line above `MAX_LINE_BYTES`.
 
-    Errors in a refusal: InvalidArgument, UnknownAction, TooLarge.
+    The error of a `BadLine` is InvalidArgument, UnknownAction or TooLarge.
     """
     if line is None or len(line) > MAX_LINE_BYTES:
         error = TooLarge(f"the line is longer than {MAX_LINE_BYTES} bytes; it was dropped")
@@ -63,7 +63,7 @@ def parse_request(line: bytes | None) -> AdminRequest | BadLine:
 
 
 def parse_carefully(line: bytes) -> AdminRequest | BadLine:
-    """The same in many steps, which take all that is right, and find out what is wrong."""
+    """Parse step by step, which accepts every valid request and explains every invalid one."""
     seq: Seq = None
     try:
         raw = decode_object(line)
@@ -74,7 +74,7 @@ def parse_carefully(line: bytes) -> AdminRequest | BadLine:
 
 
 def _seq_in(line: bytes) -> Seq:
-    """That of a line that is refused, so that its client does not wait; None if it has none."""
+    """Find the `seq` of a rejected line, so that its client does not wait for an answer."""
     try:
         raw = json.loads(line)
         return _seq_of(raw) if isinstance(raw, dict) else None
@@ -87,7 +87,7 @@ class _OnlySeq(Struct, gc=False):
 
 
 def _seq_alone(line: bytes) -> Seq:
-    """The same for a line that is too costly to decode: all other values are skipped."""
+    """Find the `seq` of a line that is too costly to decode, by skipping all other values."""
     try:
         return msgspec.json.decode(line, type=_OnlySeq).seq
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -136,9 +136,9 @@ _NOT_PARAMETERS = frozenset({"action", "seq"})
 
 
 class _Asked(Struct, tag_field="action", kw_only=True, gc=False):
-    """What a decoded request has besides its parameters.
+    """The fields that every decoded request has.
 
-    The class variables stand for common parameters that its action does not take.
+    The class variables are the values of the common parameters that an action does not take.
     """
 
     seq: int | float | Annotated[str, Meta(max_length=MAX_SEQ_CHARACTERS)] | None = None
@@ -158,6 +158,7 @@ _DECODERS = [
     msgspec.json.Decoder(reduce(or_, [each.kind for each in some if each])).decode
     for some in zip_longest(*_DECODINGS_OF.values())
 ]
-"""One for the first forms of all actions, which takes nearly all lines; one for the second."""
+"""One decoder for the first form of every action, which handles nearly all lines, and one for the
+second forms."""
 
 _NOT_DECODED = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, InvalidArgument)

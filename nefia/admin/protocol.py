@@ -1,8 +1,6 @@
-"""Requests and answers of the admin API as values: lines in, lines out, no I/O (SPEC 4).
+"""The wire format of the admin API: requests and answers as values, and as lines of JSON.
 
-A `LineBuffer` cuts what arrives into lines. A line becomes an `AdminRequest`, whose parameters are
-checked and converted, or a `BadLine`, which has the error to answer with. Nothing that a client can
-send makes `parse_request` raise.
+This module does no I/O. `parser` turns the lines of a `LineBuffer` into requests.
 """
 
 from __future__ import annotations
@@ -30,25 +28,25 @@ from nefia.base.text import nesting
 
 MAX_SEQ_CHARACTERS = 256
 REQUEST_ID_BYTES = 16
-"""Of one that is made here, at random."""
+"""The random bytes in a request id that the daemon generates."""
 
 Seq: TypeAlias = int | float | str | None
-"""What the client chose to tell its answers apart; None if it chose nothing."""
+"""The value by which a client matches answers to requests, or None if it gave none."""
 
 
 JsonObject: TypeAlias = dict[str, Any] | Struct
-"""An object ready for JSON."""
+"""An object that can be encoded as JSON."""
 
 Result: TypeAlias = JsonObject | NefiaError
-"""What an action comes to, or why there is nothing."""
+"""The result of an action, or its error."""
 
 Reply: TypeAlias = Callable[[Result], None]
 
 
 class AdminRequest(Struct, frozen=True, gc=False):
-    """`params` is what the action makes of its own parameters: a command, or attributes by key.
+    """A checked request. `params` is a command, or an object with an attribute for each parameter.
 
-    `request_id` is empty, `forward` False and `consistency` "linearizable" unless given.
+    By default `request_id` is empty, `forward` is False, and `consistency` is "linearizable".
     """
 
     action: str
@@ -61,31 +59,29 @@ class AdminRequest(Struct, frozen=True, gc=False):
 
     @property
     def wait_ms(self) -> int:
-        """How long a claim waits for a task; other requests do not."""
+        """How long a claim waits for a task. It is 0 for other requests."""
         return getattr(self.params, "wait_ms", 0)
 
     @property
     def raw(self) -> dict[str, Any]:
-        """The object as it came, for passing it on."""
+        """The request as the client sent it, for forwarding."""
         return decode_object(self.line)
 
 
 @frozen
 class BadLine:
-    """A line that is no request. `seq` is None if it could not be read."""
+    """A line that is not a valid request. `seq` is None if it could not be read."""
 
     seq: Seq
     error: NefiaError
 
 
 Stream: TypeAlias = AsyncGenerator[list[dict[str, Any]], None]
-"""Events as they come, some at a time. It raises NefiaError to end with an error."""
+"""Batches of events. The generator raises NefiaError to end the stream with an error."""
 
 Handler: TypeAlias = Callable[[AdminRequest, Reply], Callable[[], Awaitable[None]] | Stream | None]
-"""Performs a request and calls the reply once: now, later, or in what it gives back to be run.
-
-Or gives back a stream, whose events are the answer.
-"""
+"""Performs a request and calls the reply once: at once, later, or in the function that it returns
+for the server to run as a task. It may instead return a stream, whose events are the answer."""
 
 
 AnswerLine: TypeAlias = Callable[[bytes], Awaitable[bytes]]
@@ -93,10 +89,10 @@ AnswerLine: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 
 
 class LineBuffer:
-    """Collects what arrives and gives out whole lines without their newline.
+    """Splits received bytes into lines, without their newlines.
 
-    None stands for a line of more than `MAX_LINE_BYTES`: its bytes are dropped as they come, and
-    the line after it is whole again. Holds at most `MAX_LINE_BYTES`, besides what is fed at once.
+    A line longer than `MAX_LINE_BYTES` is dropped as it arrives and is returned as None. So the
+    buffer holds at most `MAX_LINE_BYTES`, in addition to the data of one `feed`.
     """
 
     def __init__(self) -> None:
@@ -106,7 +102,7 @@ class LineBuffer:
     def feed(self, data: bytes | bytearray) -> list[bytes | None]:
         *ends, rest = bytes(data).split(b"\n")
         lines = [self._end(ends[0])] if ends else []
-        # What is as short as a line has none in it that is longer.
+        # A chunk within the limit cannot contain a line that exceeds it.
         lines += ends[1:] if len(data) <= MAX_LINE_BYTES else map(_whole, ends[1:])
         self._grow(rest)
         return lines
@@ -116,7 +112,7 @@ class LineBuffer:
         return len(self._begun)
 
     def finish(self) -> list[bytes | None]:
-        """The last line, if the stream ended without a newline behind it."""
+        """Return the last line, if the stream ended without a newline."""
         return [self._end(b"")] if self._begun or self._too_long else []
 
     def _end(self, piece: bytes | bytearray) -> bytes | None:
@@ -146,10 +142,7 @@ class _Answer(Struct, gc=False):
 
 
 def append_answer(lines: bytearray, seq: Seq, result: JsonObject) -> None:
-    """Put the line of an answer behind `lines`.
-
-    One that would pass `MAX_LINE_BYTES` becomes a TooLarge error.
-    """
+    """Append an answer to `lines`. One above `MAX_LINE_BYTES` becomes a TooLarge error."""
     start = len(lines)
     append_json(lines, _Answer(seq, True, result))
     lines += b"\n"
@@ -159,14 +152,14 @@ def append_answer(lines: bytearray, seq: Seq, result: JsonObject) -> None:
 
 
 def encode_answer(seq: Seq, result: JsonObject) -> bytes:
-    """The same, of one answer."""
+    """Return one answer as a line."""
     lines = bytearray()
     append_answer(lines, seq, result)
     return bytes(lines)
 
 
 def encode_event(seq: Seq, event: dict[str, Any]) -> bytes:
-    """A line of a stream; an event is far from `MAX_LINE_BYTES`."""
+    """Return one event of a stream as a line. Events are far smaller than `MAX_LINE_BYTES`."""
     return json_bytes({"seq": seq} | event) + b"\n"
 
 
@@ -211,9 +204,9 @@ def decode_object(line: bytes) -> dict[str, Any]:
 
 
 def _decode_carefully(line: bytes) -> Any:
-    """The same by Python's own decoder, which says what is wrong, and where.
+    """Decode with Python's own decoder, which says what is wrong and where.
 
-    It also takes what the fast one does not: lone surrogates and very long integers.
+    Unlike msgspec, it also accepts lone surrogates and very long integers.
     """
     try:
         return _careful_decoder.decode(line.decode())

@@ -35,7 +35,7 @@ State: TypeAlias = Literal["pending", "leased", "done", "dead", "cancelled"]
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """A task as the daemon answered it. The fields that end in `_at` are RFC 3339 in UTC."""
+    """A task as the daemon returned it. The fields that end in `_at` are RFC 3339 in UTC."""
 
     id: str
     queue: str
@@ -59,7 +59,7 @@ class Task:
 
     @classmethod
     def from_json(cls, task: dict[str, Any]) -> Self:
-        """From a task in an answer of the admin API. Fields of newer daemons are ignored."""
+        """Build a task from an answer of the admin API. Fields of newer daemons are ignored."""
         return cls(**{field.name: task[field.name] for field in fields(cls)})
 
 
@@ -91,7 +91,7 @@ class Client:
         return self._send(action, params, self.timeout)
 
     def watch(self, *events: str) -> Iterator[dict[str, Any]]:
-        """The events of these topics, or of all, until the daemon stops (action `watch`)."""
+        """Yield the events of these topics, or of all, until the daemon stops."""
         with AdminClient(self.socket) as connection:
             yield from connection.watch(**({"events": events} if events else {}))
 
@@ -124,7 +124,9 @@ class Client:
         wait: float = 0,
         request_id: str | None = None,
     ) -> Task | None:
-        """Lease the best ready task of `queue`, or of any. None if none comes within `wait`."""
+        """Lease the next ready task of `queue`, or of any queue. None if `wait` passes without
+        one.
+        """
         params = _given(
             worker=worker or f"{os.uname().nodename}:{os.getpid()}",
             queue=queue,
@@ -177,13 +179,13 @@ class Client:
         return self._change("queue_retry", request_id, id=task_id)
 
     def task(self, task_id: str) -> Task:
-        """One task. Raises NotFound."""
+        """Return one task. Raises NotFound."""
         return Task.from_json(self._retried("queue_get", {"id": task_id}, self.timeout)["task"])
 
     def tasks(
         self, queue: str = "", *, state: State | None = None, host: str = ""
     ) -> Iterator[Task]:
-        """All matching tasks, the oldest first. They are fetched page by page."""
+        """Yield all matching tasks, oldest first. They are fetched page by page."""
         cursor = ""
         while cursor is not None:
             params = _given(queue=queue, state=state, host=host, cursor=cursor)
@@ -225,7 +227,7 @@ def _default_socket() -> Path:
 
 
 def _given(**params: Any) -> dict[str, Any]:
-    """Without the parameters that are None, so that the daemon's defaults apply."""
+    """Drop the parameters that are None, so that the daemon's defaults apply."""
     return {name: value for name, value in params.items() if value is not None}
 
 

@@ -1,4 +1,4 @@
-"""Records of the replicated state as JSON for people and programs (SPEC 4, 8)."""
+"""Converts records of the replicated state to the JSON objects of the admin API."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_REMEMBERED_INSTANTS = 1024
 
 
 def event_view(event: Event) -> dict[str, Any]:
-    """An event of the history. Its time is the wall clock's of then, not cluster time."""
+    """Convert an event of the history. Its time is the leader's wall clock when it happened."""
     return {
         "number": event.number,
         "at": format_instant(event.utc_ms),
@@ -32,7 +32,7 @@ def event_view(event: Event) -> dict[str, Any]:
 
 
 class _Instants(dict[int, str]):
-    """By cluster time: the tasks of a batch share most of theirs."""
+    """Caches formatted times by cluster time, since the tasks of a batch share most of theirs."""
 
     def __init__(self, offset_ms: int) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ class _Instants(dict[int, str]):
 
 
 class TaskView(Struct, gc=False):
-    """A task in an answer, in this order. Instants are RFC 3339, `payload` and `result` JSON."""
+    """A task in an answer. Times are RFC 3339, and `payload` and `result` are JSON."""
 
     id: str
     queue: str
@@ -69,14 +69,14 @@ class TaskView(Struct, gc=False):
 
 
 class PushedView(Struct, gc=False):
-    """What a push of one task has come to."""
+    """The result of pushing one task."""
 
     task: TaskView
     changed: bool
 
 
 class Views:
-    """`offset_ms` is the wall clock minus the cluster time, now: instants are shown with it."""
+    """Converts records. `offset_ms` is added to a cluster time to get the wall clock time."""
 
     def __init__(self, offset_ms: int) -> None:
         self.offset_ms = offset_ms
@@ -120,7 +120,7 @@ class Views:
         )
 
     def pushed(self, tasks: tuple[Task, ...]) -> list[TaskView] | list[dict[str, Any]]:
-        """Tasks of one push: whole, or their ids and states alone if that were too much to send."""
+        """Convert the tasks of one push, to their ids and states only if they are too large."""
         whole = self.tasks(tasks)
         if len(json_bytes(whole)) <= MAX_ANSWER_BYTES:
             return whole
@@ -146,7 +146,7 @@ class Views:
         }
 
     def event(self, event: Happening | dict[str, Any]) -> dict[str, Any]:
-        """One of `watch`. A task is without its payload and result."""
+        """Convert an event of `watch`. A task is shown without its payload and result."""
         if isinstance(event, dict):
             return event
         record = event.record

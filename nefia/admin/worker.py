@@ -1,4 +1,4 @@
-"""`nefia.Worker`: claim a task, keep its lease while it is worked on, and answer for it."""
+"""`nefia.Worker`: claims tasks, extends their leases during the work, and reports the results."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ DROPPED = "the result was dropped, since the state was full"
 CERTAIN_SHARE = 0.95
 """The part of a lease that a worker relies on. The rest allows for clocks that drift."""
 
-_MAY_PASS = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
+_RETRYABLE = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDamaged, DataInUse)
 _TASK_IS_GONE = (LeaseLost, Conflict, NotFound)
 
 _log = logging.getLogger("nefia.worker")
@@ -69,7 +69,7 @@ class Lease:
 
 
 class Worker:
-    """Works on the tasks of `queue` ("": of any), one at a time.
+    """Works on the tasks of `queue`, or of all queues if it is empty, one task at a time.
 
     `do(task, lease)` returns the task's result, and an exception fails the attempt. A thread
     extends the lease meanwhile. The other arguments are those of `Client.claim`.
@@ -103,17 +103,17 @@ class Worker:
         self._stopping = False
 
     def stop(self) -> None:
-        """Have `run` return after the present task. For other threads and signal handlers."""
+        """Make `run` return after the current task. Safe in other threads and signal handlers."""
         self._stopping = True
 
     def run(self) -> None:
-        """Work until `stop`, through failovers and outages of any length.
+        """Work until `stop` is called, through failovers and outages of any length.
 
-        Raises the errors that waiting cannot cure, such as InvalidArgument and Permission.
+        Raises permanent errors, such as InvalidArgument and Permission.
         """
         while not self._stopping:
-            with suppress(*_MAY_PASS):  # raised only to a worker that is stopping
-                if task := self._persist(self._claim, lambda: not self._stopping):
+            with suppress(*_RETRYABLE):  # These are raised only while the worker is stopping.
+                if task := self._retry(self._claim, lambda: not self._stopping):
                     self._perform(task)
 
     def _perform(self, task: Task) -> None:
@@ -121,12 +121,14 @@ class Worker:
         try:
             # The answer to a repeated claim may be old, so the lease is confirmed first.
             self._extend(task, lease, lambda: not self._stopping)
-            threading.Thread(target=self._keep, args=(task, lease, finished), daemon=True).start()
+            threading.Thread(
+                target=self._keep_lease, args=(task, lease, finished), daemon=True
+            ).start()
             try:
                 result = self._do(task, lease)
             except Exception as error:
                 _log.warning("task %s failed", task.id, exc_info=True)
-                self._answer(partial(self._client.fail, task, _as_text(error)), lease)
+                self._report(partial(self._client.fail, task, _as_text(error)), lease)
             else:
                 self._acknowledge(task, result, lease)
         except (*_TASK_IS_GONE, Internal, Overloaded) as error:
@@ -135,23 +137,27 @@ class Worker:
             finished.set()
 
     def _acknowledge(self, task: Task, result: Any, lease: Lease) -> None:
-        """Finished work is always answered: a result that nefia refuses is sent as text, and one
-        for which the state has no room is dropped."""
+        """Acknowledge finished work in any case.
+
+        A result that nefia refuses is sent as text. One that does not fit into the state is
+        dropped.
+        """
         try:
             try:
-                self._answer(partial(self._client.ack, task, result), lease)
+                self._report(partial(self._client.ack, task, result), lease)
             except (InvalidArgument, TooLarge):
-                self._answer(partial(self._client.ack, task, _as_text(result)), lease)
+                self._report(partial(self._client.ack, task, _as_text(result)), lease)
         except Overloaded:
             _log.warning("the result of task %s is dropped, since the state is full", task.id)
-            self._answer(partial(self._client.ack, task, DROPPED), lease)
+            self._report(partial(self._client.ack, task, DROPPED), lease)
 
-    def _answer(self, answer: Callable[..., Task], lease: Lease) -> None:
-        """Waits for room no longer than a lease: only finished tasks make room."""
+    def _report(self, answer: Callable[..., Task], lease: Lease) -> None:
+        """Report a result. A full state is retried for one lease only, since it gets space only
+        when tasks finish."""
         full_until = _now() + self._lease_seconds
-        self._persist(answer, lambda: lease.held or not self._stopping, full_until)
+        self._retry(answer, lambda: lease.held or not self._stopping, full_until)
 
-    def _keep(self, task: Task, lease: Lease, finished: threading.Event) -> None:
+    def _keep_lease(self, task: Task, lease: Lease, finished: threading.Event) -> None:
         try:
             while not finished.wait(self._lease_seconds / 3):
                 self._extend(task, lease, lambda: not finished.is_set())
@@ -159,23 +165,25 @@ class Worker:
             lease._until = 0.0
 
     def _extend(self, task: Task, lease: Lease, go_on: Callable[[], bool]) -> None:
-        """Until the lease is held. An extension that was slow to be answered is repeated."""
+        """Extend the lease, and repeat that if the answer came so late that the lease has
+        expired.
+        """
         while True:
             asked_at = _now()
-            self._persist(lambda request_id: self._client.extend(task, self._lease_seconds), go_on)
+            self._retry(lambda request_id: self._client.extend(task, self._lease_seconds), go_on)
             lease._until = asked_at + CERTAIN_SHARE * self._lease_seconds
             if lease.held:
                 return
 
-    def _persist(
+    def _retry(
         self, change: Callable[..., T], go_on: Callable[[], bool], full_until: float = math.inf
     ) -> T:
-        """Repeat a change under one request id until it is decided, or `go_on` says no."""
+        """Retry a change under one request id until it has an outcome or `go_on` returns False."""
         request_id = uuid.uuid4().hex
         while True:
             try:
                 return change(request_id=request_id)
-            except _MAY_PASS as error:
+            except _RETRYABLE as error:
                 if not go_on() or (isinstance(error, Overloaded) and _now() >= full_until):
                     raise
                 _log.warning("retrying after %s: %s", error.code, error)
@@ -183,7 +191,7 @@ class Worker:
 
 
 def _as_text(value: object) -> str:
-    """Any value as text that is small enough for a result or an error."""
+    """Return any value as text that is short enough for a result or an error."""
     shown = reprlib.Repr()
     shown.maxstring = shown.maxother = MAX_TEXT_CHARACTERS
     try:

@@ -1,10 +1,10 @@
-"""Every error that an operator or a caller can meet: one root, stable codes, exit codes.
+"""The errors that an operator or a caller can meet, with their stable codes and exit codes.
 
-An error says what happened (its message), whether anything was changed (`changed`), and what to do
-next (`hint`). Its `code` is part of the admin API and never changes its meaning; `EXIT_CODES` is
-the one table from codes to the exit codes of the command line (SPEC 3).
+An error says what happened (`message`), whether anything changed (`changed`), and what to do next
+(`hint`). Its `code` is part of the admin API and never changes its meaning. The first sentence of
+each class's docstring is the meaning of its code in docs/admin-api.md.
 
-Our own mistakes are not here: they are assertions, and a daemon that meets one stops, so that
+Bugs in nefia are not errors of this kind. They fail an assertion, which stops the daemon so that
 another node takes over.
 """
 
@@ -49,11 +49,11 @@ EXIT_CODES: dict[str, int] = {
     "timeout": EXIT_UNKNOWN_OUTCOME,
     "no_daemon": EXIT_NO_DAEMON,
 }
-"""Codes that are not listed exit with `EXIT_FAILED`."""
+"""The exit code of the command line for each error code. Other codes exit with `EXIT_FAILED`."""
 
 
 class NefiaError(Exception):
-    """The root. `message` is one or more clear sentences; `details` are extra JSON fields."""
+    """The base class of all errors. `details` are additional fields of the error's JSON object."""
 
     code: ClassVar[str] = "internal"
 
@@ -71,7 +71,7 @@ class NefiaError(Exception):
         return EXIT_CODES.get(self.code, EXIT_FAILED)
 
     def to_json(self) -> dict[str, Any]:
-        """The `error` object of the admin API (SPEC 4)."""
+        """Return the `error` object of the admin API."""
         answer: dict[str, Any] = {
             "code": self.code,
             "message": self.message,
@@ -83,7 +83,9 @@ class NefiaError(Exception):
 
     @staticmethod
     def from_json(error: dict[str, Any]) -> NefiaError:
-        """The error that an `error` object of the admin API stands for."""
+        """Return the error for an `error` object of the admin API. Unknown codes become
+        Internal.
+        """
         fields = dict(error)
         kind = BY_CODE.get(str(fields.pop("code", "internal")), Internal)
         message = str(fields.pop("message", "the daemon gave no message"))
@@ -92,77 +94,103 @@ class NefiaError(Exception):
 
 
 class Internal(NefiaError):
+    """An unexpected failure inside nefia, such as a command that could not be applied."""
+
     code = "internal"
 
 
-# Who leads, and whether anyone does.
+# Leadership.
 
 
 class NotLeader(NefiaError):
-    """Details: `leader_id`, `leader_addr`, each a string or None."""
+    """The request needs the leader, and another node leads.
+
+    Details: `leader_id` and `leader_addr`, each a string or None.
+    """
 
     code = "not_leader"
 
 
 class NoLeader(NefiaError):
+    """The request needs the leader, and none is known, for example during an election."""
+
     code = "no_leader"
 
 
 class NoQuorum(NefiaError):
+    """The leader cannot reach a majority of the voters."""
+
     code = "no_quorum"
 
 
-# The life of a cluster and its members.
+# The cluster and its members.
 
 
 class NotInitialized(NefiaError):
+    """The node does not belong to a cluster, or runs with `cluster.enabled: false`."""
+
     code = "not_initialized"
 
 
 class AlreadyInitialized(NefiaError):
-    """Details: `cluster_id`."""
+    """A cluster cannot be created, because one exists already.
+
+    Details: `cluster_id`.
+    """
 
     code = "already_initialized"
 
 
 class OtherCluster(NefiaError):
+    """The other node, or the data, belongs to a different cluster."""
+
     code = "other_cluster"
 
 
 class AlreadyMember(NefiaError):
+    """The id or the address of a new node is already that of a member."""
+
     code = "already_member"
 
 
 class NotMember(NefiaError):
+    """The named node is not a member of the cluster."""
+
     code = "not_member"
 
 
 class ChangeInProgress(NefiaError):
+    """Another membership change or switchover has not finished yet."""
+
     code = "change_in_progress"
 
 
 class PeerUnreachable(NefiaError):
+    """Another node cannot be reached, or does not answer in time."""
+
     code = "peer_unreachable"
 
 
 class CannotServe(NefiaError):
-    """Leadership, or a drain, would leave the services to a node that cannot run them."""
+    """A switchover, drain or removal would leave no node in charge that can run the services."""
 
     code = "cannot_serve"
 
 
 class WouldLoseQuorum(NefiaError):
+    """A membership change would leave too few reachable voters."""
+
     code = "would_lose_quorum"
 
 
 class RecoveryRefused(NefiaError):
-    """`cluster recover` would do harm, or there is nothing to recover."""
+    """`nefia cluster recover` would be unsafe, or there is nothing to recover."""
 
     code = "recovery_refused"
 
 
 class DrillRefused(NefiaError):
-    """A fire drill would do harm now, could not be watched, or was not agreed to."""
+    """A failover drill would be unsafe, could not be observed, or was not confirmed."""
 
     code = "drill_refused"
 
@@ -171,19 +199,28 @@ class DrillRefused(NefiaError):
 
 
 class InvalidArgument(NefiaError):
+    """A parameter is missing, unknown, or has an invalid value."""
+
     code = "invalid_argument"
 
 
 class UnknownAction(NefiaError):
+    """The daemon has no action of this name, perhaps because it is an earlier version."""
+
     code = "unknown_action"
 
 
 class TooLarge(NefiaError):
+    """A request, a value in it, or its answer exceeds a fixed limit."""
+
     code = "too_large"
 
 
 class OutcomeUnknown(NefiaError):
-    """The change was proposed and may still happen. Details: `request_id`, safe to repeat."""
+    """No answer came in time, so the change may or may not have happened.
+
+    Details: `request_id`, under which the request can be repeated safely.
+    """
 
     code = "timeout"
 
@@ -194,22 +231,32 @@ class OutcomeUnknown(NefiaError):
 
 
 class Conflict(NefiaError):
+    """The request contradicts the current state of a record, or reuses a request id."""
+
     code = "conflict"
 
 
 class NotFound(NefiaError):
+    """The named task, session, service, tunnel peer or file does not exist."""
+
     code = "not_found"
 
 
 class LeaseLost(NefiaError):
+    """The worker's lease on the task has expired, or the task has been claimed again."""
+
     code = "lease_lost"
 
 
 class Overloaded(NefiaError):
+    """The state is full, or too many requests or clients are waiting."""
+
     code = "overloaded"
 
 
 class ShuttingDown(NefiaError):
+    """The daemon is stopping, and accepts no more requests."""
+
     code = "shutting_down"
 
 
@@ -217,25 +264,36 @@ class ShuttingDown(NefiaError):
 
 
 class InvalidConfiguration(NefiaError):
-    """One message a line; details: `mistakes`, the list of them."""
+    """`nefia.yaml`, or a file that it names, is invalid.
+
+    The message has a line for each mistake. Details: `mistakes`, the list of them.
+    """
 
     code = "invalid_configuration"
 
 
 class AddressUnavailable(NefiaError):
-    """Nothing can listen there now; that may pass."""
+    """The daemon cannot listen on a configured address, because it is in use or does not exist
+    yet.
+    """
 
     code = "address_unavailable"
 
 
 class DiskFailed(NefiaError):
-    """Details: `full`, whether the file system has no room left."""
+    """Reading or writing the data directory failed.
+
+    Details: `full`, which is true if the file system has no space left.
+    """
 
     code = "disk_failed"
 
 
 class OutOfResources(DiskFailed):
-    """The process lacks memory or file descriptors. Like a failed disk, that may pass."""
+    """The process has run out of memory, threads or file descriptors.
+
+    Like a disk failure, this may be temporary.
+    """
 
     code = "out_of_resources"
 
@@ -249,7 +307,7 @@ def out_of_memory() -> OutOfResources:
 
 
 def lack_of_resources(error: BaseException) -> OutOfResources | None:
-    """The error to show if `error` comes from a lack of memory, descriptors or threads."""
+    """Return the error to show if `error` is a lack of memory, descriptors or threads."""
     number = error.errno if isinstance(error, OSError) else None
     if isinstance(error, MemoryError) or number == errno.ENOMEM:
         return out_of_memory()
@@ -275,71 +333,90 @@ class Undecodable(NefiaError):
 
 
 class DataDamaged(NefiaError):
-    """A checksum or a length is wrong. Details: `index` of the first bad entry, if known."""
+    """Stored data are corrupt: a checksum or a length is wrong.
+
+    Details: `index` of the first corrupt entry, if it is known.
+    """
 
     code = "data_damaged"
 
 
 class DataInUse(NefiaError):
+    """Another process is using the data directory or the admin socket."""
+
     code = "data_in_use"
 
 
 class OtherNode(NefiaError):
-    """A data directory, or an answering node, that belongs to another node id."""
+    """The data directory, or the node that answers, has a different node id than expected."""
 
     code = "other_node"
 
 
 class NewerFormat(NefiaError):
+    """The data or the request needs a newer version of nefia than this node or another member
+    runs.
+    """
+
     code = "newer_format"
 
 
 class OldFormat(NefiaError):
-    """The data directory has an older log format, and cannot be migrated as things stand."""
+    """The data directory has an older log format, and cannot be migrated in its present state."""
 
     code = "old_format"
 
 
 class Permission(NefiaError):
+    """The caller may not use the admin socket, a file, or the requested action."""
+
     code = "permission"
 
 
 class TLSFailed(NefiaError):
+    """A certificate or key is missing or invalid, or a TLS handshake failed."""
+
     code = "tls"
 
 
 class Refused(NefiaError):
-    """A program's own state machine does not want a command, and has changed nothing."""
+    """An embedding program's state machine rejected the command, and changed nothing."""
 
     code = "refused"
 
 
 class OtherMachine(NefiaError):
-    """The changes are for a state machine that this node, or too few of the others, have."""
+    """The command or the data is for a state machine that this node, or too many others, lack."""
 
     code = "other_machine"
 
 
 class MachineFailed(NefiaError):
-    """A program's own state machine has raised what is no refusal. Details: `machine`, its name."""
+    """An embedding program's state machine raised an exception other than Refused.
+
+    Details: `machine`, its name.
+    """
 
     code = "machine_failed"
 
 
 class ServiceFailed(NefiaError):
-    """A service did not start, or ended by itself."""
+    """A service did not start, exited, or could not be reloaded."""
 
     code = "service_failed"
 
 
 class GuardLost(NefiaError):
-    """The guard has gone, or refuses: without it nothing external may run."""
+    """The guard has exited or refuses this daemon, so no external service may run."""
 
     code = "guard_lost"
 
 
 class NoDaemon(NefiaError):
-    """Details: `socket`, the path that was tried."""
+    """No daemon answers on the admin socket.
+
+    Details: `socket`, the path that was tried.
+    """
 
     code = "no_daemon"
 
@@ -352,14 +429,14 @@ BY_CODE[OutOfResources.code] = OutOfResources
 
 
 def first_of(error: BaseException) -> BaseException:
-    """The first error in a group, however deep it lies; any other error is its own first."""
+    """Return the first error in a group, however deeply nested, or `error` if it is no group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def unwrapped(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """What an operator should see: the first error of the world; a mistake of ours stays whole."""
+    """Return the first error if all are expected failures. A group that holds a bug stays whole."""
     errors, others = group.split(
         lambda error: isinstance(error, NefiaError) or lack_of_resources(error) is not None
     )

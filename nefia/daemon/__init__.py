@@ -1,1 +1,7 @@
-"""The process: the only place that wires the others together (floor 9)."""
+"""The daemon, which is the only package that wires the others together.
+
+`main` is the entry point of `nefia daemon`, and `embedding` that of a program with a node inside.
+Both run a `daemon.Daemon`. `runtime` tunes the process, `logs` sets up the log, `ports` opens
+listeners, `reload` handles SIGHUP, `invitations` admits new machines, `known_peers` remembers the
+members, and `http` serves health checks, metrics and the status page.
+"""

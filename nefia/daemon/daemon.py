@@ -1,9 +1,11 @@
-"""The daemon: the only place that wires. It opens the nurseries, and nothing else decides here.
+"""The daemon: wires the admin server, the node and its services together, and handles signals.
 
-daemon > admin server > node > (mesh, replica > leadership scope, discovery)
+The nurseries nest like this:
 
-Cancelling an outer scope would cancel all of these at once, so a planned stop cancels nothing at
-first: `Daemon.stop` has the node hand over and say goodbye, then cancels the rest (DESIGN).
+    daemon > admin server > node > (mesh, replica > leadership scope, discovery)
+
+Cancelling an outer scope would cancel all of them at once. So `Daemon.stop` first lets the node
+transfer leadership and say goodbye to its peers, and only then cancels the rest.
 """
 
 from __future__ import annotations
@@ -51,9 +53,9 @@ from nefia.daemon.known_peers import KnownPeers, known_peers
 from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
-    collect_at_leisure,
+    collect_periodically,
+    freeze_objects,
     make_state_dir,
-    settle_objects,
     tune_interpreter,
 )
 from nefia.net.acceptor import plaintext
@@ -84,10 +86,12 @@ if TYPE_CHECKING:
 FIRST_RESTART_SECONDS = 1.0
 MAX_RESTART_SECONDS = 30.0
 STOP_SECONDS = 10.0
-"""How long a planned stop may take, besides that of services, before all is cancelled."""
+"""How long a planned stop may take, in addition to the services' timeouts, before all is
+cancelled.
+"""
 
 PROGRAM = "program"
-"""What the service of an embedding program is called."""
+"""The name of an embedding program's service."""
 CLUSTER_ACTIONS = frozenset(
     {"init", "members", "add_peer", "remove_peer", "transfer_leader", "drain", "resume"}
 )
@@ -96,7 +100,7 @@ _log = structlog.get_logger("nefia.daemon")
 
 
 def run(config: Config) -> int:
-    """Run the daemon until it is told to stop; returns the exit code. Raises NefiaError."""
+    """Run the daemon until it is told to stop, and return the exit code. Raises NefiaError."""
     tune_interpreter()
     try:
         trio.run(Daemon(config).main, clock=BootClock())
@@ -108,11 +112,11 @@ def run(config: Config) -> int:
 def initialize(
     config: Config, *, force: bool = False, settle: Callable[[], None] = lambda: None
 ) -> str:
-    """Create a cluster of this one node while its daemon does not run; returns the cluster's id.
+    """Create a cluster of this one node while its daemon is stopped, and return the cluster's id.
 
-    Raises AlreadyInitialized, DataInUse while a daemon runs, what opening the data does and,
-    without `force`, what `require_no_cluster` does. `settle()` is called when nothing speaks
-    against it any more, right before it is done.
+    `settle` is called after all checks have passed, just before the cluster is created. Raises
+    AlreadyInitialized, DataInUse while a daemon runs, the errors of `open_store`, and without
+    `force` those of `PeerProber.require_no_cluster`.
     """
     if not config.cluster.enabled:
         raise _not_clustered()
@@ -126,7 +130,7 @@ async def _initialize(config: Config, force: bool, settle: Callable[[], None]) -
     try:
         require_uninitialized(store)
         if not force:
-            await _ask_around(config, store)
+            await _require_no_peer_cluster(config, store)
         settle()
         utc_ms = time.time_ns() // 1_000_000
         return await bootstrap_cluster(
@@ -136,8 +140,8 @@ async def _initialize(config: Config, force: bool, settle: Callable[[], None]) -
         await store.close()
 
 
-async def _ask_around(config: Config, store: FileStore) -> None:
-    """Raises what `require_no_cluster` does."""
+async def _require_no_peer_cluster(config: Config, store: FileStore) -> None:
+    """Raise if a configured or known peer already belongs to a cluster."""
     cluster = config.cluster
     network: Network = TcpNetwork(cluster.raft.transport_timeout)
     if cluster.tls_enabled:
@@ -152,15 +156,15 @@ async def _ask_around(config: Config, store: FileStore) -> None:
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
     setting = DialContext(clock=TrioNodeClock(), network=network, local=lambda: me, trust=Trust)
-    around = PeerProber(known_peers(config), lambda: me, partial(look, setting))
-    await around.require_no_cluster()
+    prober = PeerProber(known_peers(config), lambda: me, partial(look, setting))
+    await prober.require_no_cluster()
 
 
 class Daemon:
-    """An admin socket, and a node that is started again when its disk fails.
+    """An admin server, and a node that is restarted when its disk fails.
 
-    `main` makes a process of it. A program that embeds it has a machine of its own (`host`) and a
-    service of its own (`serve`), and uses `opened`, `start` and `stop` (`embedding`).
+    `main` runs it as a process. A program that embeds it passes its own state machine (`host`) and
+    service (`serve`), and calls `opened`, `start` and `stop`; see `embedding`.
     """
 
     def __init__(
@@ -177,99 +181,97 @@ class Daemon:
         self._plain_network = TcpNetwork(config.cluster.raft.transport_timeout)
         self._network: Network = self._plain_network
         self._guard: Guard | None = None
-        self._equipment: ServiceFactory | None = None
-        self._reloading = Reloader()
+        self._service_factory: ServiceFactory | None = None
+        self._reloader = Reloader()
         self._one_reload = trio.Lock()
-        self._rotation = self._secure(config.cluster)
-        self._inviter = self._invites() if self._rotation and config.path else None
-        self._http = self._listener(config.http.listen)
-        self._actions: Dispatcher | None = None
-        self._returns = ClaimRequeuer(self.answer)
+        self._rotation = self._set_up_tls(config.cluster)
+        self._inviter = self._make_inviter() if self._rotation and config.path else None
+        self._http = self._make_http_listener(config.http.listen)
+        self._dispatcher: Dispatcher | None = None
+        self._requeuer = ClaimRequeuer(self.answer)
         self._node: Node | None = None
-        self._unavailable: NefiaError = NoLeader(
-            "the daemon is starting", hint="try again in a moment"
-        )
+        self._unavailable: NefiaError = NoLeader("the daemon is starting", hint="retry in a moment")
         self._lifetimes = SessionLifetimes(
             ttl_ms=config.session_ttl_minutes * 60_000,
             idle_timeout_ms=config.session_idle_timeout_minutes * 60_000,
         )
 
-    def _secure(self, cluster: ClusterConfig) -> Rotation | None:
-        """With TLS, all that this node says and hears goes through it. Raises TLSFailed."""
+    def _set_up_tls(self, cluster: ClusterConfig) -> Rotation | None:
+        """Route all traffic between nodes through TLS, if it is enabled. Raises TLSFailed."""
         if not (cluster.enabled and cluster.tls_enabled):
             return None
         from nefia.config.schema.top_level import tls_files
-        from nefia.tls.rotation import Rotation  # it takes a while, and memory, that only TLS needs
+        from nefia.tls.rotation import Rotation  # Imported late, since it costs time and memory.
 
         if not cluster.tls_require_names:
             _log.warning(
                 "names_not_required",
-                meaning="a certificate of the authority without a name passes for any node",
-                hint="give each node one that names it, and leave out tls_require_names",
+                meaning="a certificate of the CA that names no node is accepted for any node",
+                hint="give each node a certificate with its name, then remove tls_require_names",
             )
         rotation = Rotation(
-            tls_files(cluster), cluster.node_id, self._network, self._renew, self._to_plaintext
+            tls_files(cluster), cluster.node_id, self._network, self._renew, self._plaintext_refusal
         )
         self._network = rotation.network
         return rotation
 
-    def _to_plaintext(self) -> bytes:
-        """Who comes without TLS is not heard, but told why, and what speaks for this cluster."""
+    def _plaintext_refusal(self) -> bytes:
+        """Return the refusal for a peer without TLS: the reason, and this cluster's claim."""
         node = self._node
         return plaintext(
             tls_required(ClusterClaim.of(node.cluster_id, node.view()) if node else ClusterClaim())
         )
 
-    def _invites(self) -> Inviter:
+    def _make_inviter(self) -> Inviter:
         from nefia.daemon.invitations import Inviter
 
         return Inviter(self._config, lambda: self.node)
 
-    def _listener(self, address: str | None) -> HttpListener | None:
+    def _make_http_listener(self, address: str | None) -> HttpListener | None:
         if address is None:
             return None
-        from nefia.daemon.http.server import HttpListener  # it takes a while, and memory
+        from nefia.daemon.http.server import HttpListener  # Imported late, as for TLS.
 
         return HttpListener(address, self.answer)
 
     async def _renew(self) -> None:
-        if self._node is not None and self._actions is not None:
+        if self._node is not None and self._dispatcher is not None:
             await self._node.renew_connections()
 
     async def main(self) -> None:
         async with self.opened() as nursery:
-            await nursery.start(self._heed_signals, nursery.cancel_scope)
+            await nursery.start(self._handle_signals, nursery.cancel_scope)
             await self.start(nursery)
             self._manager.tell("READY=1")
             nursery.start_soon(self._manager.feed_watchdog, self._pulse)
-            nursery.start_soon(collect_at_leisure, self._may_pause)
+            nursery.start_soon(collect_periodically, self._may_pause)
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[trio.Nursery]:
-        """The nursery of all there is; the guard outlives it."""
+        """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
-        async with self._have_guard() as self._guard, trio.open_nursery() as nursery:
+        async with self._open_guard() as self._guard, trio.open_nursery() as nursery:
             yield nursery
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Return when requests are answered. Raises NefiaError."""
+        """Start all parts, and return when the node answers requests. Raises NefiaError."""
         socket_path = self._config.state_dir / SOCKET_NAME
         await nursery.start(
             lambda task_status: serve_admin(
                 socket_path,
                 self.handle,
                 proceed=self._proceed,
-                unread=self._returns.add,
+                unread=self._requeuer.add,
                 state_limit=self._state_limit,
                 group=self._config.admin_group,
                 task_status=task_status,
             )
         )
-        nursery.start_soon(self._returns.run)
-        # Clients are answered before, since it may take long, and they should hear why.
-        if self._http is not None:  # first: a node that may yet end for want of it must not lead
-            await nursery.start(self._http.run, self._wait_for)
-        await nursery.start(self._run_node_for_ever)
+        nursery.start_soon(self._requeuer.run)
+        # The admin server runs already, so that clients learn why a slow start takes so long.
+        if self._http is not None:  # Before the node, which must not lead if the daemon may exit.
+            await nursery.start(self._http.run, self._set_unavailable)
+        await nursery.start(self._supervise_node)
         if self._rotation is not None:
             nursery.start_soon(self._rotation.run)
         if self._inviter is not None:
@@ -277,8 +279,8 @@ class Daemon:
         _log.info("ready", admin_socket=str(socket_path))
 
     @asynccontextmanager
-    async def _have_guard(self) -> AsyncIterator[Guard | None]:
-        """It outlives the node, which begins anew when its disk fails."""
+    async def _open_guard(self) -> AsyncIterator[Guard | None]:
+        """Connect to the guard if a service needs one. It outlives restarts of the node."""
         services = self._config.services
         if not any(each.kind in EXTERNAL_KINDS for each in services):
             await remove_gates(self._config.state_dir)
@@ -292,8 +294,8 @@ class Daemon:
             yield guard
 
     async def _pulse(self) -> None:
-        """Return once the node has shown that it goes on, unless it is starting anew."""
-        if self._node is not None and self._actions is not None:
+        """Return once the node has shown that it makes progress, or at once while it restarts."""
+        if self._node is not None and self._dispatcher is not None:
             await self._node.replica.pulse()
 
     def _state_limit(self) -> int | None:
@@ -307,29 +309,29 @@ class Daemon:
     def handle(
         self, request: AdminRequest, reply: Reply
     ) -> Callable[[], Awaitable[None]] | Stream | None:
-        """The admin server's handler."""
+        """Act as the admin server's `Handler`."""
         try:
-            return self._acting(request).handle(request, reply)
+            return self._dispatcher_for(request).handle(request, reply)
         except NefiaError as error:
             reply(error)
             return None
 
     def _proceed(self) -> None:
-        """What the admin server has handed over is all there is for now."""
+        """Tell the replica that the current batch of requests is complete."""
         if self._node is not None:
             self._node.replica.proceed()
 
-    def _acting(self, request: AdminRequest) -> Dispatcher:
+    def _dispatcher_for(self, request: AdminRequest) -> Dispatcher:
         if not self._config.cluster.enabled and request.action in CLUSTER_ACTIONS:
             raise _not_clustered()
-        if self._actions is None:
+        if self._dispatcher is None:
             raise self._unavailable
-        return self._actions
+        return self._dispatcher
 
     async def answer_member(self, line: bytes) -> bytes:
-        """The answer to a request that another member has passed on (SPEC 7)."""
+        """Answer a request that another member has forwarded."""
         request = parse_request(line)
-        if isinstance(request, AdminRequest) and not self._may_be_asked(request):
+        if isinstance(request, AdminRequest) and not self._member_may_send(request):
             why = f"no member can ask another for {request.action}"
             if request.action in PEER_ACTIONS:
                 why += " in a way that skips a check or locks out certificates"
@@ -337,8 +339,9 @@ class Daemon:
             return encode_error(request.seq, PermissionRefused(why, hint=hint))
         return await self._answer(request)
 
-    def _may_be_asked(self, request: AdminRequest) -> bool:
-        """By a member: what a client may forward, and the addition of who was invited."""
+    def _member_may_send(self, request: AdminRequest) -> bool:
+        """Return whether a member may send this request: one that clients may forward, or the
+        addition of an invited node."""
         params = request.params
         if self._rotation is None:
             return request.action in PEER_ACTIONS
@@ -354,14 +357,14 @@ class Daemon:
         )
 
     async def answer(self, line: bytes) -> bytes:
-        """The answer to a request of this process's own, such as its HTTP listener's."""
+        """Answer a request from within this process, such as the HTTP listener's."""
         return await self._answer(parse_request(line))
 
     async def _answer(self, request: AdminRequest | BadLine) -> bytes:
         if isinstance(request, BadLine):
             return encode_error(request.seq, request.error)
         try:
-            return encode_answer(request.seq, await self._acting(request)(request))
+            return encode_answer(request.seq, await self._dispatcher_for(request)(request))
         except NefiaError as error:
             return encode_error(request.seq, error)
 
@@ -369,25 +372,25 @@ class Daemon:
 
     @property
     def node(self) -> Node:
-        """Raises NefiaError while there is none that can be asked."""
-        if self._node is None or self._actions is None:
+        """The running node. Raises NefiaError while it is starting, restarting or stopping."""
+        if self._node is None or self._dispatcher is None:
             raise self._unavailable
         return self._node
 
-    async def _run_node_for_ever(
+    async def _supervise_node(
         self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Run the node; when its disk fails, begin anew with what the disk holds (SPEC 5)."""
+        """Run the node. When its disk fails, restart it from what the disk holds."""
         pause = FIRST_RESTART_SECONDS
         while True:
             began = trio.current_time()
             try:
                 await self._run_node(task_status)
-            # In use: a write of before still hangs.
+            # DataInUse means that a write from before the restart still hangs.
             except* (DiskFailed, DataDamaged, DataInUse) as group:
                 if self._node is None:
-                    raise  # it never ran: that is for the operator and the service manager
-                self._actions = None
+                    raise  # A failed first start is for the operator and the service manager.
+                self._dispatcher = None
                 error = unwrapped(group)
                 assert isinstance(error, NefiaError)
                 self._unavailable = error
@@ -405,28 +408,28 @@ class Daemon:
         try:
             node = await self._open_node(store)
             if self._http is not None:
-                self._http.meters.attend(node.replica)
+                self._http.meters.attach(node.replica)
             node.annotate = self._annotate
             if self._rotation is not None:
                 node.health_events.certificate_due = self._rotation.due
-            settle_objects()
+            freeze_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
-            self._actions = Dispatcher(
+            self._dispatcher = Dispatcher(
                 node,
                 self._lifetimes,
                 self._inviter.invite if self._inviter else None,
-                self._returns.add,
+                self._requeuer.add,
             )
             async with trio.open_nursery() as nursery:
-                self._equipment = ServiceFactory(
+                self._service_factory = ServiceFactory(
                     node,
                     self._config.services,
                     guard=self._guard,
                     clock=self._clock,
                     network=self._plain_network,
                     nursery=nursery,
-                    own=self._own_services(nursery),
+                    own=self._embedded_services(nursery),
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
@@ -441,7 +444,7 @@ class Daemon:
             await store.close()
 
     async def _open_node(self, store: FileStore) -> Node:
-        if self._node is not None:  # two states at once might not fit into memory
+        if self._node is not None:  # Two states at once might not fit into memory.
             self._node.replica.applier.close()
         peers = known_peers(self._config) if self._config.cluster.enabled else ()
         return await open_node(
@@ -449,18 +452,18 @@ class Daemon:
             store=store,
             clock=self._clock,
             network=self._network,
-            random=Random(),  # its seed is the kernel's
+            random=Random(),  # The kernel seeds it.
             answer=self.answer_member,
             host=self._host,
         )
 
-    def _own_services(self, nursery: trio.Nursery) -> list[EmbeddedService]:
+    def _embedded_services(self, nursery: trio.Nursery) -> list[EmbeddedService]:
         if self._serve is None:
             return []
         return [EmbeddedService(PROGRAM, self._serve, nursery)]
 
-    def _wait_for(self, reason: NefiaError) -> None:
-        """What clients hear meanwhile."""
+    def _set_unavailable(self, reason: NefiaError) -> None:
+        """Set the error that clients get while the daemon waits for an address."""
         self._unavailable = reason
 
     async def _listen(self) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
@@ -468,7 +471,7 @@ class Daemon:
         if not cluster.enabled:
             return []
         listeners = await ports.listen(
-            self._network, "cluster.bind_addr", cluster.bind_addr, self._wait_for
+            self._network, "cluster.bind_addr", cluster.bind_addr, self._set_unavailable
         )
         host = parse_address(cluster.bind_addr)[0]
         is_loopback = host in ("localhost", "::1") or host.startswith("127.")
@@ -476,13 +479,13 @@ class Daemon:
             _log.warning(
                 "no_tls",
                 bind_addr=cluster.bind_addr,
-                meaning="whoever can reach this address can take part in the cluster",
+                meaning="anyone who can reach this address can take part in the cluster",
             )
         return listeners
 
     # Signals.
 
-    async def _heed_signals(
+    async def _handle_signals(
         self,
         everything: trio.CancelScope,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
@@ -495,60 +498,60 @@ class Daemon:
                     if number == signal.SIGHUP:
                         nursery.start_soon(self._reload)
                     elif stopping:
-                        everything.cancel()  # asked twice: at once
+                        everything.cancel()  # A second signal stops the daemon at once.
                     else:
                         stopping = True
                         self._manager.tell("STOPPING=1")
                         nursery.start_soon(self.stop, everything, signal.Signals(number).name)
 
     async def _reload(self) -> None:
-        """Certificates, services, tokens and rules (SPEC 1). All else needs a new start."""
+        """Reload certificates and the keys in `reload.RELOADABLE_KEYS`. Others need a restart."""
         if self._rotation is not None:
             await self._rotation.reload("SIGHUP")
         if self._one_reload.statistics().tasks_waiting:
-            return  # whoever waits already will read the same
+            return  # The reload that is already waiting will read the same file.
         async with self._one_reload:
             await self._reload_services()
 
     async def _reload_services(self) -> None:
-        if self._config.path is None or self._equipment is None:
+        if self._config.path is None or self._service_factory is None:
             return
-        reloaded = await self._reloading.read(self._config, has_guard=self._guard is not None)
+        reloaded = await self._reloader.read(self._config, has_guard=self._guard is not None)
         if reloaded is None:
             return
         self._config = reloaded.config
         if self._node is not None:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
-        await self._equipment.reload(self._config.services)
+        await self._service_factory.reload(self._config.services)
         if self._node is not None:
             self._node.drift_monitor.update(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))
 
     def _annotate(self, status: dict[str, Any]) -> None:
-        """Add what is known of certificates, flows, virtual IPs and nefia.yaml."""
+        """Add the state of certificates, connection tracking, virtual IPs and the last reload."""
         if self._rotation is not None:
             self._rotation.annotate(status)
-        warnings = [status.get("warning"), self._reloading.warning]
-        if self._equipment is not None and (flows := self._equipment.flows.status()):
+        warnings = [status.get("warning"), self._reloader.warning]
+        if self._service_factory is not None and (flows := self._service_factory.flows.status()):
             status["flows"] = flows
-            warnings.append(self._equipment.flows.warning)
-        if self._equipment is not None:
-            warnings.append(self._equipment.addresses.warning)
+            warnings.append(self._service_factory.flows.warning)
+        if self._service_factory is not None:
+            warnings.append(self._service_factory.addresses.warning)
         if known := "; ".join(filter(None, warnings)):
             status["warning"] = known
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
-        """A planned stop: services, leadership, goodbye; then cancel `everything`."""
+        """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""
         _log.info("stopping", reason=reason)
         node, self._unavailable = self._node, ShuttingDown("the daemon is shutting down")
         services_seconds = sum(each.stop_timeout for each in self._config.services)
         if self._serve is not None:
             services_seconds += PROGRAM_STOP_SECONDS
         with trio.move_on_after(STOP_SECONDS + services_seconds):
-            if node is not None and self._actions is not None:
+            if node is not None and self._dispatcher is not None:
                 await node.leave()
-        self._actions = None
+        self._dispatcher = None
         everything.cancel()
 
 
@@ -556,5 +559,5 @@ def _not_clustered() -> NotInitialized:
     return NotInitialized(
         "this node runs without a cluster, since cluster.enabled is false",
         hint="set cluster.enabled: true, node_id, bind_addr and advertise_addr in nefia.yaml, "
-        "and restart the daemon; nefia cluster why says then how the node comes to a cluster",
+        "and restart the daemon; nefia cluster why then says how to create or join a cluster",
     )

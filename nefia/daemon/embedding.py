@@ -1,7 +1,7 @@
-"""A node in a program of one's own, with a state machine and a service of its own.
+"""Runs a node inside another program, with that program's state machine and service.
 
-All that a daemon has is there too, the admin socket among it, but for what belongs to a process:
-signals, systemd, log output. docs/embedding.md says what it is for; the names are in `nefia`.
+The node has everything that a daemon has, including the admin socket. Signals, systemd and log
+output are left to the program. See docs/embedding.md; the public names are exported by `nefia`.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ from nefia.state.records import ApplicationOutcome, Refusal
 
 M = TypeVar("M", bound=StateMachine)
 
-_OVER = "this node was left, or has failed"
+_OVER = "this node has stopped or failed"
 
 
 def load_config(path: str | os.PathLike[str], *, state_dir: str | None = None) -> Config:
-    """What the nefia.yaml at `path` says; `state_dir` comes first.
+    """Load the nefia.yaml at `path`. `state_dir` overrides the file's state directory.
 
-    Raises InvalidConfiguration with all mistakes at once, and Permission if it is unreadable.
+    Raises InvalidConfiguration, which lists all mistakes, and Permission if the file is unreadable.
     """
     is_root = os.geteuid() == 0
     return configuration.load(Path(path), state_dir=state_dir, environ=os.environ, is_root=is_root)
 
 
 class EmbeddedNode(Generic[M]):
-    """Made by `open_node`. For tasks of the same event loop."""
+    """The node that `open_node` yields. Use it only from tasks of the same event loop."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -62,12 +62,14 @@ class EmbeddedNode(Generic[M]):
         self._daemon: Daemon
 
     async def apply(self, command: bytes, *, request_id: str = "", forward: bool = False) -> bytes:
-        """What the machine has answered to `command`, which a majority has on disk.
+        """Commit `command` on a majority's disks, and return the state machine's answer.
 
-        Under a `request_id` it is performed once, however often it is repeated within an hour. With
-        `forward` a follower passes it to the leader. Raises Refused as the machine does, NotLeader,
-        NoLeader, NoQuorum, Overloaded, TooLarge, Conflict, NotInitialized, OtherMachine and
-        NewerFormat, after which nothing has changed; and OutcomeUnknown.
+        With a `request_id`, the command is applied once however often it is repeated within an
+        hour. With `forward`, a follower forwards it to the leader.
+
+        After OutcomeUnknown the command may have been applied. Nothing has changed after Refused
+        (from the machine), NotLeader, NoLeader, NoQuorum, Overloaded, TooLarge, Conflict,
+        NotInitialized, OtherMachine or NewerFormat.
         """
         if type(command) is not bytes:
             raise InvalidArgument(f"a command is bytes, not {type(command).__name__}")
@@ -93,20 +95,21 @@ class EmbeddedNode(Generic[M]):
         return b64decode(answer["result"])
 
     async def read(self) -> M:
-        """The machine, on the leader, with all that was acknowledged before this call.
+        """Return the leader's state machine, with all changes that were acknowledged before this
+        call.
 
-        To be looked at before the next checkpoint, and never changed. Raises NotLeader, NoLeader,
-        NoQuorum, Overloaded, NotInitialized.
+        Read it before the next Trio checkpoint, and never change it. Raises NotLeader, NoLeader,
+        NoQuorum, Overloaded and NotInitialized.
         """
         with self._call(ShuttingDown(_OVER)):
             return self._of(await self._daemon.node.replica.read())
 
     def local(self) -> M:
-        """The machine as far as this node has applied; as `read`, but anywhere and maybe old."""
+        """Return this node's state machine, which may be stale. The rules of `read` apply."""
         return self._of(self._daemon.node.replica.applier.machine)
 
     async def ask(self, action: str, **params: Any) -> dict[str, Any]:
-        """The result of an action of the admin API (docs/admin-api.md). Raises NefiaError."""
+        """Return the result of an admin action (docs/admin-api.md). Raises NefiaError."""
         unknown = OutcomeUnknown(_OVER, request_id=params.get("request_id"))
         with self._call(unknown):
             line = json.dumps({"action": action, **params}).encode()
@@ -118,7 +121,7 @@ class EmbeddedNode(Generic[M]):
 
     @property
     def leads(self) -> bool:
-        """Whether this node believes so; only what `apply` and `read` answer is certain."""
+        """True if this node believes that it leads. Only `apply` and `read` confirm that."""
         return not self._over and self._daemon.node.leads
 
     def _of(self, machine: Machine) -> M:
@@ -127,7 +130,7 @@ class EmbeddedNode(Generic[M]):
 
     @contextmanager
     def _call(self, over: NefiaError) -> Iterator[None]:
-        """Ends with `over` when the node does."""
+        """Raise `over` in the block if the node stops meanwhile."""
         if self._over:
             raise ShuttingDown(_OVER)
         with trio.CancelScope() as scope:
@@ -152,15 +155,17 @@ ServeNode = Callable[[EmbeddedNode[M], Tenure], Awaitable[None]]
 async def open_node(
     config: Config, *, machine: Callable[[], M], serve: ServeNode[M] | None = None
 ) -> AsyncIterator[EmbeddedNode[M]]:
-    """Run a node while the block lasts. `machine()` makes a state machine in its first state.
+    """Run a node for the duration of the block. `machine()` returns an empty state machine.
 
-    `serve(node, tenure)` runs on the leader and on no other node, is cancelled when that ends, and
-    is started anew if it ends before; `tenure.term` is the fencing token. Leaving the block is a
-    planned stop, also by an error or when it is cancelled: it takes up to 10 s, and 10 s more for
-    each service.
+    `serve(node, tenure)` runs only on the leader. It is cancelled when the tenure ends, and
+    restarted if it ends earlier. `tenure.term` is the fencing token.
 
-    Raises InvalidArgument, InvalidConfiguration, and what ends the node: DiskFailed at the start,
-    DataDamaged, DataInUse, OtherMachine, MachineFailed and others. The block is cancelled then.
+    Leaving the block is a planned stop, even after an exception or a cancellation. It takes up to
+    10 s, and 10 s more for each service.
+
+    Raises InvalidArgument and InvalidConfiguration. An error that ends the node cancels the block
+    and is raised too: DiskFailed at the start, DataDamaged, DataInUse, OtherMachine, MachineFailed
+    and others.
     """
     _check_process()
     node: EmbeddedNode[M] = EmbeddedNode(_name_of(machine()))
@@ -190,7 +195,7 @@ async def _run(
     node: EmbeddedNode[M],
     task_status: trio.TaskStatus[trio.CancelScope] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Once it runs, only a planned stop ends it, in whatever is cancelled around it."""
+    """Run the daemon. Once started it is shielded, so that only a planned stop ends it."""
     try:
         with trio.CancelScope() as scope:
             async with daemon.opened() as nursery:
@@ -205,13 +210,13 @@ def _check_process() -> None:
     require_assertions()
     if not isinstance(trio.lowlevel.current_clock(), BootClock):
         raise InvalidConfiguration(
-            "nefia needs a clock that goes on while the machine is suspended",
+            "nefia needs a clock that keeps running while the machine is suspended",
             hint="trio.run(main, clock=nefia.BootClock())",
         )
 
 
 def _name_of(machine: StateMachine) -> str:
-    """Raises InvalidArgument for a machine that cannot be right."""
+    """Return the machine's name. Raises InvalidArgument if the machine cannot work."""
     validate(ApplicationCommand(machine.name, b""))
     if inspect.isgeneratorfunction(machine.snapshot):
         raise InvalidArgument(

@@ -1,10 +1,9 @@
-"""How a member lets a new machine in (SPEC 2): the invitations, the port that answers them, and the
-addition of who has come.
+"""Admits new machines: the invitations, the port on which they are redeemed, and the addition.
 
-What is said on that port is in `nefia.tls.invitation`. The port is open only while an invitation
-is. Who has got a certificate is looked for at its address until its daemon runs, and then added as
-`add-peer` would; a member that does not lead passes that on, with a signature of the authority.
-Invitations outlive the daemon in a file of its state directory.
+`nefia.tls.invitation` defines the exchange on that port, which is open only while an invitation is.
+Once a machine has its certificate, this member polls its address until its daemon runs, and then
+adds it as `add-peer` would. A follower forwards the addition, signed with the CA key. Invitations
+are saved in the state directory, so that they survive a restart.
 """
 
 from __future__ import annotations
@@ -62,54 +61,56 @@ from nefia.tls.keystore import CA_KEY, KEY, MODES, read_file, read_secret, write
 from nefia.tls.openssl import ec, serialization
 
 FILE_NAME = "invitations.json"
-"""The name is the version: another format needs another name, such as `invitations.2.json`."""
+"""The name is the format's version. Another format needs another name: `invitations.2.json`."""
 PORTS_ABOVE = 50
-"""New machines are answered so far above the cluster's own port: 9750 for 9700."""
-GOOD_SECONDS = 3600.0
-"""How long a token is."""
+"""The invitation port is this far above the Raft port: 9750 for 9700."""
+TOKEN_SECONDS = 3600.0
+"""How long a token is valid."""
 AWAITED_SECONDS = 24 * 3600.0
-"""How long a machine that has its certificate is looked for, until its daemon runs."""
+"""How long this member waits for the daemon of a machine that has its certificate."""
 MAX_INVITATIONS = 16
-MAX_HANDED_BYTES = 8 * 1024 * 1024
-"""Of the files that services name, all together."""
-LOOK_SECONDS = 1.0
+MAX_SENT_FILES_BYTES = 8 * 1024 * 1024
+"""The limit on the total size of the services' files that a new machine receives."""
+POLL_SECONDS = 1.0
 OPEN_SECONDS = 5.0
 VOUCHED_SECONDS = 300.0
-"""For how long a leader believes that a node was invited; the clocks of members may differ."""
+"""How long the leader accepts a signed addition. It allows for clocks that differ."""
 
 _log = structlog.get_logger("nefia.invitations")
 _in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
-"""So that a disk that hangs costs neither the lease nor a stop."""
+"""Disk access runs in a thread, so that a hung disk neither costs the lease nor blocks a stop."""
 
 
 @define
 class Invitation:
-    """`key` and `address` are those of the machine that has come, `user` is who invited it.
-
-    `began`: since when its certificate is valid. Whoever has an earlier one for the same id, by an
-    invitation that this one replaces, is locked out by the addition. Times in UTC seconds.
-    """
+    """One invitation. The field names are those of the saved file, and times are UTC seconds."""
 
     node_id: str
     secret: str = field(repr=False)
     until: float
+    """When the token expires."""
     key: str = ""
+    """The fingerprint of the key of the machine that has redeemed the token, or empty."""
     address: str = ""
+    """That machine's Raft address."""
     user: str = ""
+    """The user who created the invitation."""
     began: int = 0
+    """When that machine's certificate became valid. Adding the node revokes earlier certificates
+    for its id, such as those of an invitation that this one has replaced."""
 
     @property
-    def is_over(self) -> bool:
-        """Nobody can come by it, and who has come is not looked for any more."""
+    def is_expired(self) -> bool:
+        """True once the token has expired and this member has stopped waiting for the machine."""
         return time.time() >= self.until + (AWAITED_SECONDS if self.key else 0.0)
 
-    def is_meant(self, proof: str, *said: bytes) -> bool:
+    def matches(self, proof: str, *said: bytes) -> bool:
         return is_proved(proof, bytes.fromhex(self.secret), JOIN, *said)
 
 
 @frozen
 class Question:
-    """A signing request, PEM, where the new node is dialled, and the proof of both."""
+    """A new machine's signing request in PEM, its Raft address, and its token's proof of both."""
 
     request: str
     address: str
@@ -117,22 +118,22 @@ class Question:
 
     @classmethod
     def parse(cls, line: bytes) -> Question:
-        """Raises ValueError."""
+        """Parse a line from the new machine. Raises ValueError."""
         raw = untrusted(partial(json.loads, line))
         fields = {"request", "address", "proof"}
         if not isinstance(raw, dict) or raw.keys() != fields:
-            raise ValueError("this is no question of a new machine")
+            raise ValueError("this is not a request to join")
         if not all(isinstance(value, str) for value in raw.values()):
-            raise ValueError("a question of a new machine is made of texts")
+            raise ValueError("the fields of a request to join must be strings")
         parse_address(raw["address"])
         return cls(**raw)
 
 
 @frozen
-class Proof:
-    """What this member shows on the port.
+class ServerIdentity:
+    """This member's TLS identity on the invitation port.
 
-    `leaf` is its certificate, DER, and `presented` the way from there to the authority, PEM.
+    `leaf` is its certificate in DER, and `presented` the chain from there to the CA in PEM.
     """
 
     context: ssl.SSLContext
@@ -141,7 +142,7 @@ class Proof:
 
 
 class Inviter:
-    """Of a daemon with TLS. `node` raises NefiaError while there is none."""
+    """Manages the invitations of a daemon with TLS. `node` raises NefiaError while none runs."""
 
     def __init__(self, config: Config, node: Callable[[], Node]) -> None:
         self._config = config
@@ -151,41 +152,41 @@ class Inviter:
         self._invitations = _read(self._path)
         self._changed = trio.Event()
         self._address = ""
-        """Where new machines are answered; empty while nobody is."""
-        self._doorway = HandshakeLimiter()
-        self._news = LogThrottle(TrioNodeClock())
+        """The address of the invitation port, or empty while it is closed."""
+        self._handshakes = HandshakeLimiter()
+        self._log_throttle = LogThrottle(TrioNodeClock())
 
     async def run(self) -> None:
-        """For ever. No fault of another ends it."""
+        """Serve invitations until cancelled. No fault of a client or a peer ends it."""
         while True:
-            if self._open_ones():
-                await self._answer_while_open()
-            await self._attend()
-            await self._rest()
+            if self._unexpired():
+                await self._serve_while_open()
+            await self._add_joined_nodes()
+            await self._wait_for_change()
 
     async def invite(self, node_id: str) -> dict[str, Any]:
-        """{"address", "token", "expires_at"}: what the new machine has to be told.
+        """Create an invitation, and return the result of the admin action `invite`.
 
-        Raises AlreadyMember, InvalidArgument, Overloaded, and TLSFailed without the authority's key
-        or a port.
+        Raises AlreadyMember, InvalidArgument, Overloaded, and TLSFailed without the CA key or a
+        port.
         """
         try:
             parse_node_id(node_id)
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
-        self._require_stranger(node_id)
-        authority = await _in_thread(self._authority)
+        self._require_non_member(node_id)
+        authority = await _in_thread(self._load_ca)
         others = [each for each in self._invitations if each.node_id != node_id]
-        if sum(not each.is_over for each in others) >= MAX_INVITATIONS:
+        if sum(not each.is_expired for each in others) >= MAX_INVITATIONS:
             raise Overloaded(f"{MAX_INVITATIONS} nodes are invited already; let some of them join")
         [certificate] = in_pem(authority.certificate)
-        token, until = Token.make(certificate), time.time() + GOOD_SECONDS
+        token, until = Token.make(certificate), time.time() + TOKEN_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=user_who_asks())
         replaces_a_used_one = any(each.key for each in self._invitations if each.node_id == node_id)
         self._invitations = [*others, invitation]
         await self._save()
         if replaces_a_used_one:
-            await trio.sleep(1.0)  # certificates are told apart by the second in which they begin
+            await trio.sleep(1.0)  # Certificates are told apart by the second in which they begin.
         with trio.move_on_after(OPEN_SECONDS):
             while not self._address:
                 await self._changed.wait()
@@ -198,11 +199,12 @@ class Inviter:
             "expires_at": format_second(until),
         }
 
-    def _open_ones(self) -> list[Invitation]:
-        """One that has served a key answers that key again, should the answer have been lost."""
+    def _unexpired(self) -> list[Invitation]:
+        """Return the unexpired invitations. A used one still answers the same key, in case the
+        first answer was lost."""
         return [each for each in self._invitations if time.time() < each.until]
 
-    def _require_stranger(self, node_id: str) -> None:
+    def _require_non_member(self, node_id: str) -> None:
         node = self._node()
         node.replica.require_member()
         if node.replica.raft.log.configuration.get(node_id) is not None:
@@ -211,8 +213,8 @@ class Inviter:
                 hint=f"choose another id, or remove {node_id} first if its machine is replaced",
             )
 
-    def _authority(self) -> KeyPair:
-        """Raises TLSFailed unless this member has the key of an authority in `tls_ca_file`."""
+    def _load_ca(self) -> KeyPair:
+        """Load the CA certificate and its key. Raises TLSFailed if this member lacks the key."""
         path = self._files.ca.with_name(CA_KEY)
         try:
             key = read_secret(path)
@@ -220,76 +222,75 @@ class Inviter:
             authorities = in_pem(read_file(self._files.ca))
         except (Permission, ValueError) as error:
             raise TLSFailed(
-                f"this member cannot invite, since it does not hold the authority's key, or others "
-                f"could read it: {error}",
-                hint="run the command on the member that does: the one where nefia cluster init "
-                f"--tls was run, or put the key beside tls_ca_file, as {CA_KEY}",
+                f"this member cannot invite, since it cannot use the CA key: {error}",
+                hint="run the command on the member where nefia cluster init --tls was run, or put "
+                f"the key beside tls_ca_file as {CA_KEY}, readable only by the daemon's user",
             ) from None
         for certificate in authorities:
             if certificate.public_key() == public:
                 return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), key)
-        raise TLSFailed(f"{path} is not the key of an authority in {self._files.ca}")
+        raise TLSFailed(f"{path} is not the key of a CA in {self._files.ca}")
 
     async def _save(self) -> None:
-        """What the disk refuses is forgotten when the daemon ends, and no worse."""
+        """Save the invitations. If that fails, they only get lost when the daemon stops."""
         content = json.dumps([asdict(each) for each in self._invitations]).encode()
         try:
             await _in_thread(write_file, self._path, content, MODES[KEY])
         except Permission as error:
             _log.warning("invitations_not_kept", reason=error.message)
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
     # The port.
 
-    async def _answer_while_open(self) -> None:
+    async def _serve_while_open(self) -> None:
         try:
-            proof = await _in_thread(self._prove_ourselves)
+            proof = await _in_thread(self._load_identity)
             listeners = await self._listen()
         except (NefiaError, OSError, ValueError) as error:
-            await self._end(str(error))
+            await self._expire_all(str(error))
             return
         host = parse_address(self._config.cluster.advertise_addr)[0]
         port = listeners[0].socket.getsockname()[1]
         self._address = format_address(host, port)
-        self._tell()
+        self._notify()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(trio.serve_listeners, partial(self._meet, proof), listeners)
-                while self._open_ones():
-                    await self._rest()
-                    await self._attend()
+                nursery.start_soon(trio.serve_listeners, partial(self._serve, proof), listeners)
+                while self._unexpired():
+                    await self._wait_for_change()
+                    await self._add_joined_nodes()
                 nursery.cancel_scope.cancel()
         finally:
             self._address = ""
         _log.info("invitations_closed", port=port)
 
     async def _listen(self) -> list[trio.SocketListener]:
-        """At a port that a firewall can know, if it is free."""
+        """Listen on the fixed port, which a firewall can allow, or on any port if that is taken."""
         host, port = parse_address(self._config.cluster.bind_addr)
         try:
             return await trio.open_tcp_listeners(port + PORTS_ABOVE, host=host)
         except (OSError, OverflowError):
             return await trio.open_tcp_listeners(0, host=host)
 
-    def _prove_ourselves(self) -> Proof:
+    def _load_identity(self) -> ServerIdentity:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.num_tickets = 0
         context.load_cert_chain(self._files.cert, self._files.key)
         own, authority = read_file(self._files.cert), read_file(self._files.ca)
         leaf = in_pem(own)[0].public_bytes(serialization.Encoding.DER)
-        return Proof(context, leaf, (own.decode(), authority.decode()))
+        return ServerIdentity(context, leaf, (own.decode(), authority.decode()))
 
-    async def _meet(self, proof: Proof, stream: trio.SocketStream) -> None:
-        """One connection. Nothing that comes over it escapes."""
+    async def _serve(self, proof: ServerIdentity, stream: trio.SocketStream) -> None:
+        """Serve one connection. No error that the client causes is raised."""
         remote = remote_name(stream)
         tls = trio.SSLStream(stream, proof.context, server_side=True)
         try:
-            with trio.move_on_after(EXCHANGE_SECONDS) as scope, self._doorway.entering(scope):
+            with trio.move_on_after(EXCHANGE_SECONDS) as scope, self._handshakes.entering(scope):
                 try:
                     answer = await self._answer(tls, proof)
                 except NefiaError as error:
@@ -303,53 +304,55 @@ class Inviter:
             await trio.aclose_forcefully(stream)
 
     def _report(self, event: str, remote: str, reason: str) -> None:
-        if self._news.worth_telling(reason):
+        if self._log_throttle.worth_telling(reason):
             _log.warning(event, remote=remote, reason=reason)
 
-    async def _answer(self, tls: trio.SSLStream[trio.SocketStream], proof: Proof) -> dict[str, Any]:
-        """Raises NefiaError for who is not invited, and ValueError for what is no question."""
+    async def _answer(
+        self, tls: trio.SSLStream[trio.SocketStream], proof: ServerIdentity
+    ) -> dict[str, Any]:
+        """Redeem a token. Raises NefiaError for an invalid token, and ValueError for garbage."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
         await _send(tls, {"version": EXCHANGE_VERSION, "presented": proof.presented, "port": port})
         question = Question.parse(await _receive_line(tls))
         said = (proof.leaf, question.request.encode(), question.address.encode())
         invitation = next(
-            (each for each in self._open_ones() if each.is_meant(question.proof, *said)), None
+            (each for each in self._unexpired() if each.matches(question.proof, *said)), None
         )
         if invitation is None:
-            # As often as anybody likes: nobody guesses 128 bits, and by a limit any stranger could
-            # end the invitations of others.
+            # Attempts are not limited. Nobody guesses 128 bits, and a limit would let a stranger
+            # cancel the invitations of others.
             raise Permission(
-                "this token is not valid here: its hour is over, or it was replaced by a newer one",
+                "this token is not valid here: it has expired, or a newer one has replaced it",
                 hint="run nefia cluster invite again, and use the line that it prints",
             )
         key = requested_key(question.request.encode())
         if invitation.key not in ("", fingerprint_of(key)):
             raise Permission(
                 "this invitation has been used already, by another machine or for another key",
-                hint="invite anew. If you know of no other machine, somebody else has the token: "
+                hint="invite it again. If you know of no other machine, the token has leaked: "
                 f"remove {invitation.node_id} if it has become a member",
             )
-        self._require_stranger(invitation.node_id)
-        # Before anything is waited for: a token is good for one key.
+        self._require_non_member(invitation.node_id)
+        # Bind the token to this key before the first checkpoint, so that no second key can use it.
         invitation.key, invitation.address = fingerprint_of(key), question.address
         if not invitation.began:
             first_second = self._node().replica.raft.log.configuration.not_before
             invitation.began = max(int(time.time()), first_second(invitation.node_id))
         await self._save()
-        text = await _in_thread(self._hand_over, invitation, key)
+        text = await _in_thread(self._join_bundle, invitation, key)
         _log.info("certificate_issued", node_id=invitation.node_id, key=invitation.key)
         secret = bytes.fromhex(invitation.secret)
         return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}
 
-    async def _end(self, reason: str) -> None:
-        """No token that was given out is good any more. Who has a certificate is still awaited."""
+    async def _expire_all(self, reason: str) -> None:
+        """Expire all tokens. Machines that already have a certificate are still added."""
         _log.error("invitations_ended", reason=reason)
-        for each in self._open_ones():
+        for each in self._unexpired():
             each.until = time.time()
         await self._save()
 
-    def _hand_over(self, invitation: Invitation, key: ec.EllipticCurvePublicKey) -> str:
-        """All that the new machine needs, JSON. Raises NefiaError and OSError."""
+    def _join_bundle(self, invitation: Invitation, key: ec.EllipticCurvePublicKey) -> str:
+        """Return everything that the new machine needs, as JSON. Raises NefiaError and OSError."""
         path = self._config.path
         assert path is not None, "only the file of a daemon names certificates"
         environ, is_root = os.environ, os.geteuid() == 0
@@ -357,10 +360,10 @@ class Inviter:
         text = yaml_text(path.read_bytes())
         shared, paths = untrusted(lambda: shared_part(text, path.absolute().parent))
         files = [_packed(each) for each in paths]
-        if sum(len(each["content"]) for each in files) > MAX_HANDED_BYTES:
-            raise Overloaded(f"the services' files are larger than {MAX_HANDED_BYTES} bytes")
+        if sum(len(each["content"]) for each in files) > MAX_SENT_FILES_BYTES:
+            raise Overloaded(f"the services' files are larger than {MAX_SENT_FILES_BYTES} bytes")
         began = datetime.fromtimestamp(invitation.began, UTC)
-        certificate = sign_node(self._authority(), invitation.node_id, key, NODE_LIFETIME, began)
+        certificate = sign_node(self._load_ca(), invitation.node_id, key, NODE_LIFETIME, began)
         node = self._node()
         return json.dumps(
             {
@@ -374,24 +377,24 @@ class Inviter:
                     for each in node.replica.raft.log.configuration.members
                 ],
                 "shared": shared,
-                "shared_mode": _mode_there(path.stat().st_mode),
+                "shared_mode": _remote_mode(path.stat().st_mode),
                 "files": files,
             }
         )
 
-    # Who has come.
+    # Adding the machines that have a certificate.
 
-    async def _attend(self) -> None:
-        """Have those added whose daemons run by now, and forget who is a member or too late."""
+    async def _add_joined_nodes(self) -> None:
+        """Add the machines whose daemons run, and drop the invitations that are used or expired."""
         for each in [*self._invitations]:
             try:
                 members = self._node().replica.raft.log.configuration
-                if each.is_over or members.get(each.node_id) is not None:
+                if each.is_expired or members.get(each.node_id) is not None:
                     await self._forget(each)
                 elif each.key:
                     now_asks(each.user)
                     if await self._add(each.node_id, each.address, each.began):
-                        await self._forget(each)  # by the next look it may have been removed
+                        await self._forget(each)  # It may be removed before the next poll.
             except NefiaError as error:
                 _log.debug("not_added_yet", node_id=each.node_id, reason=error.message)
 
@@ -399,15 +402,15 @@ class Inviter:
         self._invitations = [each for each in self._invitations if each is not invitation]
         await self._save()
 
-    async def _rest(self) -> None:
-        with trio.move_on_after(LOOK_SECONDS if self._invitations else math.inf):
+    async def _wait_for_change(self) -> None:
+        with trio.move_on_after(POLL_SECONDS if self._invitations else math.inf):
             await self._changed.wait()
 
     async def _add(self, node_id: str, address: str, began: int) -> bool:
-        """Whether it is a member now. Raises NefiaError."""
+        """Add the node, and return whether it is now a member. Raises NefiaError."""
         node = self._node()
-        welcome = await node.prober.look(address, node_id, LOOK_SECONDS)
-        if welcome.cluster_id not in ("", node.cluster_id):  # one that was removed still has ours
+        welcome = await node.prober.look(address, node_id, POLL_SECONDS)
+        if welcome.cluster_id not in ("", node.cluster_id):  # A removed node still has our id.
             _log.warning("invited_node_has_a_cluster", node_id=node_id, cluster=welcome.cluster_id)
             return False
         asked: dict[str, Any] = {"wait": False, "first_second": began, "reason": "it was invited"}
@@ -422,7 +425,7 @@ class Inviter:
 
     def _vouch(self, cluster_id: str, node_id: str, address: str, began: int) -> str:
         return vouch_for(
-            self._authority(),
+            self._load_ca(),
             cluster_id=cluster_id,
             node_id=node_id,
             address=address,
@@ -432,7 +435,7 @@ class Inviter:
 
 
 def _read(path: Path) -> list[Invitation]:
-    """None for a file that is not there or is not ours: those invited are invited again."""
+    """Load the saved invitations. A missing or invalid file counts as empty."""
     try:
         return [Invitation(**each) for each in json.loads(path.read_bytes())]
     except (OSError, ValueError, TypeError) as error:
@@ -442,18 +445,18 @@ def _read(path: Path) -> list[Invitation]:
 
 
 def _packed(path: Path) -> dict[str, Any]:
-    """A file for the new machine."""
+    """Encode a file for the new machine."""
     with path.open("rb") as file:
-        content, mode = file.read(MAX_HANDED_BYTES), os.fstat(file.fileno()).st_mode
+        content, mode = file.read(MAX_SENT_FILES_BYTES), os.fstat(file.fileno()).st_mode
     return {
         "path": str(path),
         "content": b64encode(content).decode(),
-        "mode": _mode_there(mode),
+        "mode": _remote_mode(mode),
     }
 
 
-def _mode_there(mode: int) -> int:
-    """On the new machine only its owner may read a file, unless everybody may here."""
+def _remote_mode(mode: int) -> int:
+    """Return the file's mode on the new machine: private, unless everybody may read it here."""
     return 0o644 if mode & stat.S_IROTH else 0o600
 
 
@@ -462,11 +465,11 @@ async def _send(tls: trio.SSLStream[trio.SocketStream], message: dict[str, Any])
 
 
 async def _receive_line(tls: trio.SSLStream[trio.SocketStream]) -> bytes:
-    """Raises ValueError if it is too long or does not come."""
+    """Read one line. Raises ValueError if it is too long or the connection ends."""
     line = b""
     while not line.endswith(b"\n"):
         data = await tls.receive_some(MAX_QUESTION_BYTES)
         line += data
         if not data or len(line) > MAX_QUESTION_BYTES:
-            raise ValueError("no question came, or one that is too long")
+            raise ValueError("the request to join is incomplete or too long")
     return line

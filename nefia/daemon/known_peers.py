@@ -1,7 +1,7 @@
-"""Whom this node has been in a cluster with, kept beside its data.
+"""Remembers the members of this node's cluster in a file outside the data directory.
 
-Should the data be lost, or emptied, the node asks them before it founds another cluster, also where
-nobody has written `peers` into its nefia.yaml, as on the first node of a cluster.
+If the data are lost or emptied, the node asks these peers before it creates a new cluster. That
+also protects a node whose nefia.yaml lists no `peers`, such as the first node of a cluster.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from nefia.raft.effects import ConfigurationChanged, Notice
 from nefia.tls.keystore import write_file
 
 FILE_NAME = "members.json"
-"""The name is the version: another format needs another name, such as `members.2.json`."""
+"""The name is the format's version. Another format needs another name, such as `members.2.json`."""
 FILE_MODE = 0o600
-MAX_COMPANIONS = 16
+MAX_KNOWN_PEERS = 16
 
 _log = structlog.get_logger("nefia.daemon")
 
 
 def known_peers(config: Config) -> tuple[PeerConfig, ...]:
-    """The configured ones, and those whom the node has known besides."""
+    """Return the configured peers together with the remembered ones."""
     known = _read(config.state_dir / FILE_NAME)
     peers = {node_id: PeerConfig(id=node_id, address=known[node_id]) for node_id in known}
     return tuple((peers | {peer.id: peer for peer in config.cluster.peers}).values())
 
 
 class KnownPeers:
-    """Of a running node; `run` keeps the file."""
+    """Keeps the file up to date while `run` runs."""
 
     def __init__(self, state_dir: Path, replica: Replica) -> None:
         self._path = state_dir / FILE_NAME
         self._own_id = replica.raft.node_id
         self._known = _read(self._path)
         self._changed = trio.Event()
-        replica.notice_observers.append(self._heed)
+        replica.notice_observers.append(self._on_notice)
 
     async def run(self) -> None:
         while True:
@@ -56,9 +56,11 @@ class KnownPeers:
             except Permission as error:
                 _log.warning("members_not_kept", reason=error.message)
 
-    def _heed(self, notice: Notice) -> None:
-        """Who was removed is forgotten. Who is just not there may be so because this node is in a
-        new cluster, after its data were lost."""
+    def _on_notice(self, notice: Notice) -> None:
+        """Forget a member only when it is explicitly removed.
+
+        A member may also be absent because this node lost its data and is now in a new cluster.
+        """
         if not (isinstance(notice, ConfigurationChanged) and notice.committed):
             return
         members = notice.configuration.members
@@ -66,12 +68,12 @@ class KnownPeers:
         if notice.configuration.note.kind == REMOVED:
             known.pop(notice.configuration.note.node_id, None)
         if known != self._known:
-            self._known = dict([*known.items()][-MAX_COMPANIONS:])
+            self._known = dict([*known.items()][-MAX_KNOWN_PEERS:])
             self._changed.set()
 
 
 def _read(path: Path) -> dict[str, str]:
-    """By their ids, where they were dialled; none from a file that is not there or not ours."""
+    """Return the addresses by node id. A missing or invalid file counts as empty."""
     try:
         known = json.loads(path.read_bytes())
         return {str(node_id): str(address) for node_id, address in known.items()}

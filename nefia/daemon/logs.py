@@ -1,7 +1,7 @@
-"""What log lines look like: key=value; in a journal without what that has itself; JSON if wanted.
+"""Sets up the daemon's log: key=value lines, shorter ones for the journal, or JSON.
 
-Imported before structlog, this has it do without rich, which draws tracebacks that nobody here asks
-for and takes longer to import than all the rest of structlog.
+This module must be imported before structlog. It keeps structlog from importing rich, which only
+draws tracebacks and takes longer to import than all the rest of structlog.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from nefia.base.text import without_controls
 
 @contextmanager
 def _without(module: str) -> Iterator[None]:
-    """Whoever would like to have `module`, and can do without it, does without it."""
+    """Make `module` fail to import within the block, so that optional users do without it."""
     if module in sys.modules:
         yield
         return
@@ -49,7 +49,7 @@ def _without_controls(value: Any) -> Any:
 
 
 def renderer_for(environ: Mapping[str, str]) -> structlog.typing.Processor:
-    """Makes a line of an event; `GuardLog` makes the same."""
+    """Return the processor that formats an event as a line. `GuardLog` writes the same format."""
     form = log_form(environ)
     if form is LogForm.JSON:
         encoded = structlog.processors.JSONRenderer()
@@ -63,7 +63,7 @@ def renderer_for(environ: Mapping[str, str]) -> structlog.typing.Processor:
 
 
 def configure(environ: Mapping[str, str]) -> None:
-    """One line an event, on standard error."""
+    """Log one line for each event to standard error."""
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,

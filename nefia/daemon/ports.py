@@ -1,4 +1,4 @@
-"""The daemon's own ports: what time can mend is waited for, as an address that comes up late."""
+"""Opens the daemon's ports, and retries transient errors such as an address that comes up late."""
 
 from __future__ import annotations
 
@@ -15,47 +15,47 @@ from nefia.base.errors import AddressUnavailable, InvalidConfiguration, NefiaErr
 from nefia.base.streams import Network
 from nefia.daemon.runtime import ServiceManager
 
-PATIENCE_SECONDS = 60.0
-"""After that the daemon ends, with a status with which a service manager starts it again."""
+RETRY_FOR_SECONDS = 60.0
+"""After this long the daemon exits, with a code on which the service manager restarts it."""
 PAUSE_SECONDS = 0.5
 
-PASSING = frozenset(
+TRANSIENT_ERRORS = frozenset(
     {errno.EADDRNOTAVAIL, errno.EADDRINUSE, socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_FAIL}
 )
-"""The address is not there yet, somebody still has the port, names cannot be resolved yet."""
+"""The address does not exist yet, the port is still in use, or names cannot be resolved yet."""
 
 _log = structlog.get_logger("nefia.daemon")
 
 
 async def listen(
-    network: Network, key: str, address: str, waits: Callable[[NefiaError], None] = lambda _: None
+    network: Network, key: str, address: str, on_wait: Callable[[NefiaError], None] = lambda _: None
 ) -> Sequence[Listener[Stream]]:
-    """Listen at `address`, the value of `key` in nefia.yaml; `waits` is told why that takes longer.
+    """Listen at `address`, the value of `key` in nefia.yaml. `on_wait` gets the reason for a delay.
 
-    Raises InvalidConfiguration, and AddressUnavailable after `PATIENCE_SECONDS`.
+    Raises InvalidConfiguration, or AddressUnavailable after `RETRY_FOR_SECONDS`.
     """
     manager = ServiceManager(os.environ)
-    deadline = trio.current_time() + PATIENCE_SECONDS
-    told = ""
+    deadline = trio.current_time() + RETRY_FOR_SECONDS
+    reported = ""
     while True:
         try:
             listeners = await network.listen(address)
         except OSError as error:
             why = f"{key}: {error.strerror}"
-            if error.errno not in PASSING:
+            if error.errno not in TRANSIENT_ERRORS:
                 raise InvalidConfiguration(why) from error
             unavailable = AddressUnavailable(
-                why, hint="does another program listen there, or has this machine another address?"
+                why, hint="check that this machine has the address, and that the port is free"
             )
             if trio.current_time() >= deadline:
                 raise unavailable from error
-            if why != told:
-                _log.warning("address_awaited", reason=why, patience_seconds=PATIENCE_SECONDS)
+            if why != reported:
+                _log.warning("address_awaited", reason=why, patience_seconds=RETRY_FOR_SECONDS)
                 manager.tell(f"STATUS=Waiting: {why}")
-                waits(unavailable)
-                told = why
+                on_wait(unavailable)
+                reported = why
         else:
-            if told:
+            if reported:
                 _log.info("address_came", key=key, address=address)
                 manager.tell("STATUS=")
             return listeners

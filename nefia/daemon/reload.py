@@ -1,4 +1,4 @@
-"""What a SIGHUP takes up of nefia.yaml, and what it does not: that is said until it is mended."""
+"""Reloads nefia.yaml on SIGHUP. The status warns for as long as a change is not in force."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from nefia.config.schema.keys import values_of
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.settings import config_digests, file_digests
 
-TAKEN_UP = ("services", "priority", "state_limit")
-"""The keys that need no restart. Files that others name, as certificates, are read anew too."""
+RELOADABLE_KEYS = ("services", "priority", "state_limit")
+"""The keys that need no restart. Files that other keys name, such as certificates, are reloaded
+too."""
 FILES_SECONDS = 5.0
 
 _log = structlog.get_logger("nefia.daemon")
@@ -25,22 +26,25 @@ _log = structlog.get_logger("nefia.daemon")
 
 @frozen
 class Reloaded:
-    """`config`: as before, with what was taken up. `alike`: see `node.settings`."""
+    """The running configuration with the reloadable keys replaced, and the digests of the settings
+    that must match on all nodes."""
 
     config: Config
     alike: Mapping[str, str]
 
 
 class Reloader:
-    """`warning` is for the status; empty if the file is sound and all of it in force."""
+    """Reads the file. `warning` is empty if the file is valid and all of it is in force."""
 
     def __init__(self) -> None:
         self.warning = ""
 
     async def read(self, running: Config, *, has_guard: bool) -> Reloaded | None:
-        """The file again, checked as a whole; None, and nothing is to change, if it is faulty."""
+        """Read and validate the whole file. Return None if it is invalid, so that nothing
+        changes.
+        """
         try:
-            # In a thread: it takes longer than the lease, for a large file or on a hung disk.
+            # With a large file or a hung disk, this can take longer than the lease.
             reloaded, waiting = await trio.to_thread.run_sync(
                 _read, running, has_guard, abandon_on_cancel=True
             )
@@ -48,8 +52,8 @@ class Reloader:
             first, *more = error.message.splitlines()
             others = f" and {len(more)} more" if more else ""
             self.warning = (
-                f"the last reload changed nothing, since nefia.yaml is faulty: {first}{others}; "
-                "see nefia config check, mend it, and reload again"
+                f"the last reload changed nothing, since nefia.yaml is invalid: {first}{others}; "
+                "run nefia config check, fix the file, and reload again"
             )
             _log.error("configuration_not_reloaded", error=error.message)
             return None
@@ -64,7 +68,10 @@ class Reloader:
 
 
 async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor) -> None:
-    """For ever. The next start of a service takes its files as they are, reloaded or not."""
+    """Check the services' files for drift until cancelled.
+
+    A service reads its files at its next start, whether or not there was a reload.
+    """
     while True:
         await trio.sleep(FILES_SECONDS)
         if config().services:
@@ -73,7 +80,7 @@ async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor)
 
 
 def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
-    """And which keys wait for a restart. Raises NefiaError."""
+    """Return the new configuration, and the changed keys that need a restart. Raises NefiaError."""
     assert running.path is not None
     found = load(
         running.path,
@@ -81,8 +88,8 @@ def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
         environ=os.environ,
         is_root=os.geteuid() == 0,
     )
-    config = evolve(running, **{key: getattr(found, key) for key in TAKEN_UP})
+    config = evolve(running, **{key: getattr(found, key) for key in RELOADABLE_KEYS})
     if not has_guard and any(each.kind in EXTERNAL_KINDS for each in found.services):
-        config = evolve(config, services=running.services)  # a guard comes only with a start
+        config = evolve(config, services=running.services)  # Only a restart starts a guard.
     waiting = differing(dict(values_of(config)), dict(values_of(found)))
     return Reloaded(config, config_digests(config)), waiting

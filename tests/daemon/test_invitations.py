@@ -196,7 +196,7 @@ async def test_who_is_not_invited_gets_nothing(place: Place) -> None:
     _, late = await place.invite("node-3")
     [*_, invitation] = place.inviter._invitations
     invitation.until = time.time()
-    with pytest.raises(Permission, match="its hour is over"):
+    with pytest.raises(Permission, match="it has expired"):
         await join(address, late)
 
 
@@ -255,7 +255,7 @@ async def test_no_present_members_name_is_given_away(place: Place) -> None:
 
 async def test_without_the_authoritys_key_nobody_is_invited(place: Place) -> None:
     (place.directory / CA_KEY).unlink()
-    with pytest.raises(TLSFailed, match="does not hold the authority's key"):
+    with pytest.raises(TLSFailed, match="cannot use the CA key"):
         await place.inviter.invite("node-2")
 
 

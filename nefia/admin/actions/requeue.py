@@ -1,7 +1,8 @@
-"""Tasks that were given to a worker that had just gone: they come back, and no attempt is counted.
+"""Requeues the tasks that were leased to a worker that had just disconnected.
 
-Else three workers that end while they wait could make a task `dead` that nobody ever ran. Who has
-read the answer to its claim is another matter: it may have begun, and its lease has to run out.
+The attempt is not counted. Otherwise three workers that exit while they wait could make a task
+`dead` that never ran. A worker that has read the answer to its claim may have begun the task, so in
+that case the lease must expire.
 """
 
 from __future__ import annotations
@@ -14,32 +15,32 @@ import trio
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AnswerLine
 
-RETURNERS = 4
-MAX_RETURNS = 4096
-"""Claims that wait to be given back; beyond it their leases have to run out."""
+WORKERS = 4
+MAX_PENDING_CLAIMS = 4096
+"""The most claims that wait to be released. The leases of further claims must expire."""
 TRIES = 10
-AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 
 _log = structlog.get_logger()
 
 
 class ClaimRequeuer:
-    """`answer` never raises."""
+    """Releases claims through `answer` while `run` runs."""
 
     def __init__(self, answer: AnswerLine) -> None:
         self._answer = answer
-        self._unheard, self._next = trio.open_memory_channel[str](MAX_RETURNS)
+        self._pending, self._next = trio.open_memory_channel[str](MAX_PENDING_CLAIMS)
 
     def add(self, claim: str) -> None:
-        """Nobody is there to hear what came of the claim with this request id."""
+        """Release the claim with this request id, whose client has left without the answer."""
         try:
-            self._unheard.send_nowait(claim)
+            self._pending.send_nowait(claim)
         except trio.WouldBlock:
-            _log.warning("claim_not_given_back", waiting=MAX_RETURNS)
+            _log.warning("claim_not_given_back", waiting=MAX_PENDING_CLAIMS)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            for _ in range(RETURNERS):
+            for _ in range(WORKERS):
                 nursery.start_soon(self._work)
 
     async def _work(self) -> None:
@@ -48,4 +49,4 @@ class ClaimRequeuer:
             for _ in range(TRIES):
                 if json.loads(await self._answer(json_bytes(request)))["ok"]:
                     break
-                await trio.sleep(AGAIN_SECONDS)
+                await trio.sleep(RETRY_SECONDS)

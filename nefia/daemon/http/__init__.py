@@ -1,5 +1,6 @@
-"""The optional HTTP listener: health for load balancers, metrics, a page that shows the cluster.
+"""The optional HTTP listener: health checks for load balancers, metrics, and the status page.
 
-It only reads, asks the daemon what the admin socket would answer, and is imported only where
-`http.listen` is set.
+`server` accepts connections, `app` has the routes, `probes` the health checks, and `metrics` the
+Prometheus metrics. `source` gets their data through the admin API, and only reads. The package is
+imported only if `http.listen` is set.
 """

@@ -1,4 +1,4 @@
-"""Prometheus metrics: what is counted as it happens, and what a status says when it is asked."""
+"""Prometheus metrics: counters and histograms that are kept, and gauges from the current status."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nefia.node.replication.replica import Replica
 from nefia.raft.effects import Notice, Role, RoleChanged
 
 PROBE_SECONDS = 0.1
-"""How often the event loop is looked at."""
+"""How often the delay of the event loop is measured."""
 LATENCY_BUCKETS_SECONDS = (
     0.0005,
     0.001,
@@ -39,7 +39,7 @@ TASK_STATES = ("pending", "leased", "done", "dead", "cancelled", "ready")
 
 
 class Meters:
-    """What is counted as it happens. `write_seconds.observe` may be called in any thread."""
+    """The counters and histograms. `write_seconds.observe` may be called from any thread."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -51,29 +51,31 @@ class Meters:
         )
         self._apply_seconds = Histogram(
             "nefia_apply_seconds",
-            "How long it took to apply what was committed together.",
+            "How long it took to apply a batch of committed entries.",
             registry=self.registry,
             buckets=APPLY_BUCKETS_SECONDS,
         )
         self._elections_begun = Counter(
-            "nefia_elections_begun", "Elections this node stood in.", registry=self.registry
+            "nefia_elections_begun",
+            "Elections in which this node was a candidate.",
+            registry=self.registry,
         )
         self._elections_won = Counter(
             "nefia_elections_won", "Elections this node won.", registry=self.registry
         )
         self.stall_seconds = Histogram(
             "nefia_event_loop_delay_seconds",
-            "How much later than it asked for a task was run.",
+            "How late the event loop ran a timer.",
             registry=self.registry,
             buckets=LATENCY_BUCKETS_SECONDS,
         )
 
-    def attend(self, replica: Replica) -> None:
-        """Count what happens to this one too; a node that starts anew has another."""
+    def attach(self, replica: Replica) -> None:
+        """Count the events of `replica`. Each restart of the node has a new one."""
         replica.applier.on_applied = self._apply_seconds.observe
-        replica.notice_observers.append(self.heed)
+        replica.notice_observers.append(self.on_notice)
 
-    def heed(self, notice: Notice) -> None:
+    def on_notice(self, notice: Notice) -> None:
         match notice:
             case RoleChanged(new=Role.CANDIDATE):
                 self._elections_begun.inc()
@@ -94,9 +96,10 @@ class Meters:
         queues: Mapping[str, Mapping[str, Any]],
         last_queue: str | None = None,
     ) -> bytes:
-        """The text of one scrape. `members` are the leader's, with their lag; else empty.
+        """Return the text of one scrape.
 
-        `last_queue`: the last of `queues`, if there are more.
+        `members` is empty unless this node leads. `last_queue` is set if more queues follow
+        `queues`.
         """
         now = CollectorRegistry()
         now.register(_Now([*_node(status), *_members(members), *_queues(queues, last_queue)]))
@@ -121,7 +124,7 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
         return
     labels = {"version": __version__, "node_id": status["node_id"]}
     labels["cluster_id"] = status["cluster_id"] or ""
-    yield InfoMetricFamily("nefia_node", "This node.", labels)
+    yield InfoMetricFamily("nefia_node", "The version and the ids of this node.", labels)
     state = GaugeMetricFamily("nefia_state", "1 for the state of this node.", labels=["state"])
     for name in STATES:
         state.add_metric([name], status["state"] == name)
@@ -130,21 +133,21 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     yield _gauge("has_leader", "Whether a leader is known.", status["leader_id"] is not None)
     yield _gauge("healthy", "A leader is known and all voters answer.", status["healthy"])
     fit = status["evidence"]["fitness"]["fitness"] in ("fit", "suspect")
-    yield _gauge("fit", "Whether this node could run the services.", fit)
+    yield _gauge("fit", "Whether this node is eligible to lead.", fit)
     yield _gauge("failure_tolerance", "Voters that may still fail.", status["failure_tolerance"])
     yield _gauge("term", "The Raft term; each election raises it.", status["term"])
     for name in ("commit_index", "applied_index", "last_index"):
         yield _gauge(name, f"The {name.replace('_', ' ')} of the log.", status[name])
     behind = status["commit_index"] - status["applied_index"]
-    yield _gauge("apply_lag_entries", "Committed and not yet applied here.", behind)
+    yield _gauge("apply_lag_entries", "Committed entries that this node has not applied.", behind)
     heals = status["evidence"]["healing"] is not None
-    yield _gauge("log_heals", "Whether the log was damaged and has not healed yet.", heals)
+    yield _gauge("log_heals", "Whether the log is corrupt and not yet repaired.", heals)
     disk = status["disk"]
-    yield _gauge("disk_free_bytes", "Of the file system with the data.", disk["free_bytes"])
-    yield _gauge("disk_size_bytes", "Of the file system with the data.", disk["size_bytes"])
+    yield _gauge("disk_free_bytes", "Free space for the data directory.", disk["free_bytes"])
+    yield _gauge("disk_size_bytes", "Size of the data directory's file system.", disk["size_bytes"])
     yield _gauge(
         "garbage_connections",
-        "Connections to the Raft port that were cut for what came over them.",
+        "Connections to the Raft port that were closed for invalid data.",
         status["garbage"]["connections"],
     )
     yield from _state_size(status["state_size"])
@@ -156,7 +159,7 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
 
 def _state_size(size: Mapping[str, Any] | None) -> Iterator[Metric]:
     for name, key, doc in (
-        ("state_used_bytes", "used_bytes", "What the state counts against its limit."),
+        ("state_used_bytes", "used_bytes", "The size of the state, as counted for its limit."),
         ("state_limit_bytes", "limit_bytes", "The state_limit in force."),
         ("state_used_ratio", "ratio", "How full the state is; new work is refused at 1."),
         ("memory_usable_bytes", "memory_bytes", "The memory that this daemon may use."),
@@ -168,9 +171,13 @@ def _state_size(size: Mapping[str, Any] | None) -> Iterator[Metric]:
 def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
     evidence = status["evidence"]
     for name, doc, value_ms in (
-        ("leader_contact_age_seconds", "Since the leader was heard.", status["last_contact_ms"]),
-        ("lease_left_seconds", "Until the leader's lease ends.", evidence["lease_left_ms"]),
-        ("log_write_age_seconds", "Of the write that is out now.", evidence["write_out_ms"] or 0),
+        (
+            "leader_contact_age_seconds",
+            "Time since the leader was heard.",
+            status["last_contact_ms"],
+        ),
+        ("lease_left_seconds", "Time until the leader's lease ends.", evidence["lease_left_ms"]),
+        ("log_write_age_seconds", "Age of the pending log write.", evidence["write_out_ms"] or 0),
     ):
         if value_ms is not None:
             yield _gauge(name, doc, value_ms / 1000)
@@ -184,11 +191,11 @@ def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
 
 def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
     connected = GaugeMetricFamily(
-        "nefia_peer_connected", "Whether this node is connected to it.", labels=["peer"]
+        "nefia_peer_connected", "Whether this node is connected to the peer.", labels=["peer"]
     )
     heard = GaugeMetricFamily(
         "nefia_peer_contact_age_seconds",
-        "Since it last answered the leader; on the leader only.",
+        "Time since the peer last answered; on the leader only.",
         labels=["peer"],
     )
     for peer in peers:
@@ -201,10 +208,10 @@ def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
 
 def _services(services: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
     running = GaugeMetricFamily(
-        "nefia_service_running", "Whether this node runs it.", labels=["service"]
+        "nefia_service_running", "Whether this node runs the service.", labels=["service"]
     )
     failures = GaugeMetricFamily(
-        "nefia_service_failures", "How often in a row it has failed.", labels=["service"]
+        "nefia_service_failures", "Consecutive failures of the service.", labels=["service"]
     )
     for service in services:
         running.add_metric([service["name"]], service["state"] == "running")
@@ -214,24 +221,26 @@ def _services(services: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
 
 
 def _tunnels(services: Iterable[Mapping[str, Any]]) -> list[Metric]:
-    """Of those that run here."""
+    """Return the metrics of the tunnels that run on this node."""
     hub, peer = ["service"], ["service", "peer"]
-    count = GaugeMetricFamily("nefia_tunnel_peers", "That the hub lets in.", labels=hub)
+    count = GaugeMetricFamily("nefia_tunnel_peers", "Peers that the hub admits.", labels=hub)
     connected = GaugeMetricFamily(
-        "nefia_tunnel_peers_connected", "With a handshake in the last 3 minutes.", labels=hub
+        "nefia_tunnel_peers_connected", "Peers with a handshake in the last 3 minutes.", labels=hub
     )
     handshake = GaugeMetricFamily(
-        "nefia_tunnel_handshake_timestamp_seconds", "Of the last one; 0: none.", labels=peer
+        "nefia_tunnel_handshake_timestamp_seconds", "Time of the last handshake, or 0.", labels=peer
     )
-    received = CounterMetricFamily("nefia_tunnel_received_bytes", "By this hub.", labels=peer)
-    sent = CounterMetricFamily("nefia_tunnel_sent_bytes", "By this hub.", labels=peer)
+    received = CounterMetricFamily(
+        "nefia_tunnel_received_bytes", "Bytes from the peer.", labels=peer
+    )
+    sent = CounterMetricFamily("nefia_tunnel_sent_bytes", "Bytes to the peer.", labels=peer)
     for service in services:
         name, detail = service["name"], service.get("detail", {})
         if "peer_count" not in detail:
             continue
         count.add_metric([name], detail["peer_count"])
         connected.add_metric([name], detail["connected_count"])
-        # A file may give two the same name, and Prometheus takes no series twice.
+        # A tunnel's file may give two peers one name, and Prometheus rejects duplicate series.
         for each in {each["name"]: each for each in detail["peers"]}.values():
             labels, at = [name, each["name"]], each["latest_handshake"]
             handshake.add_metric(labels, datetime.fromisoformat(at).timestamp() if at else 0)
@@ -242,7 +251,9 @@ def _tunnels(services: Iterable[Mapping[str, Any]]) -> list[Metric]:
 
 def _members(members: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
     lag = GaugeMetricFamily(
-        "nefia_peer_lag_entries", "Entries that it lacks; on the leader only.", labels=["peer"]
+        "nefia_peer_lag_entries",
+        "Replication lag of the peer; on the leader only.",
+        labels=["peer"],
     )
     for member in members:
         if not member["local"] and member.get("lag") is not None:
@@ -252,11 +263,11 @@ def _members(members: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
 
 def _queues(queues: Mapping[str, Mapping[str, Any]], last_queue: str | None) -> Iterator[Metric]:
     tasks = GaugeMetricFamily(
-        "nefia_queue_tasks", "Tasks as this node has applied them.", labels=["queue", "state"]
+        "nefia_queue_tasks", "Tasks in this node's state.", labels=["queue", "state"]
     )
     for queue, stats in sorted(queues.items()):
         for state in TASK_STATES:
             tasks.add_metric([queue, state], stats[state])
     yield tasks
     more = last_queue is not None
-    yield _gauge("queues_left_out", "Whether there are more queues than these.", more)
+    yield _gauge("queues_left_out", "Whether there are more queues than are exported.", more)

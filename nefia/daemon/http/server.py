@@ -1,4 +1,4 @@
-"""The listener itself: hypercorn's protocol over our own sockets, with bounds."""
+"""The HTTP server: hypercorn's protocol on nefia's own sockets, with limits on clients."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.source import Source
 
 MAX_CONNECTIONS = 64
-"""One more ends the one that has asked for nothing for the longest time."""
+"""At this limit, a new connection replaces the oldest idle one."""
 MAX_HEADER_BYTES = 16 << 10
 MAX_BODY_BYTES = 0
 IDLE_SECONDS = 15.0
-"""A connection on which nothing is asked for so long is closed."""
+"""A connection without a request is closed after this long."""
 STALLED_SECONDS = 10.0
-"""So is one whose client does not take what it has asked for: the kernel does that."""
+"""The kernel closes a connection whose client reads nothing for this long."""
 
 _log = structlog.get_logger("nefia.http")
 
 
 class HttpListener:
-    """`run` it in a nursery. `answer` performs admin requests, as a line for a line.
+    """Serves HTTP while `run` runs. `answer` performs the admin requests.
 
-    No client, and no mistake in an answer to one, ends more than its own connection.
+    Neither a client nor a bug in a response can end more than that client's connection.
     """
 
     def __init__(self, address: str, answer: AnswerLine) -> None:
@@ -56,12 +56,12 @@ class HttpListener:
 
     async def run(
         self,
-        waits: Callable[[NefiaError], None] = lambda _: None,
+        on_wait: Callable[[NefiaError], None] = lambda _: None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Until cancelled. `waits` and what is raised: see `ports.listen`."""
+        """Serve until cancelled. See `ports.listen` for `on_wait` and the errors."""
         network = TcpNetwork(STALLED_SECONDS)
-        listeners = await ports.listen(network, "http.listen", self._address, waits)
+        listeners = await ports.listen(network, "http.listen", self._address, on_wait)
         _log.info("http_ready", listen=self._address)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.meters.watch_loop)
@@ -69,10 +69,10 @@ class HttpListener:
             try:
                 await trio.serve_listeners(self._serve, [*listeners], handler_nursery=nursery)
             finally:
-                # A client that does not read must not delay the daemon's end: hypercorn shields
-                # what it sends.
+                # hypercorn shields its sends from cancellation, so a client that does not read
+                # would delay the daemon's exit.
                 for connection in self._connections:
-                    connection.cut()
+                    connection.abort()
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         if len(self._connections) >= MAX_CONNECTIONS:
@@ -80,18 +80,18 @@ class HttpListener:
             if idle is None:
                 await trio.aclose_forcefully(stream)
                 return
-            # Its place is free at once, for who asks for something: a load balancer does.
+            # Idle connections must not lock out a load balancer's probe.
             self._connections.remove(idle)
-            idle.cut()
+            idle.abort()
         state = ConnectionState(LifespanState())
-        # It is written for TLS, and tells by an AttributeError that there is none.
+        # hypercorn expects a TLS stream, and detects a plain one by an AttributeError.
         tls = cast("trio.SSLStream[trio.SocketStream]", stream)
         connection = _Connection(self._app, self._config, self._context, state, tls)
         self._connections.append(connection)
         try:
             await connection
         except Exception:
-            if not connection.is_cut:
+            if not connection.is_aborted:
                 _log.exception("http_connection_failed")
         finally:
             if connection in self._connections:
@@ -99,13 +99,13 @@ class HttpListener:
 
 
 class _Connection(TCPServer):
-    """`is_idle`: no request is being answered."""
+    """One connection. `is_idle` is true while no request is being answered."""
 
     is_idle = True
-    is_cut = False
+    is_aborted = False
 
-    def cut(self) -> None:
-        self.is_cut = True
+    def abort(self) -> None:
+        self.is_aborted = True
         cast(trio.SocketStream, self.stream).socket.close()
 
     async def protocol_send(self, event: Event) -> None:
@@ -114,6 +114,6 @@ class _Connection(TCPServer):
         await super().protocol_send(event)
 
     async def _read_data(self) -> None:
-        """Else the timer keeps the place of a client that has left without a request."""
+        """Also stop the idle timer, which would hold the slot of a client that has left."""
         await super()._read_data()
         await self.idle_task.stop()

@@ -255,7 +255,7 @@ async def connect(port: int) -> trio.SocketStream:
 
 
 async def test_an_address_that_stays_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ports, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(ports, "RETRY_FOR_SECONDS", 0)
     async with listening(Canned(WELL)) as port:
         other = HttpListener(f"127.0.0.1:{port}", Canned(WELL))
         with pytest.raises(AddressUnavailable, match=r"http.listen: cannot listen on 127"):

@@ -143,9 +143,9 @@ def test_elections_are_counted() -> None:
     for old, new in pairwise(
         (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.PRE_CANDIDATE, Role.CANDIDATE)
     ):
-        meters.heed(RoleChanged(old, new, 2, None, ""))
-    meters.heed(RoleChanged(Role.CANDIDATE, Role.LEADER, 2, "node-1", ""))
-    meters.heed(LeaderChanged(2, "node-1"))
+        meters.on_notice(RoleChanged(old, new, 2, None, ""))
+    meters.on_notice(RoleChanged(Role.CANDIDATE, Role.LEADER, 2, "node-1", ""))
+    meters.on_notice(LeaderChanged(2, "node-1"))
     text = meters.exposition(None, [], {})
     assert shown(text, "elections_begun_total") == 2
     assert shown(text, "elections_won_total") == 1

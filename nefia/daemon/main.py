@@ -1,0 +1,19 @@
+"""The entry point of `nefia daemon`."""
+
+from __future__ import annotations
+
+import os
+
+from nefia.config import Config
+from nefia.daemon import logs
+from nefia.daemon.runtime import make_state_dir, require_assertions
+
+
+def start(config: Config) -> int:
+    """Run the daemon until it is told to stop, and return the exit code. Raises NefiaError."""
+    require_assertions()
+    make_state_dir(config)
+    logs.configure(os.environ)
+    from nefia.daemon.daemon import run  # It imports structlog, which `logs` must import first.
+
+    return run(config)
