@@ -45,7 +45,7 @@ def root() -> None:
 def daemon(setup: Setup) -> int:
     """Run this node's daemon in the foreground."""
     config = setup.load()
-    from nefia.daemon.runtime import start
+    from nefia.daemon.main import start
 
     return start(config)
 

@@ -84,7 +84,7 @@ def test_three_machines_become_a_cluster_with_tls(place: Path) -> None:
             assert (machine.state_dir / KEY).stat().st_mode & 0o777 == SECRET_MODE
         assert (first.state_dir / CA_KEY).stat().st_mode & 0o777 == SECRET_MODE
         assert not (others[0].state_dir / CA_KEY).exists()
-        with pytest.raises(TLSFailed, match="does not hold the authority's key"):
+        with pytest.raises(TLSFailed, match="cannot use the CA key"):
             others[0].call("invite", id="node-4")
         first.kill()
         shutil.rmtree(first.state_dir / "cluster")

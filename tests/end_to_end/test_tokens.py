@@ -32,7 +32,7 @@ EXPECTED = (
     Attempt(
         "the token of another cluster", "not a member of the cluster that issued the invitation"
     ),
-    Attempt("a token whose hour is over", "its hour is over"),
+    Attempt("a token whose hour is over", "it has expired"),
     Attempt("a thief of a token, who is quick", IN),
     Attempt("the right machine behind the thief", "used already, by another machine"),
     Attempt("the right machine, invited anew", IN),
