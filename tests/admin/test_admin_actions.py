@@ -1,4 +1,4 @@
-"""Every action against a node of one: the real state machine, without a log (SPEC 4, 8)."""
+"""Every action against a node of one: the real state machine, without a log."""
 
 from __future__ import annotations
 
@@ -430,7 +430,7 @@ async def test_it_is_shown_with_the_times_of_the_wall_clock() -> None:
     assert local["consistency"] == "local"
 
 
-# The admin API's actions about the leader's services (SPEC 9).
+# The admin API's actions about the leader's services.
 
 
 async def test_services_are_listed_restarted_and_reloaded(node: Node) -> None:

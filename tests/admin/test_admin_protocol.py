@@ -1,4 +1,4 @@
-"""The admin protocol as values: SPEC 4, without a socket."""
+"""The admin protocol as values, without a socket."""
 
 from __future__ import annotations
 

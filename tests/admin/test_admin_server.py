@@ -1,4 +1,4 @@
-"""The daemon's end of the admin socket, over memory streams and real Unix sockets (SPEC 4)."""
+"""The daemon's end of the admin socket, over memory streams and real Unix sockets."""
 
 from __future__ import annotations
 

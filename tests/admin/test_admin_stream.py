@@ -1,4 +1,4 @@
-"""Streams over the admin socket: as much as the client reads, until it leaves (SPEC 4, `watch`)."""
+"""Streams over the admin socket: as much as the client reads, until it leaves."""
 
 from __future__ import annotations
 

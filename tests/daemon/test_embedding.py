@@ -220,7 +220,7 @@ def test_what_the_world_does_wrong_is_raised_as_it_is(place: Path) -> None:
 
 
 def test_a_failed_disk_does_not_end_it(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node begins anew on what the disk holds, with another machine and the service."""
+    """The node restarts from what the disk holds, with another machine and the service."""
     service = Service()
     write, failures = FileStore.begin_write, [DiskFailed("no more")]
 

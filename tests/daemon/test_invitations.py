@@ -1,4 +1,4 @@
-"""The port for new machines, and those who should not get in by it (SPEC 2).
+"""The port for new machines, and those who should not get in by it.
 
 The member is a stub that knows its configuration; the new machine is the command line's own code.
 """

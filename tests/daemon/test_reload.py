@@ -1,4 +1,4 @@
-"""What a SIGHUP cannot take up."""
+"""Changes that a SIGHUP cannot apply."""
 
 from __future__ import annotations
 

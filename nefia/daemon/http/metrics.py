@@ -140,8 +140,8 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
         yield _gauge(name, f"The {name.replace('_', ' ')} of the log.", status[name])
     behind = status["commit_index"] - status["applied_index"]
     yield _gauge("apply_lag_entries", "Committed entries that this node has not applied.", behind)
-    heals = status["evidence"]["healing"] is not None
-    yield _gauge("log_heals", "Whether the log is corrupt and not yet repaired.", heals)
+    is_corrupt = status["evidence"]["healing"] is not None
+    yield _gauge("log_heals", "Whether the log is corrupt and not yet repaired.", is_corrupt)
     disk = status["disk"]
     yield _gauge("disk_free_bytes", "Free space for the data directory.", disk["free_bytes"])
     yield _gauge("disk_size_bytes", "Size of the data directory's file system.", disk["size_bytes"])

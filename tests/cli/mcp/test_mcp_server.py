@@ -1,4 +1,4 @@
-"""The MCP server in this process, before a daemon of canned answers (SPEC 11)."""
+"""The MCP server in this process, before a daemon of canned answers."""
 
 from __future__ import annotations
 

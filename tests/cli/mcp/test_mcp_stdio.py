@@ -1,4 +1,4 @@
-"""`nefia mcp serve` over stdio with the official client, before real daemons (SPEC 11)."""
+"""`nefia mcp serve` over stdio with the official client, before real daemons."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def two(place: Path) -> Iterator[Cluster]:  # noqa: F811
 async def test_a_cluster_is_made_and_unmade(two: Cluster) -> None:
     first, second = two.daemons
     async with agent(first) as client:
-        # Before the daemon runs, as SPEC 2 has it for the command.
+        # Like the command, it works before the daemon runs.
         made = await done(client, "init")
         assert made["node_runs"] is False
         assert (await refused(client, "init")).startswith("already_initialized: ")
