@@ -1,7 +1,7 @@
 """Tests on Debian's own kernel, in a virtual machine. Run as root, with mmdebstrap and qemu.
 
 python -m tests.kernel                            the whole session
-python -m tests.kernel tests/x/test_y.py -k z     one selection, by pytest's arguments
+python -m tests.kernel tests/kernel -k apparmor   one selection, by pytest's arguments
 python -m tests.kernel --shell 'uname -r'         one shell command, in the copy of the checkout
 """
 

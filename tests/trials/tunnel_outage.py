@@ -24,7 +24,7 @@ from tests.waiting import until
 KINDS = ("kill", "transfer", "stop", "freeze", "freeze all")
 """SIGKILL, a planned transfer, SIGTERM, SIGSTOP for a while: of the daemon, or of its guard too."""
 MAX_LOSS_SECONDS = 10.0
-"""A remote host begins anew by itself after 15 s; who is back before has been called."""
+"""A remote host starts a handshake after 15 s. If it is back sooner, the hub has started one."""
 BEFORE_SECONDS = 0.5
 AFTER_SECONDS = 0.5
 FROZEN_SECONDS = 2.5
@@ -68,7 +68,7 @@ class Tunnelled(Opened):
         ]
 
     def has_one_hub(self) -> bool:
-        """Whether nobody but the leader has a tunnel or the floating address."""
+        """Whether nobody but the leader has a tunnel or the virtual IP."""
         leader = self.cluster.daemons.index(self.cluster.wait_leader())
         shown = [hub.run("ip", "-brief", "address") for hub in self.network.hubs]
         has_either = [n for n, text in enumerate(shown) if "wg0 " in text or FLOATING in text]

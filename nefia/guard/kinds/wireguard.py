@@ -26,7 +26,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.guard.ipc import HubFacts
 from nefia.guard.kinds.wireguard_lease import KernelLease, remove_lease
 from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink, delete_link
-from nefia.guard.linux.syscalls import detach_thread_from_files
+from nefia.guard.linux.syscalls import detach_thread_from_files, is_locked
 from nefia.guard.plan import Do, Plan, Run, Step
 
 CREATE, POST_UP, PRE_DOWN, POST_DOWN = "create", "post-up", "pre-down", "post-down"
@@ -80,15 +80,10 @@ def abandoned(services: Iterable[object]) -> Iterator[WireguardConfig]:
     with suppress(OSError):  # Without the right to read the directory there are none.
         for script in RECORDS.glob(f"{_prefix()}*.sh"):
             interface = script.stem.removeprefix(_prefix())
-            if interface not in known and not _is_locked(script):
-                yield WireguardConfig(name=f"link {interface}", config=Path(f"{interface}.conf"))
-
-
-def _is_locked(path: Path) -> bool:
-    with suppress(BlockingIOError), path.open("rb") as file:
-        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        return False
-    return True
+            with suppress(FileNotFoundError):  # Its guard has just removed it.
+                if interface not in known and not is_locked(script):
+                    config = Path(f"{interface}.conf")
+                    yield WireguardConfig(name=f"link {interface}", config=config)
 
 
 def _prefix() -> str:
@@ -99,7 +94,8 @@ def _prefix() -> str:
 class _Record:
     """A tunnel's files in /run, which exist from its start until its PostDown has run.
 
-    The guard locks the script, so that another guard on this machine leaves the tunnel alone.
+    The guard locks the script, so that another guard on this machine does not take the tunnel for
+    `abandoned`. Two daemons in one network namespace must not configure the same interface.
     """
 
     def __init__(self, interface: str) -> None:
@@ -185,7 +181,8 @@ class _Link:
 
 def _delete(name: str) -> None:
     # Not even SIGKILL interrupts the deletion. A guard that is killed meanwhile must still release
-    # its locks at once, because that is what fences its systemd units.
+    # its locks at once, because that is what fences its systemd units. From here on, this thread
+    # must not use or close a descriptor of the guard's.
     with suppress(OSError):
         detach_thread_from_files()
     # A link that is still there afterwards is fenced again.

@@ -273,7 +273,10 @@ def _valid_endpoint(endpoints: Mapping[str, str], key: str) -> str:
 
 
 def _path_mtu(host: str) -> int | None:
-    """Return None without a route. Connecting a UDP socket looks up the route and sends nothing."""
+    """Return the MTU towards a host, or None without a route.
+
+    Connecting a UDP socket looks up the route and sends nothing.
+    """
     is_ipv6 = ":" in host
     family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
     option = (socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)

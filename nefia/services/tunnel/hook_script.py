@@ -1,6 +1,6 @@
 """The bash script with which the guard creates a tunnel's link and runs the hooks of its file.
 
-nefia does not run wg-quick, which takes 16 s for 1,000 peers, cannot give a peer its last endpoint,
+nefia does not run wg-quick, which is slow with many peers, cannot give a peer its last endpoint,
 and under AppArmor cannot run in the guard's sandbox. The hooks find what wg-quick gives them: its
 variables, `cmd` and `die`, a subshell each, and the order of its newest version.
 """

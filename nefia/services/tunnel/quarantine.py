@@ -4,6 +4,8 @@ A hook may add a key that was removed, and the daemon takes it out only when the
 Handshakes go on meanwhile, since a lost one costs 5 s, and so do replies to what a hook sends.
 
 The rule is in the table of the tunnel's lease, so that it goes with that table if the daemon dies.
+It therefore ends early if that table is replaced: by a firewall reload during the hooks, or after
+them if one has changed the listen port.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from nefia.guard.linux.netlink import NETLINK_NETFILTER, Netlink, attribute
 from nefia.guard.linux.nftables import REGISTER, Table, batch, nest, number, table_name
 
 _CHAIN = "starting"
-_PREROUTING, _AFTER_TRACKING = 0, -199
+_AFTER_TRACKING = -199
 _META_INPUT_NAME, _NAME_BYTES = 6, 16
 _STATE = struct.Struct("=I")
 _ESTABLISHED_OR_RELATED = 0b110
@@ -41,7 +43,7 @@ def begin(interface: str) -> None:
         nft.equals(zero),
         nft.drop(),
     )
-    chain = table.add_chain(_CHAIN, _PREROUTING, _AFTER_TRACKING)
+    chain = table.add_chain(_CHAIN, nft.PREROUTING, _AFTER_TRACKING)
     _socket().request(batch(chain, table.add_rule(_CHAIN, *rule)))
 
 

@@ -154,7 +154,7 @@ class Tunnel:
         return present
 
     async def _quarantine(self) -> bool:
-        """Return False without nftables, for which there is a warning already."""
+        """Begin the quarantine. Return False without nftables, which has its own warning."""
         with suppress(OSError):
             await trio.to_thread.run_sync(quarantine.begin, self.config.interface)
             return True
@@ -225,14 +225,14 @@ class Tunnel:
     async def _resolve(self) -> None:
         """Retry the lookups of unresolved endpoints until cancelled."""
 
-        async def call(name: str) -> None:
+        async def look_up(name: str) -> None:
             if await self._resolver.resolve(name):
                 await self._sync_if_changed()
 
         while True:
             async with trio.open_nursery() as nursery:
                 for name in self._admission.unresolved:
-                    nursery.start_soon(call, name)
+                    nursery.start_soon(look_up, name)
             await sleep(self._clock, POLL_SECONDS)
 
     async def _sync_if_changed(self) -> None:
@@ -388,14 +388,13 @@ class Tunnel:
         hub = await trio.to_thread.run_sync(
             read_tunnel_file, self.config.config, abandon_on_cancel=True, limiter=self._reads
         )
-        if (
-            hub == TunnelFile()
-        ):  # A full disk leaves an empty file. wg-quick would bring up a tunnel without peers.
+        # A full disk leaves an empty file. wg-quick would bring up a tunnel without peers.
+        if hub == TunnelFile():
             raise ValueError("is empty")
         return hub
 
     async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
-        """Raises TimeoutError, which is an OSError."""
+        """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
         with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
             return await do()
         raise TimeoutError(f"wg or the disk has not answered for {COMMAND_TIMEOUT_SECONDS:g} s")

@@ -276,7 +276,7 @@ class TestTheEnd:
         async with started(reactor_config(urls=(("n2", "wss://two.example:9500"),)), node) as stage:
             async with connected(stage.url) as beacon, trio.open_nursery() as nursery:
                 await asked(beacon, EVENT)
-                nursery.start_soon(stage.reactor.stop, "handed over")
+                nursery.start_soon(stage.reactor.stop, "switchover")
                 code, reason = await closed_with(beacon)
             assert code == 1012
             assert json.loads(reason or "") == {"leader_id": "n2", "url": "wss://two.example:9500"}
