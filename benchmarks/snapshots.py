@@ -82,7 +82,7 @@ def pushed(cluster: Cluster, tasks: list[dict[str, str]], request_id: str) -> bo
     return leader.ask("queue_push", 60.0, tasks=tasks, request_id=request_id) is not None
 
 
-# # Background load.
+# Background load.
 
 
 @contextmanager
@@ -151,7 +151,7 @@ def forget_peak(daemon: Daemon) -> None:
     Path(f"/proc/{daemon.pid}/clear_refs").write_text("5")
 
 
-# # Measurements on real daemons.
+# Measurements on real daemons.
 
 
 def snapshot(leader: Daemon, figures: Figures) -> None:
@@ -226,7 +226,7 @@ def _add(leader: Daemon, follower: Daemon) -> None:
     until(voter, "it votes", LIMIT_SECONDS)
 
 
-# # Measurement of the event loop alone.
+# Measurement of the event loop alone.
 
 
 class Steps(trio.abc.Instrument):

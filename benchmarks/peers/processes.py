@@ -54,7 +54,7 @@ class Servers(Opened):
 
     def _end(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         for process in self._processes:
-            # # Kill its children too: PySyncObj writes its dumps in one.
+            # Kill its children too: PySyncObj writes its dumps in one.
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
