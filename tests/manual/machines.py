@@ -112,6 +112,8 @@ class Site(Opened):
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.typed: set[str] = set()
+        """The commands of the manual that have been run here."""
 
     def open(self, stack: ExitStack) -> None:
         outer, inner = (stack.enter_context(Switch()) for _ in range(2))
@@ -143,7 +145,7 @@ class Site(Opened):
             listed = found and found.ask("service_list")
             return listed and all(s["state"] == "running" for s in listed["services"]) and found
 
-        return until(leader, "the leader runs all services")
+        return until(leader, "the leader runs all services", pause=0.05)
 
     def serve(self, values: dict) -> Machine:
         """Give all nodes these top-level keys, and switch over so that they take effect."""

@@ -25,7 +25,7 @@ from tests.manual.exemptions import is_run_here, runnable
 from tests.manual.machines import ROUTER, Machine, Site, parse
 from tests.manual.pages import PAGES, Block, blocks, commands
 from tests.services.reactor.certificates import certified
-from tests.waiting import until
+from tests.waiting import at_leisure, until
 
 pytestmark = [
     pytest.mark.end_to_end,
@@ -36,6 +36,8 @@ pytestmark = [
 VIP = "192.0.2.10"
 MOCK = "203.0.113.254"
 """This documentation address stands in for the cloud's API, its metadata service and webhooks."""
+RUN_ONCE = ("nefia drill", "nefia cluster status", "nefia cluster members")
+"""Several pages show these with the same arguments, and no later command depends on them."""
 IDLE = {"services": [{"name": "idle", "kind": "command", "run": ["sleep", "infinity"]}]}
 APP = """#!/usr/local/bin/python3 -IS
 import http.server, socketserver
@@ -93,9 +95,13 @@ class Reader:
         """Run a block's commands, and return the output of the last."""
         printed = ""
         for command, output in runnable(block):
+            words = shlex.join(shlex.split(command, comments=True))
+            if words in self.site.typed and words.startswith(RUN_ONCE) and not output:
+                continue
+            self.site.typed.add(words)
             machine = on or self.site.cluster.wait_leader()
             if "--check" in command or "drill" in command:
-                until(self._is_healthy, f"{block}: no node is degraded")
+                at_leisure(self._is_healthy, f"{block}: no node is degraded")
             printed = machine.type(self.adapt(command))
             assert not output or printed.split() == output.split(), block
         return printed
@@ -147,7 +153,7 @@ def readme(reader: Reader, site: Site) -> None:
         assert words[:-1] == shlex.split(join)[:-1]
         node.type(shlex.join(words))
         node.type(start)
-    until(lambda: sum(m["voter"] for m in first.call("members")["members"]) == 3, "all vote")
+    at_leisure(lambda: sum(m["voter"] for m in first.call("members")["members"]) == 3, "all vote")
     site.serving()
     reader.finish()
     assert has_address(site.serving().host, "10.99.0.10")
