@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from nefia.base.log_format import HEAD, LogForm, in_order, journal_head, log_form, without_head
+from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 
 
@@ -30,6 +31,13 @@ def _without(module: str) -> Iterator[None]:
 
 with _without("rich"):
     import structlog
+
+
+def add_message(
+    _logger: object, _method: str, event: MutableMapping[str, Any]
+) -> MutableMapping[str, Any]:
+    """Add the event's readable message as its last field, unless it has one."""
+    return event if "message" in event else {**event, **message_field(event["event"])}
 
 
 def printable_values(
@@ -68,6 +76,7 @@ def configure(environ: Mapping[str, str]) -> None:
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
+            add_message,
             printable_values,
             renderer_for(environ),
         ],

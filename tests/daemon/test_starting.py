@@ -10,7 +10,7 @@ import pytest
 
 from nefia.base.errors import Permission
 from nefia.config import ClusterConfig, Config
-from nefia.daemon import daemon, runtime
+from nefia.daemon import daemon
 
 
 def config_in(state_dir: Path) -> Config:
@@ -26,7 +26,7 @@ def test_a_state_directory_that_others_may_write_into_is_refused(
     monkeypatch.setattr(daemon, "run", started.append)
     tmp_path.chmod(0o777)
     with pytest.raises(Permission, match="mode 0777"):
-        runtime.start(config_in(tmp_path))
+        main.start(config_in(tmp_path))
     assert not started
 
 
@@ -40,7 +40,7 @@ def loaded_by(program: str) -> set[str]:
 def test_a_plain_daemon_imports_only_what_it_needs() -> None:
     """What TLS, services, HTTP, the command line and rich tracebacks need stays out."""
     program = (
-        "import os, nefia.daemon.runtime; from nefia.daemon import logs; "
+        "import os, nefia.daemon.main; from nefia.daemon import logs; "
         "logs.configure(os.environ); "
         "import nefia.daemon.daemon"
     )
