@@ -156,9 +156,7 @@ class Acceptor:
             with clock.deadline_scope(deadline) as scope:
                 inbound = await self._admit(channel, scope)
             if scope.cancelled_caught:
-                raise Disconnected(
-                    "the handshake was not finished in time, or too many others were waiting"
-                )
+                raise Disconnected("the handshake timed out, or too many others were pending")
             if inbound is not None:
                 await self._serve(inbound)
         except _Refused as refused:
@@ -229,11 +227,11 @@ class Acceptor:
         )
         if open_count >= MAX_PER_PEER.get(hello.purpose, math.inf):
             return Rejection(
-                "busy", f"{me} is answering {open_count} requests of {hello.node_id} already"
+                "busy", f"{me} is already answering {open_count} requests of {hello.node_id}"
             )
         strangers = len(self._strangers()) if self._is_stranger(hello.node_id) else 0
         if strangers >= MAX_STRANGERS:
-            return Rejection("busy", f"{me} hears {strangers} nodes that are not its peers already")
+            return Rejection("busy", f"{me} already has {strangers} connections from non-members")
         return None
 
     def _is_stranger(self, peer: str) -> bool:
@@ -278,7 +276,7 @@ class Acceptor:
         """
         others = [i for i in self._inbound if i is not inbound and i.hello.purpose == SNAPSHOT]
         if inbound.peer not in self._links and any(i.peer in self._links for i in others):
-            raise Disconnected("a peer brings a snapshot already")
+            raise Disconnected("a peer is already sending a snapshot")
         for other in others:
             other.scope.cancel()
         accept = partial(self._context.events.accept_snapshot, inbound.peer)

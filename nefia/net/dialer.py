@@ -181,7 +181,7 @@ async def _ask_in_plaintext(context: DialContext, address: str, expected_id: str
                 return claim
             case Welcome(cluster_id=cluster_id, view=ClusterView() as view):
                 return ClusterClaim.of(cluster_id, view)
-        raise Malformed("it says nothing of its cluster")
+        raise Malformed("it does not name its cluster")
     finally:
         await channel.close()
 
@@ -223,7 +223,7 @@ async def ask(
     with context.clock.deadline_scope(deadline) as queueing:
         await turns.acquire()
     if queueing.cancelled_caught:
-        raise PeerUnreachable(f"{peer} has been too busy with other requests of this node")
+        raise PeerUnreachable(f"{peer} is busy with other requests of this node")
     try:
         channel, _ = await reach(context, target.address, hello, deadline)
         if not waits:

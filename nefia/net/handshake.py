@@ -354,7 +354,7 @@ def check_hello(hello: Hello, me: LocalIdentity, recorded_instance: str) -> Reje
         (
             hello.purpose != PROBE and not hello.cluster_id,
             "no_cluster",
-            f"{peer} does not belong to a cluster yet, so it has nothing to say here",
+            f"{peer} does not belong to a cluster yet, so it can only probe this node",
         ),
     )
 
@@ -386,7 +386,7 @@ def check_welcome(welcome: Welcome, hello: Hello) -> Rejection | None:
         (
             hello.purpose == RAFT and not welcome.cluster_id,
             "no_cluster",
-            f"{peer} has not taken over the cluster id {hello.cluster_id}",
+            f"{peer} has not adopted the cluster id {hello.cluster_id}",
         ),
     )
 
@@ -410,7 +410,8 @@ def _of_one_cluster(peer: Hello | Welcome, me: LocalIdentity | Hello) -> tuple[_
             differ(peer.cluster_id, me.cluster_id),
             "other_cluster",
             f"{peer.node_id} belongs to the cluster {peer.cluster_id} and {me.node_id} to "
-            f"{me.cluster_id}; to join the other, a node has to be emptied, and added there",
+            f"{me.cluster_id}; to move a node, empty its data directory and add it to the other "
+            "cluster",
         ),
         (
             bool(peer.cluster_id and me.cluster_id) and peer.lineage != me.lineage,

@@ -322,7 +322,7 @@ class _DialledLane:
 
     async def _until_renewal(self) -> None:
         await self.renewal.wait()
-        raise Disconnected("made anew, as certificates have changed")
+        raise Disconnected("reconnecting, because certificates have changed")
 
     async def _read(self, channel: Channel) -> None:
         """Read pongs and the goodbye. Reading also detects the end of the connection."""

@@ -54,7 +54,9 @@ class _Endpoint:
         with self._clock.deadline_scope(self._clock.now() + self._timeout_seconds) as scope:
             await self._channel.send(kind, body)
         if scope.cancelled_caught:
-            raise Disconnected(f"the other side has taken nothing for {self._timeout_seconds:g} s")
+            raise Disconnected(
+                f"snapshot transfer timed out after {self._timeout_seconds:g} s while sending"
+            )
 
     async def receive(self, *, alive: bool = False) -> Frame:
         """Return the next frame other than a pong. With `alive`, a pong restarts the timeout."""
@@ -67,7 +69,7 @@ class _Endpoint:
                 if alive:
                     deadline = self._clock.now() + self._timeout_seconds
             if scope.cancelled_caught:
-                raise Disconnected(f"the other side stands still for {self._timeout_seconds:g} s")
+                raise Disconnected(f"snapshot transfer timed out after {self._timeout_seconds:g} s")
 
 
 # The sender.
@@ -100,7 +102,7 @@ async def _send(end: _Endpoint, offer: bytes, total_bytes: int, read: Read) -> N
         while sent_bytes < min(total_bytes, progress.staged_bytes + WINDOW_BYTES):
             block = await read(sent_bytes, min(BLOCK_BYTES, total_bytes - sent_bytes))
             if not block:
-                raise Disconnected("the data end before they should")
+                raise Disconnected("the snapshot file is truncated")
             await end.send(FrameKind.DATA, block)
             sent_bytes += len(block)
         progress = await _progress(end, alive=progress.staged_bytes >= total_bytes)

@@ -30,8 +30,8 @@ class Trust:
         if revoked is None:
             return None
         message = (
-            "this key was locked out when its node was removed: whoever has it needs a new one, "
-            "from nefia cluster invite or nefia cert issue"
+            "this key was revoked when its node was removed: the node needs a new one, from "
+            "nefia cluster invite or nefia cert issue"
         )
         return KeyRejection("removed", message, revoked.index, revoked.term)
 
@@ -43,10 +43,10 @@ class Trust:
             return self._refuse_revoked_name(node_id, shown)
         if shown.node_ids:
             names = ", ".join(sorted(shown.node_ids))
-            why = f"the certificate of who calls itself {node_id} is for {names}"
+            why = f"the certificate presented as {node_id} is for {names}"
         elif self.names_only:
             why = (
-                f"the certificate of who calls itself {node_id} names no node, and all members of "
+                f"the certificate presented as {node_id} names no node, and all members of "
                 f"this cluster have one that does: give it the URI nefia://{node_id}, as nefia "
                 "cert issue does"
             )
@@ -60,8 +60,8 @@ class Trust:
             if revoked.node_id == node_id and shown.began_s < revoked.began_s:
                 message = (
                     f"the certificates of {node_id} that began before "
-                    f"{format_second(revoked.began_s)} were locked out, and this one began at "
-                    f"{format_second(shown.began_s)}: whoever has it needs a new one, from nefia "
+                    f"{format_second(revoked.began_s)} were revoked, and this one began at "
+                    f"{format_second(shown.began_s)}: the node needs a new one, from nefia "
                     "cluster invite or nefia cert issue"
                 )
                 return KeyRejection("removed", message, revoked.index, revoked.term)

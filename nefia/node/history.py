@@ -61,7 +61,7 @@ class EventRecorder:
             repairing = raft.leader.repairs.repairing
             for node_id in sorted(repairing - known):
                 await self.record_with_retry(
-                    LOG_CORRUPTED, node_id, "it heals from the other members"
+                    LOG_CORRUPTED, node_id, "it is being repaired from the other members"
                 )
             for node_id in sorted(known - repairing):
                 await self.record(LOG_REPAIRED, node_id, "")

@@ -342,7 +342,7 @@ class Node:
 
         Cancel `run` afterwards.
         """
-        reason = "the daemon stops"
+        reason = "the daemon is stopping"
         self.duplicates.leaving = True
         if self.leads and len(self._raft.log.configuration.voters) > 1:
             try:

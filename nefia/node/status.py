@@ -68,8 +68,8 @@ def slow_voters_warning(raft: Raft) -> Iterator[str]:
         took = ", ".join(f"{voter} after {_ms(seconds)} ms" for voter, seconds in slow.items())
         limit = _ms(0.8 * raft.options.leader_lease)
         yield (
-            f"voters answer late: {took}; where a majority takes more than {limit} ms (0.8 of "
-            "leader_lease), leaders change again and again: make the timeouts longer on all nodes"
+            f"voters answer late: {took}. If a majority takes more than {limit} ms (0.8 of "
+            "leader_lease), the leader changes again and again. Raise the timeouts on all nodes"
         )
 
 
@@ -77,8 +77,8 @@ def low_disk_warning(room: Room) -> str:
     """Return the warning for a nearly full disk."""
     free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
     return (
-        f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and without "
-        "room this node cannot take part"
+        f"the disk with the data directory has only {free:.1f} of {size:.1f} GiB free, and this "
+        "node stops working when it is full"
     )
 
 

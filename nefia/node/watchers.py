@@ -64,7 +64,7 @@ class Watcher:
         """Wait for the next batch, oldest first. Raises ShuttingDown if no more will come."""
         while not self._unread:
             if self._ended:
-                raise ShuttingDown("this node stops or begins anew", hint="watch again")
+                raise ShuttingDown("this node is stopping or restarting", hint="watch again")
             self._wakeup = trio.Event()
             await self._wakeup.wait()
         events: list[WatchedEvent] = []
@@ -98,7 +98,7 @@ class Watchers:
     def watch(self, topics: Collection[str]) -> Iterator[Watcher]:
         """Register a watcher for the duration of the block. Raises Overloaded."""
         if len(self._watchers) >= MAX_WATCHERS:
-            raise Overloaded(f"{MAX_WATCHERS} clients watch already", hint="try again later")
+            raise Overloaded(f"{MAX_WATCHERS} clients are already watching", hint="try again later")
         watcher = Watcher(topics)
         self._watchers.append(watcher)
         self._attach()

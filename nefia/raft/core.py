@@ -239,7 +239,9 @@ class Raft:
         """
         leader = self._require_leader(now)
         if leader.transferring:
-            raise NotLeader("leadership is being handed over", leader_id=None, leader_addr=None)
+            raise NotLeader(
+                "a leadership transfer is in progress", leader_id=None, leader_addr=None
+            )
         return leader.append(commands)
 
     def change(self, now: float, configuration: Configuration) -> int:
@@ -516,7 +518,7 @@ class Raft:
 
     def discard_log(self, hard_state: HardState) -> None:
         """Empty the log and the state, and adopt `hard_state`, which marks a pending repair."""
-        self.become_follower(self.term, None, "it begins anew, as its log contradicts the others'")
+        self.become_follower(self.term, None, "its log contradicts the cluster's and is discarded")
         self.hard_state = hard_state
         self.durability.hard_state_changed()
         self.commit_index = 0

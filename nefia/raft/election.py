@@ -254,7 +254,9 @@ class Election:
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
         if message.sender == self._raft.leader_id and self.may_campaign:
-            self._raft.become_candidate(f"{message.sender} hands over", transfer=True)
+            self._raft.become_candidate(
+                f"{message.sender} transferred the leadership", transfer=True
+            )
 
     # The voter's side. Non-members are answered too, because they may have a newer configuration
     # than this node (4.1).

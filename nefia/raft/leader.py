@@ -162,7 +162,7 @@ class Leader:
         if self._voters <= {self.raft.node_id}:
             self._confirm()  # A sole voter is its own majority.
         if now >= self._write_deadline:
-            self.resign("a write to the disk hangs")
+            self.resign("a disk write has stalled")
         elif now >= self._quorum_deadline:
             silent = now - max(self._confirmed_at, self.began_at)
             self._step_down(f"no majority has answered for {silent:.2f} s")
@@ -426,17 +426,17 @@ class Leader:
 
     def change(self, configuration: Configuration) -> int:
         if self.transferring:
-            raise ChangeInProgress("leadership is being handed over")
+            raise ChangeInProgress("a leadership transfer is in progress")
         if self.changing:
-            raise ChangeInProgress("an earlier change of the members is not committed yet")
+            raise ChangeInProgress("an earlier membership change is not committed yet")
         if not self.may_change:
-            raise ChangeInProgress("this node has only just begun to lead; try again in a moment")
+            raise ChangeInProgress("this node has only just become the leader; retry in a moment")
         assert configuration.voters, "a cluster has voters"
         assert is_single_server_change(self.raft.log.configuration, configuration)
         removes = self._voters - configuration.voters
         if removes and not self.repairs.leaves_majority(configuration.voters):
             raise WouldLoseQuorum(
-                "too many of the voters that would remain still heal from a damage of their logs"
+                "too many of the remaining voters are still repairing corrupt logs"
             )
         if configuration.note.kind:
             note = evolve(configuration.note, time_ms=self.raft.cluster_ms)
@@ -496,15 +496,15 @@ class Leader:
 
     def begin_transfer(self, target: str | None) -> str:
         if self._transfer or self.changing:
-            raise ChangeInProgress("another change or transfer is under way")
+            raise ChangeInProgress("another membership change or transfer is in progress")
         if target is None:
             target = self._best_follower()
             if target is None:
-                raise PeerUnreachable("no other voter answers, so that none can take over")
+                raise PeerUnreachable("no other voter answers, so none can become the leader")
         if target not in self._voters or target == self.raft.node_id:
-            raise NotMember(f"{target} is no other voter of this cluster")
+            raise NotMember(f"{target} is not another voter of this cluster")
         if not self.repairs.counts(target):
-            raise PeerUnreachable(f"{target} has not healed yet from a damage of its log")
+            raise PeerUnreachable(f"{target} is still repairing its corrupt log")
         deadline = self.raft.now + self.raft.options.election_timeout
         self._transfer = _Transfer(target, deadline)
         self._advance_transfer()
@@ -527,7 +527,7 @@ class Leader:
         if transfer.sent:
             # The target may still win at any moment, since its election ignores stickiness. No
             # lease of this term is safe any more.
-            self._step_down(f"handed over to {transfer.target}, which did not take over")
+            self._step_down(f"transferred to {transfer.target}, which did not become the leader")
         else:
             self._transfer = None
             self.raft.notice(TransferAborted(transfer.target, reason))

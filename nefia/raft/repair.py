@@ -58,15 +58,15 @@ GENERATION_BITS = 52
 
 
 def record_corruption(
-    hard_state: HardState, damage: Corruption, last_term: int, generation: int
+    hard_state: HardState, corruption: Corruption, last_term: int, generation: int
 ) -> HardState:
-    """Return the hard state that must be durable before `damage` is repaired.
+    """Return the hard state that must be durable before `corruption` is repaired.
 
     `last_term` is the term of the last surviving entry. `generation` is random and not 0.
     """
     before = hard_state.repair
-    if isinstance(damage, Gap) and (before is None or not before.has_amnesia):
-        index, term = damage.place
+    if isinstance(corruption, Gap) and (before is None or not before.has_amnesia):
+        index, term = corruption.place
         if before is not None:
             term, index = max((term, index), before.place)
         return evolve(hard_state, repair=RepairState(generation, term, index))

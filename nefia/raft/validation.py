@@ -74,7 +74,7 @@ def _why_impossible(message: Message, raft: Raft) -> str:
     """Check the message's numbers against each other and against this node's term."""
     numbers = _NUMBERS[type(message)](message)
     if min(numbers) < 0 or max(numbers) > MAX_NUMBER:
-        return "with a number that nothing can have"
+        return "with a number that is out of range"
     if skips_too_many_epochs(raft.term, message.term) and not _may_have_missed_epochs(raft):
         return f"of term {message.term}, too far ahead of {raft.term}"
     match message:
@@ -109,7 +109,7 @@ def _may_have_missed_epochs(raft: Raft) -> bool:
 def _check_append(message: AppendEntries) -> str:
     index, term, entries = message.prev_log_index, message.prev_log_term, message.entries
     if entries and entries[0].index != index + 1:
-        return f"with entries from {entries[0].index} on, behind entry {index}"
+        return f"with entries from {entries[0].index} on, after entry {index}"
     first, last = (entries[0].term, entries[-1].term) if entries else (term, term)
     if not term <= first <= last <= message.term or (index == 0) != (term == 0):
         return f"with entries of the terms {term}, {first} to {last} in term {message.term}"
@@ -145,9 +145,11 @@ def _why_conflicting(message: Message, raft: Raft) -> str:
     log = raft.log
     for index, term in positions:
         if index < log.base_index and term > log.base_term:
-            return f"with entry {index} of term {term}; committed is one of at most {log.base_term}"
+            return (
+                f"with entry {index} of term {term}; the committed term is at most {log.base_term}"
+            )
         if log.base_index <= index <= raft.commit_index and log.term_at(index) != term:
-            return f"with entry {index} of term {term}; committed is one of {log.term_at(index)}"
+            return f"with entry {index} of term {term}; the committed term is {log.term_at(index)}"
     return ""
 
 

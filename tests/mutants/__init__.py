@@ -1,1 +1,1 @@
-"""Does anything notice? Each mistake that Raft implementations make, planted once (DESIGN.md)."""
+"""Plants typical mistakes of Raft implementations, and checks that the tests notice each."""

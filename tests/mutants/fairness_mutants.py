@@ -1,4 +1,4 @@
-"""Mistakes with those who want much, wait, or have gone: one client's doing is another's loss."""
+"""Mistakes that let one client's load, wait or disconnect harm another."""
 
 from __future__ import annotations
 

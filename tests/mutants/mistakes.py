@@ -1,7 +1,7 @@
 """What a mutant is, and the mistakes that mutants make.
 
-The numbers up to 18 are those of the list at the end of DESIGN.md, "Mistakes that Raft
-implementations really make"; 19 is what services add.
+The numbers up to 18 are mistakes that Raft implementations have really made. The rest concern
+nefia's services, repairs and limits.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ MISTAKES = {
     4: "a heartbeat that commits an unverified suffix",
     5: "commit or match index going back",
     6: "counting messages instead of voters, pre-votes as votes, votes of another round",
-    7: "a lease that survives handing over",
+    7: "a lease that survives a leadership transfer",
     8: "a lease checked by a coarse timer, or checked and then acted on later",
     9: "a pre-vote that changes state, or strands terms",
     10: "a configuration not rolled back when its entry is truncated",
@@ -28,11 +28,11 @@ MISTAKES = {
     17: "an unknown outcome tried again and applied twice",
     18: "applied index not atomic with the state, acknowledged before durable",
     19: "the services of two leaders at once",
-    20: "a node counts although its log was damaged",
+    20: "a node counts although its log was corrupted",
     21: "what a node accepts ends the cluster, or makes states differ",
     22: "what a stranger or a lying member sends costs more than it may",
     23: "one client's greed, wait or end is another's loss",
-    24: "who leads cannot serve, while another could",
+    24: "the leader is not eligible, while another node is",
     25: "sound data are erased, or a repair that is possible does not happen",
 }
 

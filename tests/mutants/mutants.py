@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
-from tests.mutants.fitness_mutants import FITNESS_MUTANTS
-from tests.mutants.healing_mutants import HEALING_MUTANTS
-from tests.mutants.liar_mutants import LIAR_MUTANTS
+from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.mistakes import Mutant
+from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
 from tests.mutants.proof_mutants import PROOF_MUTANTS
 from tests.mutants.repair_mutants import REPAIR_MUTANTS
 from tests.mutants.state_mutants import STATE_MUTANTS
@@ -477,11 +477,11 @@ MUTANTS = (
         simulated=False,
     ),
     *PROOF_MUTANTS,
-    *FITNESS_MUTANTS,
-    *HEALING_MUTANTS,
+    *PLACEMENT_MUTANTS,
+    *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,
     *STORAGE_MUTANTS,
     *STATE_MUTANTS,
-    *LIAR_MUTANTS,
+    *HOSTILE_MUTANTS,
     *FAIRNESS_MUTANTS,
 )

@@ -1,4 +1,4 @@
-"""The conditions of take-over by proof (docs/services.md), each taken away.
+"""The conditions of failover by proof (docs/fencing.md), each taken away.
 
 A simulation that is aimed at it has to notice each: of a cluster, or of one guard.
 """

@@ -1,4 +1,4 @@
-"""The table of mutants still fits the program; whether all are noticed is `nox -s mutants`."""
+"""Every mutant still applies to the source. `nox -s mutants` checks that all are killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who comes in from outside: garbage, silence, crowds, wrong names, adoption."""
+"""Incoming connections: malformed input, silence, floods, wrong names and joining."""
 
 from __future__ import annotations
 

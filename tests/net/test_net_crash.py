@@ -1,4 +1,4 @@
-"""The crash fast path (SPEC 5): who is lost, who only left, and who is merely silent."""
+"""Telling a crashed peer from one that has left or is merely silent."""
 
 from __future__ import annotations
 

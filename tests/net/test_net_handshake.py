@@ -74,8 +74,8 @@ def test_a_member_of_the_same_cluster_is_welcome() -> None:
         (
             {"cluster_id": "c2"},
             "other_cluster",
-            "node-1 belongs to the cluster c2 and node-2 to c1; to join the other, a node has to "
-            "be emptied, and added there",
+            "node-1 belongs to the cluster c2 and node-2 to c1; to move a node, empty its data "
+            "directory and add it to the other cluster",
         ),
         (
             {"instance_id": "new", "cluster_id": ""},
@@ -105,7 +105,7 @@ def test_a_node_without_a_cluster_hears_any_cluster() -> None:
 
 
 def test_two_lineages_do_not_hear_each_other_and_the_same_one_does() -> None:
-    """Each may have a majority of its own, by its own configuration (issue 5)."""
+    """Each may have a majority of its own, by its own configuration."""
     recovered = evolve(ME, lineage="l2")
     refusal = check_hello(HELLO, recovered, "instance-1")
     assert refusal is not None
@@ -123,7 +123,7 @@ def test_a_member_that_was_added_again_is_heard_by_one_that_does_not_know_it_yet
 
 
 def test_a_wiped_node_without_a_cluster_is_not_adopted_by_the_cluster_that_knew_it() -> None:
-    """Else it would vote again, and have forgotten its votes (SPEC 2)."""
+    """Else it would vote again, and have forgotten its votes."""
     refusal = check_hello(evolve(HELLO, expected_instance="old"), evolve(ME, cluster_id=""), "")
     assert refusal is not None
     assert refusal.code == "other_instance"

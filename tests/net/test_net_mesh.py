@@ -1,4 +1,4 @@
-"""Lanes between meshes in memory: what is sent arrives, and what breaks is mended."""
+"""Lanes between meshes in memory: messages arrive, and broken lanes reconnect."""
 
 from __future__ import annotations
 
@@ -285,7 +285,7 @@ async def test_of_another_data_directory_everything_is_heard_but_answers(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
-    """A vote or an acknowledgement by who has forgotten its promises must not count (SPEC 2)."""
+    """A vote or an acknowledgement by who has forgotten its promises must not count."""
     one, two = meshes.nodes("one", "two")
     one.knows(two, instances=False)
     two.knows(one)

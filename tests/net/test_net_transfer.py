@@ -139,7 +139,7 @@ async def test_a_follower_that_stands_still_is_noticed(
 ) -> None:
     pair.sink.pause_seconds = 5 * TIMEOUT_SECONDS
     began = trio.current_time()
-    with pytest.raises(PeerUnreachable, match="stands still"):
+    with pytest.raises(PeerUnreachable, match="timed out"):
         await pair.send()
     assert trio.current_time() - began < 2 * TIMEOUT_SECONDS
 
@@ -168,7 +168,7 @@ async def test_data_that_end_too_soon_are_an_error(pair: Pair, autojump_clock: M
         await trio.lowlevel.checkpoint()
         return b""
 
-    with pytest.raises(PeerUnreachable, match="end before"):
+    with pytest.raises(PeerUnreachable, match="is truncated"):
         await pair.leader.mesh.send_snapshot("follower", b"offer", len(DATA), nothing)
 
 

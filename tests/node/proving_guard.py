@@ -1,4 +1,4 @@
-"""A guard that proves the end of its tenures, for whole clusters in memory (SPEC 9).
+"""A guard that proves the end of its tenures, for whole clusters in memory.
 
 When its secrets may go out is decided by the real guard's `TenureProof`.
 """

@@ -34,8 +34,8 @@ def run_simulated(
 ) -> T:
     """As `trio.run`, but time jumps to the next deadline when all tasks wait.
 
-    trio shuffles the tasks that are ready; here it does so by `seed` (DESIGN: "that lives in one
-    fixture with its own test"). `clock` is what pytest-trio passes.
+    trio shuffles the tasks that are ready; here it does so by `seed`. `clock` is what
+    pytest-trio passes.
     """
     assert clock is None
     with (

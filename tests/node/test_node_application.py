@@ -168,7 +168,7 @@ async def test_no_majority_of_daemons_is_stopped(
     await three.until(lambda: three.failures.keys() == {"n2", "n3"})
 
 
-async def test_a_machine_that_fails_is_made_anew_everywhere(three: Cluster) -> None:
+async def test_a_machine_that_fails_is_made_again_everywhere(three: Cluster) -> None:
     """Half of the command was done: "raise" appends a word first."""
     await apply(three, "n1", b"a")
     with pytest.raises(Internal):
@@ -212,7 +212,7 @@ async def test_it_moves_when_its_node_dies(programs: Programs, nodes: Cluster) -
     assert not programs.lives.overlaps()
 
 
-async def test_it_is_stopped_before_a_hand_over(programs: Programs, nodes: Cluster) -> None:
+async def test_it_is_stopped_before_a_transfer(programs: Programs, nodes: Cluster) -> None:
     programs.lingers = 1.5
     await nodes.ask("n1", "transfer_leader")
     assert await moved(programs, nodes, "n1") < 0.3
@@ -248,7 +248,7 @@ async def test_without_that_two_would_run(
     assert programs.lives.overlaps()
 
 
-async def test_it_is_started_anew_when_it_fails(programs: Programs, nodes: Cluster) -> None:
+async def test_it_is_started_again_when_it_fails(programs: Programs, nodes: Cluster) -> None:
     programs.fails_once = True
     await nodes.ask("n1", "transfer_leader")
     await nodes.until(lambda: programs.lives.running())

@@ -1,4 +1,4 @@
-"""Changes and reads: what a client is told, and that it is true (SPEC 3, 4)."""
+"""Changes and reads: what a client is told, and that it is true."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_reads_after_a_leader_change_show_all_that_was_acknowledged(cluste
 async def test_a_leader_that_is_cut_off_does_not_answer_from_its_old_state(
     cluster: Cluster,
 ) -> None:
-    """SPEC 4: not even while it still believes to lead and its lease holds."""
+    """Not even while it still believes to lead and its lease holds."""
     cluster.isolate("n1")
     reads = [cluster.begin("n1", "queue_list") for _ in range(3)]
     leader = await cluster.new_leader("n1")

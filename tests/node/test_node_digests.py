@@ -1,4 +1,4 @@
-"""A node whose state is another one than the majority's finds out, says so, and takes it anew."""
+"""A node whose state differs from the majority's reports it and fetches another."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def mended(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-async def test_a_follower_takes_its_state_anew(cluster: Cluster, compacted: bool) -> None:
+async def test_a_follower_takes_its_state_again(cluster: Cluster, compacted: bool) -> None:
     await cluster.push("n1", 1)
     spoil(cluster, "n3")
     if compacted:  # then the snapshot is wrong too
@@ -55,7 +55,7 @@ async def test_a_follower_takes_its_state_anew(cluster: Cluster, compacted: bool
     await cluster.until(lambda: cluster.is_calm() and len(cluster.digests()) == 1)
 
 
-async def test_a_leader_hands_over_first(cluster: Cluster) -> None:
+async def test_a_leader_transfers_leadership_first(cluster: Cluster) -> None:
     await cluster.push("n1", 1)
     spoil(cluster, "n1")
     await mended(cluster, "n1")

@@ -104,7 +104,7 @@ def test_a_slow_round_trip_is_not_taken_for_clock_skew(by_ms: int, warnings: int
 async def test_wall_clocks_that_differ_are_told(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """WireGuard's peers refuse a handshake that is older than the last they have seen (SPEC 9)."""
+    """WireGuard's peers refuse a handshake that is older than the last they have seen."""
     node = cluster.up["n1"].node
     welcome = node.membership.met("n2")
     assert welcome
@@ -135,7 +135,11 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
         await trio.sleep(MAX_SECONDS_UNTIL_TOLD)
     assert "warning" not in nodes["n1"].status()
     assert "warning" not in nodes["n2"].status()
-    assert nodes["n3"].status()["warning"].startswith("services[0].run on this node: not as on n1")
+    assert (
+        nodes["n3"]
+        .status()["warning"]
+        .startswith("configuration differs from leader n1: services[0].run.")
+    )
     told = [each["keys"] for each in logs if each["event"] == "settings_differ"]
     assert told == [["services[0].run"]]
     nodes["n3"].drift_monitor.update(service)
@@ -157,4 +161,8 @@ async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, na
         file.write("# edited")
     cluster.up["n1"].node.drift_monitor.update_files(file_digests(config))
     await trio.sleep(30 - FILES_SECONDS)
-    assert cluster.up["n2"].node.status()["warning"].startswith(f"{tmp_path / name} on this node")
+    assert (
+        cluster.up["n2"]
+        .node.status()["warning"]
+        .startswith(f"configuration differs from leader n1: {tmp_path / name}.")
+    )

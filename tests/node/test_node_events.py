@@ -190,7 +190,7 @@ async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -
 
 
 @pytest.mark.parametrize("seen", [True, False])
-async def test_a_damaged_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_corrupt_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if no leader has written of it while it healed."""
     if not seen:
         monkeypatch.setattr(EventRecorder, "record_repairs", staticmethod(trio.sleep_forever))

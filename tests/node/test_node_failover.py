@@ -1,4 +1,4 @@
-"""Who leads after a fault, and how soon (SPEC 5). Times are simulated."""
+"""Which node leads after a fault, and how soon. Times are simulated."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def unknown_to_its_client(cluster: Cluster, name: str, request_id: str) ->
 
 
 @pytest.mark.parametrize("full", [True, False])
-async def test_a_leader_whose_write_fails_hands_over_at_once(
+async def test_a_leader_whose_write_fails_transfers_leadership_at_once(
     nursery: trio.Nursery, cluster: Cluster, full: bool
 ) -> None:
     cluster.disks["n1"].fail(full=full)
@@ -213,7 +213,7 @@ async def test_a_leader_that_has_to_lead_again_after_a_transfer_says_so(
     with trio.fail_after(5):
         with pytest.raises(PeerUnreachable) as refused:
             await cluster.ask("n1", "transfer_leader", to="n3")
-    assert "n3 did not take over" in refused.value.message
+    assert "n3 did not become the leader" in refused.value.message
     assert await cluster.new_leader() == "n1"
 
 

@@ -59,7 +59,7 @@ async def test_it_tells_how_the_cluster_came_to_be(cluster: Cluster) -> None:
     [
         ("crash", "the process of n1 has ended"),
         ("isolate", "nothing heard from n1 for"),
-        ("leave", "n1 hands over"),
+        ("leave", "n1 transferred the leadership"),
     ],
 )
 async def test_it_tells_who_was_elected_and_why(cluster: Cluster, how: str, why: str) -> None:
@@ -97,7 +97,7 @@ async def test_operators_reasons_are_kept(cluster: Cluster) -> None:
         "n2",
         "kernel upgrade",
     )
-    assert (elected["node_id"], elected["detail"]) == ("n2", "n1 hands over")
+    assert (elected["node_id"], elected["detail"]) == ("n2", "n1 transferred the leadership")
     assert (removed["kind"], removed["node_id"], removed["reason"]) == (
         "removed",
         "n1",
@@ -132,7 +132,7 @@ async def test_a_moved_member_is_told(nodes: Cluster) -> None:
 
 
 async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> None:
-    """It could not read the log that is there (SPEC 6)."""
+    """It could not read the log that is there."""
     await nodes.form("n1")
     nodes.settings = evolve(SETTINGS, features=0)
     await nodes.start("n2")
@@ -153,7 +153,7 @@ async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> 
 
 
 async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -> None:
-    """Until then no leader proposes what an older node cannot read (SPEC 6)."""
+    """Until then no leader proposes what an older node cannot read."""
     nodes.settings = evolve(SETTINGS, features=0)
     await nodes.form("n1", "n2")
     nodes.settings = SETTINGS
@@ -325,7 +325,7 @@ async def test_cleanup_leaves_enough_voters_and_takes_learners(nodes: Cluster) -
     assert len(nodes.members()) == MIN_VOTERS_AFTER_CLEANUP
 
 
-async def test_a_new_leader_counts_anew(nodes: Cluster) -> None:
+async def test_a_new_leader_counts_again(nodes: Cluster) -> None:
     """It cannot know for how long a member was silent before."""
     await with_cleanup(nodes, "n1", "n2", "n3", "n4", "n5")
     nodes.crash("n4")

@@ -198,7 +198,7 @@ async def test_a_follower_that_dies_around_the_install(
     assert len(cluster.digests()) == 1
 
 
-async def test_a_damaged_snapshot_is_not_installed(nursery: trio.Nursery) -> None:
+async def test_a_corrupt_snapshot_is_not_installed(nursery: trio.Nursery) -> None:
     """The leader finds out, takes another, and brings that."""
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)

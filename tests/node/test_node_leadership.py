@@ -1,4 +1,4 @@
-"""The leadership scope: it ends with the lease, and no two nodes are in it at once (SPEC 5, 9)."""
+"""The leadership scope: it ends with the lease, and no two nodes are in it at once."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def test_it_ends_with_the_lease(cluster: Cluster) -> None:
     assert LEASE_SECONDS - 0.15 <= end - cut_at <= LEASE_SECONDS
 
 
-async def test_it_ends_before_leadership_is_handed_over(cluster: Cluster) -> None:
+async def test_it_ends_before_leadership_is_transferred(cluster: Cluster) -> None:
     cluster.pause_at_hand_over("n2")
     with trio.move_on_after(0.1):  # n2 takes over later, or never: n1 does not wait for that
         await cluster.ask("n1", "transfer_leader", to="n2")
@@ -110,7 +110,7 @@ def test_never_two_at_once(seed: int) -> None:
     run_seed(_fault_mix, seed)
 
 
-# A node with `may_lead: false` (SPEC 1).
+# A node with `may_lead: false`.
 
 
 async def form_with_witness(nodes: Cluster) -> None:
@@ -135,7 +135,9 @@ async def test_a_witness_does_so_too_when_the_leader_falls_silent(nodes: Cluster
     await nodes.until(nodes.is_calm)
 
 
-async def test_a_witness_leads_when_nobody_else_can_and_then_hands_over(nodes: Cluster) -> None:
+async def test_a_witness_leads_when_nobody_else_can_and_then_transfers_leadership(
+    nodes: Cluster,
+) -> None:
     await form_with_witness(nodes)
     nodes.crash("n2")
     await nodes.push("n1", 1)

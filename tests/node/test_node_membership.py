@@ -1,4 +1,4 @@
-"""Making a cluster and changing its members (SPEC 2), on real nodes."""
+"""Making a cluster and changing its members, on real nodes."""
 
 from __future__ import annotations
 
@@ -206,7 +206,7 @@ async def test_without_preflight_a_node_may_come_later(nodes: Cluster) -> None:
 
 
 async def test_a_node_that_is_met_before_its_entry_is_durable_is_promoted(nodes: Cluster) -> None:
-    """Its data directory cannot be recorded at first contact: a change is under way (SPEC 2)."""
+    """Its data directory cannot be recorded at first contact: a change is under way."""
     await nodes.form("n1", "n2")
     await nodes.start("n3")
     nodes.disks["n1"].write_latency = nodes.disks["n2"].write_latency = lambda: 0.2
@@ -216,7 +216,7 @@ async def test_a_node_that_is_met_before_its_entry_is_durable_is_promoted(nodes:
 
 @pytest.mark.parametrize("met", [True, False])
 async def test_a_later_leader_pursues_the_promotion(nodes: Cluster, met: bool) -> None:
-    """SPEC 2: "That promotion is wanted is recorded with the learner, and every later leader
+    """The rule: "That promotion is wanted is recorded with the learner, and every later leader
     pursues it", whether or not the first leader has ever met it."""
     await nodes.form("n1", "n2", "n3")
     await nodes.start("n4")
@@ -349,7 +349,7 @@ async def test_a_membership_change_that_a_new_leader_drops_was_not_made(cluster:
 
 
 async def test_a_wiped_node_is_refused_until_it_is_added_again(cluster: Cluster) -> None:
-    """SPEC 2: "a node that comes back under its old name with another instance id is refused"."""
+    """The rule: "a node that comes back under its old name with another instance id is refused"."""
     cluster.crash("n3")
     del cluster.disks["n3"]
     wiped = await cluster.start("n3")
@@ -390,7 +390,7 @@ async def test_a_leader_may_lose_its_lease_while_it_records_an_instance(nodes: C
     assert process.raft.log.configuration.members[-1].instance == ""
 
 
-async def test_a_hand_over_waits_for_a_change_that_has_come_between(cluster: Cluster) -> None:
+async def test_a_transfer_waits_for_a_change_that_has_come_between(cluster: Cluster) -> None:
     """Its services have stopped by then, so that to give up would cost an election."""
     await cluster.start("n4")
     for name in ("n1", "n2", "n3"):

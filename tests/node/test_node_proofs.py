@@ -1,4 +1,4 @@
-"""What a node makes of datagrams about its leader's tenure (SPEC 9, "Take-over by proof")."""
+"""How a node treats the datagrams about its leader's tenure (docs/fencing.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Claims that wait, watching, and how long things are kept, on real nodes (issue 7)."""
+"""Claims that wait, watching, and how long things are kept, on real nodes."""
 
 from __future__ import annotations
 

@@ -81,6 +81,8 @@ async def test_a_member_applies_its_log_to_make_the_snapshot(nursery: trio.Nurse
     await fill(cluster, 5, seed=2)
     await stop_all(cluster, "n1", "n2")
     assert not held(cluster, "n3")
+    await cluster.start("n3")
+    await trio.sleep(2)  # Otherwise n3 would copy the last entries at its start, and could lead.
     await repaired(cluster, 15, *ALL)
 
 

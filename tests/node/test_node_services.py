@@ -1,4 +1,4 @@
-"""Which node runs the leader's services, from when and until when (SPEC 9)."""
+"""Which node runs the leader's services, from when and until when."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_after_a_crash_they_wait_for_lease_and_stop_budget(services: Servi
     assert old.end <= crashed + 0.5 + 0.25 + 0.1, "the guard ends what the daemon cannot"
 
 
-async def test_a_planned_hand_over_waits_for_nothing(services: ServiceCluster) -> None:
+async def test_a_planned_transfer_waits_for_nothing(services: ServiceCluster) -> None:
     asked = trio.current_time()
     answer = await services.cluster.ask("n1", "transfer_leader")
     took = await moved(services, asked)
@@ -120,7 +120,7 @@ async def test_an_isolated_leader_stops_them_itself(services: ServiceCluster) ->
 async def test_without_the_wait_two_nodes_run_them_at_once(
     nodes: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The mechanism taken away: the crash fast path alone proves nothing (SPEC 5)."""
+    """The mechanism taken away: the crash fast path alone proves nothing."""
 
     async def no_wait(self: leadership_module.TenureManager) -> None:
         pass
@@ -174,7 +174,7 @@ async def test_without_its_guard_a_leader_waits_for_the_next(services: ServiceCl
     assert {each["error"] for each in node.services.status()} == {None}
 
 
-async def test_without_any_guard_it_hands_over(services: ServiceCluster) -> None:
+async def test_without_any_guard_it_transfers_leadership(services: ServiceCluster) -> None:
     lost = trio.current_time()
     services.guards["n1"].vanish()
     await moved(services, lost)
@@ -191,7 +191,7 @@ async def test_a_guard_that_is_not_told_ends_the_tenure(services: ServiceCluster
     assert {life.node for life in services.lives.running()}.isdisjoint({"n1"})
 
 
-async def test_a_hand_over_that_fails_begins_a_new_term(services: ServiceCluster) -> None:
+async def test_a_transfer_that_fails_begins_a_new_term(services: ServiceCluster) -> None:
     cluster = services.cluster
     term = cluster.up["n1"].raft.term
     cluster.pause_at_hand_over("n2")
@@ -326,7 +326,7 @@ async def test_a_leader_whose_service_fails_yields(services: ServiceCluster) -> 
     assert not services.lives.overlaps()
 
 
-async def test_a_hand_over_that_fails_before_services_began(
+async def test_a_transfer_that_fails_before_services_began(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
     """A leader that still waits for its predecessors is not left without services."""
@@ -345,7 +345,7 @@ async def test_a_hand_over_that_fails_before_services_began(
     assert not services.lives.overlaps()
 
 
-async def test_nothing_stops_for_a_hand_over_that_cannot_be(services: ServiceCluster) -> None:
+async def test_nothing_stops_for_a_transfer_that_cannot_be(services: ServiceCluster) -> None:
     cluster, before = services.cluster, list(services.lives.lives)
     cluster.crash("n3")
     await trio.sleep(2)

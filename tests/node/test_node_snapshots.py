@@ -151,7 +151,7 @@ async def test_a_full_disk_costs_the_snapshot_only(nursery: trio.Nursery) -> Non
 # Beginning with them.
 
 
-async def test_a_damaged_one_leaves_the_one_before(nursery: trio.Nursery) -> None:
+async def test_a_corrupt_one_leaves_the_one_before(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1")
     await fill(cluster, 3)

@@ -1,4 +1,4 @@
-"""Cluster time on real nodes (SPEC 8), and that an idle cluster is idle."""
+"""Cluster time on real nodes, and that an idle cluster is idle."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Many who wait, and a slow one who watches, cost the event loop no more than few (issue 18)."""
+"""Many waiting claims, or a slow watcher, cost the event loop no more than a few."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Workers that die, stall and come late, while nodes crash, freeze and are cut off (issue 7)."""
+"""Workers that die, stall and come late, while nodes crash, freeze and are cut off."""
 
 from __future__ import annotations
 

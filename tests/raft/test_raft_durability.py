@@ -9,7 +9,8 @@ from nefia.raft.durability import Durability
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.log import Log
-from nefia.raft.messages import AppendReply, Message, VoteReply
+from nefia.raft.messages import AppendEntries, AppendReply, Message, VoteReply
+from tests.raft.raft_cluster import Cluster, members
 
 TERM = 3
 
@@ -148,3 +149,25 @@ def test_what_an_old_term_said_is_dropped() -> None:
     disk.durability.send(vote(term=TERM - 1))
     disk.durability.send(vote())
     assert disk.finish(disk.write()) == [vote()]
+
+
+def test_applied_entries_are_not_compacted_before_they_are_durable() -> None:
+    """Others can commit an entry that this node has yet to write."""
+    cluster = Cluster(members("abc"))
+    leader, follower = cluster.elect("a"), cluster["b"]
+    durable_index = follower.durability.durable_index
+    append = AppendEntries(
+        sender="a",
+        recipient="b",
+        term=leader.term,
+        prev_log_index=durable_index,
+        prev_log_term=follower.log.last_term,
+        entries=(Entry(durable_index + 1, leader.term, b"x"),),
+        commit_index=durable_index + 1,
+        round=1,
+    )
+    follower.step(cluster.now, append)
+    follower.take()
+    assert follower.applied_index == durable_index + 1
+    follower.compact(cluster.now, follower.applied_index)
+    assert follower.log.base_index == durable_index

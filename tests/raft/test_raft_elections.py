@@ -309,7 +309,7 @@ def test_who_lags_is_brought_up_to_date_before_it_is_told() -> None:
     assert cluster["c"].log.last_index >= 4
 
 
-# The crash fast path (SPEC 5).
+# The crash fast path.
 
 
 def test_survivors_of_a_crash_ask_in_the_order_of_their_ranks() -> None:
@@ -353,7 +353,7 @@ def test_a_split_vote_costs_far_less_than_the_timeout() -> None:
 
 
 def test_who_has_not_lost_the_leader_does_not_help() -> None:
-    """SPEC 5: "Others grant only if they too have lost the leader"."""
+    """The rule: "Others grant only if they too have lost the leader"."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster["b"].peer_lost(cluster.now, "a")
@@ -425,7 +425,7 @@ def test_a_leader_whose_write_hangs_hands_over() -> None:
     assert cluster.commands(cluster.leaders()[0]) == [b"one"]
 
 
-def test_a_leader_whose_write_fails_hands_over_and_says_nothing_more() -> None:
+def test_a_leader_whose_write_fails_transfers_leadership_and_says_nothing_more() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.slow_disks.add("a")

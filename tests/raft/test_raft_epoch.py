@@ -1,4 +1,4 @@
-"""A leader goes on in a much later term, the first of a new epoch (SPEC 9, `raft.timing`)."""
+"""A leader goes on in a much later term, the first of a new epoch (`raft.timing`)."""
 
 from __future__ import annotations
 

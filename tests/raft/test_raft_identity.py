@@ -1,4 +1,4 @@
-"""An identity that comes back with an empty log (SPEC 2, "instance id"; DESIGN, mistake 12)."""
+"""A node id that returns with an empty log."""
 
 from __future__ import annotations
 

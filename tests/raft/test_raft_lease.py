@@ -1,4 +1,4 @@
-"""The right to act, counted from when a heartbeat was sent (6.4.1; SPEC 5)."""
+"""The right to act, counted from when a heartbeat was sent (6.4.1)."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_after_a_pause_the_leader_has_stepped_down_before_it_does_anything() -> 
     assert not cluster.collect("a")
 
 
-def test_the_lease_ends_before_leadership_is_handed_over() -> None:
+def test_the_lease_ends_before_leadership_is_transferred() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     assert leader.lease_end > cluster.now
@@ -106,7 +106,7 @@ def test_the_lease_ends_before_leadership_is_handed_over() -> None:
     assert leader.lease_end == -math.inf
 
 
-def test_a_handed_over_lease_never_comes_back_in_that_term() -> None:
+def test_a_transferred_lease_never_comes_back_in_that_term() -> None:
     """The target may win at any moment, and without the others' stickiness."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")

@@ -246,7 +246,7 @@ def test_the_removed_get_nothing_of_the_change_before_it_is_committed() -> None:
 
 
 def test_who_was_away_learns_of_its_removal_from_a_refused_pre_vote() -> None:
-    """SPEC 2: "it then learns it, stops campaigning and says so"."""
+    """The rule: "it then learns it, stops campaigning and says so"."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("c", "ab")
@@ -304,7 +304,7 @@ def test_who_cannot_take_over_is_not_chosen() -> None:
             leader.transfer(cluster.now, target)
 
 
-def test_no_change_while_leadership_is_handed_over_and_no_other_way_round() -> None:
+def test_no_change_while_leadership_is_transferred_and_no_other_way_round() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("a", "bc")

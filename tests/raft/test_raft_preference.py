@@ -1,4 +1,4 @@
-"""Who should lead (SPEC 9): the rule alone, over everything that may become of a few nodes."""
+"""The choice of the preferred leader, over all states of a few nodes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_lead_comes_to_rest_with_the_best(abilities: tuple[Ability, ...]) ->
                 assert leader == first, "no better than each other"
 
 
-def test_nobody_hands_over_to_who_lags() -> None:
+def test_nobody_transfers_leadership_to_who_lags() -> None:
     fitness = {
         "a": Eligibility(Ability.UNFIT),
         "b": Eligibility(),

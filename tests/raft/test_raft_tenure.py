@@ -1,4 +1,4 @@
-"""How long a new leader has to wait before it may run services, by what the votes say (SPEC 9)."""
+"""How long a new leader has to wait before it may run services, by what the votes say."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ def test_a_shorter_tenure_changes_nothing_until_those_before_it_are_over() -> No
 
 
 def test_the_longest_tenure_is_forgotten_once_it_is_over() -> None:
-    """SPEC 5: a cluster that ever ran with long timeouts does not wait so long for ever."""
+    """A cluster that ever ran with long timeouts does not wait so long for ever."""
     cluster = Cluster(members("abc"))
     for raft in cluster.nodes.values():
         raft.update_hard_state(tenure_ms=10_000)

@@ -35,7 +35,9 @@ def test_each_transcript_says_what_it_shows(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     head = text.split("\n\n")[0]
     assert all(line.startswith("#") for line in head.splitlines())
-    assert any(source in head for source in ("Paper", "Dissertation", "SPEC")), "by which source?"
+    assert any(source in head for source in ("Paper", "Dissertation", "Guarantee")), (
+        "by which source?"
+    )
     assert "\nstatus" in text, "what came of it is shown"
 
 
@@ -127,7 +129,7 @@ def test_transcripts_are_the_same_under_every_hash_seed() -> None:
 
 
 def test_a_removed_node_learns_it_although_its_own_log_has_a_later_index() -> None:
-    """SPEC 2: a node removed by a committed configuration "then learns it, stops campaigning".
+    """A node removed by a committed configuration "then learns it, stops campaigning".
 
     a's own uncommitted configuration is at 6 of term 2, that which removed it at 4 of term 3: the
     refusals say removed-by=4, and a must not take that for older than its 6.

@@ -1,4 +1,4 @@
-"""What must hold in every history of a cluster, checked at every step (paper, figure 3; SPEC 5).
+"""What must hold in every history of a cluster, checked at every step (paper, figure 3).
 
 The ledger is what the cluster as a whole has decided: index to term, written down the first time
 that any node takes the entry for committed, and never changed. `committed_in`: leader's term to
@@ -227,7 +227,7 @@ class Checkers:
             )
 
     def _lease_is_of_the_sending(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
-        """It counts from when the newest round was sent that a majority has answered (SPEC 5)."""
+        """It counts from when the newest round was sent that a majority has answered."""
         assert raft.leader
         now, voters = node.local(self.world.now), raft.log.configuration.voters
         acked = {peer: progress.acked_round for peer, progress in raft.leader.progress.items()}

@@ -3,7 +3,7 @@
 A run has three phases. In the first, faults and clients do their worst and only safety is asked
 for. In the second, a majority whose members all reach each other is healed and the rest stays
 broken: there must be a leader and a new committed command within `RECOVERY_TIMEOUTS` election
-timeouts (SPEC, "or leaves without a leader a majority ..."). In the third all is healed, and all
+timeouts. In the third all faults end, and all
 members must come to the same state. See `run.py` for the command line.
 """
 

@@ -138,7 +138,7 @@ class Checkers:
     def leases_never_overlap(self, leaderships: Sequence[Leadership]) -> None:
         """Voters that restart forget whom they heard; nothing else may shorten a lease.
 
-        A new leader's services wait until such leases are over (SPEC 9); its scope does not.
+        A new leader's services wait until such leases are over; its scope does not.
         """
         forgetful = self._lease_seconds * LEASE_MARGIN
         for one, other in overlapping(leaderships):

@@ -1,4 +1,4 @@
-"""What goes wrong in the daemon simulator, and how it is healed."""
+"""The faults of the daemon simulator, and how each ends."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ class Simulation:
         self.journal.record("-", f"a cluster of {self.scenario.voters}")
 
     async def _serves(self, world: World, quorum: set[str], able: set[str]) -> None:
-        """SPEC 9: services do not stay down while a voter that can serve stands by with a majority.
+        """Services do not stay down while a voter that can serve stands by with a majority.
 
         A leader from outside that majority may hear none of these.
         """

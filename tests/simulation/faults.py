@@ -1,4 +1,4 @@
-"""What goes wrong in the core simulator, and how it is healed."""
+"""The faults of the core simulator, and how each ends."""
 
 from __future__ import annotations
 

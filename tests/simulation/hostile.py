@@ -1,4 +1,4 @@
-"""A member that lies: it sends any well-formed message with any numbers at any time (SPEC 5).
+"""A member that lies: it sends any well-formed message with any numbers at any time.
 
 No rule of Raft can hold against that: who may lead may also overwrite. So nothing is asked here of
 what is committed meanwhile, but that no other node ends, and that none is stuck once the liar is

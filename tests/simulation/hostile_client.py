@@ -1,4 +1,4 @@
-"""Clients that send any request that the API takes, with any values (SPEC 4, 5).
+"""Clients that send any request that the API takes, with any values.
 
 Nothing is asked of what they do to the state, which is theirs to change. But no node may end by it,
 none is stuck once they are gone, and all hold the same.

@@ -1,4 +1,4 @@
-"""A member of real nodes that lies: as `hostile`, with all that stands between cores (SPEC 5).
+"""A member of real nodes that lies: as `hostile`, with all that stands between cores.
 
 Again nothing is asked of what is committed meanwhile, but that no other node ends, save to read its
 disk anew, and that once the liar is gone the others have a leader, it commits, and they follow.

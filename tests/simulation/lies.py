@@ -1,4 +1,4 @@
-"""What a lying member says: any well-formed message with any numbers (SPEC 5)."""
+"""What a lying member says: any well-formed message with any numbers."""
 
 from __future__ import annotations
 

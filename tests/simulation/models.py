@@ -1,4 +1,4 @@
-"""What nefia promises of sessions and of the queue, one operation after the other (SPEC 4, 8).
+"""What nefia promises of sessions and of the queue, one operation after the other.
 
 The models know no clock. What only time can decide, whether a lease has run out or a delay is over,
 is left open from the first moment at which it may have happened; nothing else is. Lifetimes of

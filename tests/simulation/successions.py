@@ -1,6 +1,6 @@
 """Leaders that end one after the other, in the middle of taking over, with guards that prove it.
 
-Aimed at take-over by proof (SPEC 9): no client, no disk that fails, but crashes just when a tenure
+Aimed at take-over by proof: no client, no disk that fails, but crashes just when a tenure
 begins, guards that are lost, an operator who recovers what is left; and an adversary who sends
 all nodes every pledge, every secret that is out, and rubbish. Two nodes never run the services.
 

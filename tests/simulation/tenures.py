@@ -1,4 +1,4 @@
-"""That no two nodes may run the leader's services at once (SPEC 9), over a whole simulation.
+"""That no two nodes may run the leader's services at once, over a whole simulation.
 
 A tenure begins when the leader may start services: its no-op is committed, the tenures that its
 voters know of are over, and its lease runs. It ends at the last lease's end plus the stop budget,

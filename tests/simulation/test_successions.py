@@ -1,4 +1,4 @@
-"""A modest share of the simulation of take-over by proof; its mutants ask for more."""
+"""A few seeds of the simulation of failover by proof. Its mutants run more."""
 
 from __future__ import annotations
 

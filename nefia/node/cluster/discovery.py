@@ -133,7 +133,7 @@ class PeerProber:
         )
         answered = {answer.peer.id for answer in answers if isinstance(answer.result, Welcome)}
         if silent := [peer.id for peer in self.others if peer.id not in answered]:
-            return f"{waits}; whether {', '.join(silent)} has one is not known yet"
+            return f"{waits}; it is not known yet whether {', '.join(silent)} has one"
         return f"{waits}; or, for a new cluster, run nefia cluster init here"
 
 

@@ -53,7 +53,7 @@ def _uncertainty(answer: PeerAnswer) -> str:
     assert isinstance(answer.result, NefiaError)
     peer, why = answer.peer.id, answer.result.message
     if answer.claim is None:
-        return f"whether {peer} has a cluster of its own cannot be asked: {why}"
+        return f"cannot ask {peer} whether it has a cluster of its own: {why}"
     return f"{peer} says that it has a cluster of its own, and cannot prove it: {why}"
 
 
@@ -97,11 +97,11 @@ class DuplicateClusterResolver:
         how = self._join_instructions or "none of its nodes answers now"
         reset = "stop this daemon, empty its data directory and start it again"
         if other == UNVERIFIED:
-            other = "with another authority"
+            other = "with another CA"
             reset = "stop this daemon, move its data, nefia.yaml and certificates away"
         return (
-            f"a peer belongs to another cluster, {other}, and of the two this one, {own}, gives "
-            f"way: its services do not run. To join the other, {reset}; {how}"
+            f"a peer belongs to another cluster, {other}, and this cluster, {own}, yields to it: "
+            f"its services do not run. To join the other, {reset}; {how}"
         )
 
     async def serve(self, term: int) -> None:
@@ -147,7 +147,7 @@ class DuplicateClusterResolver:
             verdicts = {UNVERIFIED: ""} | verdicts
         ahead = [each for each in others if verdicts[_name(each)] == AHEAD]
         begins = bool(ahead) and AHEAD not in known.values()
-        stopped = begins and await self._services().stand_down("another cluster was there before")
+        stopped = begins and await self._services().stand_down("this cluster yields to a duplicate")
         for cluster_id, verdict in verdicts.items():
             if verdict != known.get(cluster_id, ""):
                 await self._remember(cluster_id, verdict)
@@ -157,7 +157,7 @@ class DuplicateClusterResolver:
             _log.error("gives_way", hint=self.warning)
         if stopped:
             # Services start only once a term. In the next term they wait in `serve`.
-            self._replica.resign("this cluster gives way to another")
+            self._replica.resign("this cluster yields to a duplicate")
 
     def _verdict(self, other: ClusteredPeer) -> str:
         """Return the verdict to store for another cluster: AHEAD, SETTLED or ""."""

@@ -137,7 +137,8 @@ class Membership:
         if welcome.cluster_id not in ("", self.cluster_id()):
             raise OtherCluster(
                 f"{node_id} at {address} belongs to another cluster, {welcome.cluster_id}",
-                hint=f"if that is over, stop {node_id} and remove its data directory",
+                hint=f"if that cluster is no longer needed, stop {node_id} and remove its data "
+                "directory",
             )
         if member.instance and welcome.instance_id != member.instance:
             raise OtherCluster(
@@ -176,7 +177,7 @@ class Membership:
             return
         raise OutcomeUnknown(
             f"{node_id} was added as a learner and has not caught up within "
-            f"{PROMOTION_SECONDS:.0f} s; the leader goes on and makes it a voter when it has",
+            f"{PROMOTION_SECONDS:.0f} s; the leader will still make it a voter once it has",
             changed=True,
             hint="see nefia cluster members; nefia cluster remove-peer cancels it",
         )
@@ -212,7 +213,7 @@ class Membership:
         member = self._configuration.get(node_id)
         if member is None:
             raise NotMember(
-                f"{node_id} is no member of this cluster",
+                f"{node_id} is not a member of this cluster",
                 hint="see nefia cluster members",
             )
         keys = self._configuration.exclusive_keys(node_id)
@@ -316,7 +317,7 @@ class Membership:
             lambda: raft.commit_index >= index, self.replica.apply_timeout
         ):
             raise OutcomeUnknown(
-                "the change of the members was proposed, but no majority has confirmed it",
+                "the membership change was proposed, but no majority has confirmed it",
                 hint="see nefia cluster members before trying again",
             )
         if raft.log.term_at(index) != term:
@@ -329,7 +330,7 @@ def require_quorum_without(raft: Raft, node_id: str, now: float, *, force: bool)
     new = old.without(node_id)
     if not new.voters:
         raise WouldLoseQuorum(
-            f"{node_id} is the last voter: a cluster without voters decides nothing",
+            f"{node_id} is the last voter: a cluster needs at least one",
             hint="to end the cluster, stop the daemon and remove its data directory",
         )
     if node_id not in old.voters:

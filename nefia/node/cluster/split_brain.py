@@ -53,7 +53,7 @@ class SplitBrainDetector:
 
 def _warning(apart: list[str]) -> str:
     return (
-        f"another lineage of this cluster has a leader (according to {', '.join(apart)}), so the "
-        "services may run twice: stop the daemons that nefia cluster recover has left out, and "
-        "keep them off until their data directories are emptied"
+        "split brain: the nodes that nefia cluster recover left out have a leader (according to "
+        f"{', '.join(apart)}), so the services may run twice. Stop their daemons, and keep them "
+        "off until their data directories are emptied"
     )

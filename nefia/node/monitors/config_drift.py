@@ -84,7 +84,7 @@ class DriftMonitor:
         if leader is None or not self._keys or self._compared != (self.digest, leader.settings):
             return ""
         return (
-            f"{listed(self._keys)} on this node: not as on {leader.node_id}, which leads; make "
-            "that alike on all nodes; after a change of nefia.yaml restart this one, or send it "
-            "SIGHUP for services"
+            f"configuration differs from leader {leader.node_id}: {listed(self._keys)}. Make it "
+            "equal on all nodes, then run systemctl reload nefia, or restart nefia for keys "
+            "below cluster.raft"
         )

@@ -84,7 +84,7 @@ class HealthEvents:
             yield CERTIFICATE_EXPIRING, due
         if self._repair_report_left > 0 and raft.hard_state.repair is None and raft.leader_id:
             self._repair_report_left -= CHECK_SECONDS
-            yield LOG_CORRUPTED, "it has healed from the other members"
+            yield LOG_CORRUPTED, "it was repaired from the other members"
 
     # The leader.
 

@@ -41,7 +41,7 @@ class LeaseMonitor:
             return ""
         return (
             f"leader_lease ({format_duration(self._lease_seconds)}) is too short for this machine "
-            f"or network: it ran out, or nearly, {WARN_AFTER} times within "
-            f"{format_duration(WINDOW_SECONDS)}, and services stop whenever it does: make the "
-            "timeouts longer on all nodes"
+            f"or network: it ran out, or nearly did, {WARN_AFTER} times within "
+            f"{format_duration(WINDOW_SECONDS)}, and the services stop whenever it runs out. "
+            "Raise the timeouts on all nodes"
         )

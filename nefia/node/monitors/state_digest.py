@@ -128,8 +128,8 @@ class DigestChecker:
     async def _discard_state(self, index: int) -> None:
         raft = self._replica.raft
         error = DataDamaged(
-            f"the state of this node differs from that of a majority at entry {index}, and is "
-            "taken anew"
+            f"the state of this node differs from that of a majority at entry {index}, and will "
+            "be fetched from another member"
         )
         _log.error(STATE_DIFFERS, index=index)
         if raft.leader is not None:

@@ -55,7 +55,7 @@ class FenceProofs:
                     bind_addr, self._clock, self.on_datagram, max(PLEDGE_CHARACTERS, SECRET_BYTES)
                 )
             except OSError as error:
-                problem = f"UDP {bind_addr} cannot be had: {error.strerror or error}"
+                problem = f"cannot bind UDP {bind_addr}: {error.strerror or error}"
                 if problem != self._problem:
                     _log.warning("no_proofs", reason=problem)
                 self._problem = problem

@@ -326,7 +326,7 @@ class LeaderPlacement:
             if node_id not in self._member_health.placement.drained:
                 return {"changed": False}
             await self._commit_operator_change(
-                Remember(DRAINED, node_id, ""), f"{node_id} serves again", reason
+                Remember(DRAINED, node_id, ""), f"{node_id} is resumed", reason
             )
         return {"changed": True}
 
@@ -360,5 +360,5 @@ class LeaderPlacement:
     def _require_member(self, node_id: str) -> None:
         if node_id not in self._replica.raft.log.configuration.ids:
             raise NotMember(
-                f"{node_id} is no member of this cluster", hint="see nefia cluster members"
+                f"{node_id} is not a member of this cluster", hint="see nefia cluster members"
             )

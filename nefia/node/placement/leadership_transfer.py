@@ -80,7 +80,7 @@ class LeadershipTransfer:
         self.replica.require_leader()
         raft = self.replica.raft
         if to is not None and (to not in raft.log.configuration.voters or to == raft.node_id):
-            raise NotMember(f"{to} is no other voter of this cluster")
+            raise NotMember(f"{to} is not another voter of this cluster")
         # A voter that reaches the current end of the log has a working disk.
         enough = raft.log.last_index
         with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
@@ -90,7 +90,7 @@ class LeadershipTransfer:
         if target is None or not self._has_caught_up(target, enough):
             self.replica.require_leader()
             raise PeerUnreachable(
-                f"{self._why_behind(to)}, so that this node goes on leading",
+                f"{self._why_behind(to)}, so this node stays the leader",
                 hint="see nefia cluster members -o wide",
             )
         eligible = followers.eligible(raft, self.clock.now(), enough)
@@ -117,8 +117,8 @@ class LeadershipTransfer:
         others = raft.log.configuration.voters - {raft.node_id}
         answering = followers.counting(raft, self.clock.now()) & others
         if to is None:
-            return "no other voter is up to date" if answering else "no other voter answers"
-        return f"{to} is not up to date" if to in answering else f"{to} does not answer"
+            return "no other voter has caught up" if answering else "no other voter answers"
+        return f"{to} has not caught up" if to in answering else f"{to} does not answer"
 
     def _successor(self, enough: int) -> str | None:
         """Return the preferred voter among those that have reached `enough`."""
@@ -144,18 +144,18 @@ class LeadershipTransfer:
         caught_up = self.clock.now()
         if raft.leader and not raft.leader.transferring:
             raise PeerUnreachable(
-                f"{target} did not catch up in time, and has not taken over",
+                f"{target} did not catch up in time, so the transfer was aborted",
                 hint="see the lag in nefia cluster members -o wide",
             )
         if not await self.replica.until(elected, began + seconds - caught_up):
             raise OutcomeUnknown(
-                f"leadership was handed to {target}, but no new leader is known yet",
+                f"leadership was transferred to {target}, but no new leader is known yet",
                 changed=True,
                 hint="see nefia cluster status",
             )
         if raft.leader is not None:
             raise PeerUnreachable(
-                f"{target} did not take over, so this node leads again",
+                f"{target} did not become the leader, so this node leads again",
                 hint=f"see in nefia cluster members whether {target} answers",
             )
         return {

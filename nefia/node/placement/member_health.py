@@ -55,11 +55,11 @@ class HealthReport:
         texts = (self.reason, *self.problems, *self.problems.values())
         too_many = len(self.services) > MAX_SERVICES or len(self.problems) > MAX_PROBLEMS
         if too_many or max(map(len, texts)) > MAX_REASON_CHARACTERS:
-            raise ValueError("more than a node has to say")
+            raise ValueError("the health report is too large")
         if not all(len(name) <= MAX_NAME_CHARACTERS for name in self.services):
-            raise ValueError("no service has such a name")
+            raise ValueError("a service name is too long")
         if not "".join((*texts, *self.services)).isprintable():
-            raise ValueError("nothing that could be shown to people")
+            raise ValueError("the health report is not printable")
 
 
 _CODEC: Codec[HealthReport] = Codec({3: HealthReport}, MAX_REPORT_BYTES)
@@ -106,7 +106,7 @@ class MemberHealth:
         own = evolve(self.own, **changes)
         if own != self.own:
             if own.reason != self.own.reason:
-                _log.info("fitness_changed", reason=own.reason or "this node could serve")
+                _log.info("fitness_changed", reason=own.reason or "this node is eligible to lead")
             self.own = own
             self._refresh()
             self.notify()
@@ -225,7 +225,7 @@ class MemberHealth:
     def _eligibility_of(self, node_id: str) -> Eligibility:
         report = self.report_of(node_id)
         if report is None:
-            return Eligibility(Ability.UNFIT, reason="it has not said yet whether it could serve")
+            return Eligibility(Ability.UNFIT, reason="it has not reported its health yet")
         ability, reason = self._assess(node_id, report)
         return Eligibility(ability, report.priority, reason)
 
@@ -239,9 +239,9 @@ class MemberHealth:
         if report.reason:
             return Ability.UNFIT, report.reason
         if missing:
-            return Ability.UNFIT, f"its services: leave out {', '.join(missing)}"
+            return Ability.UNFIT, f"its configuration lacks the services {', '.join(missing)}"
         if self._suspect_seconds(node_id) > 0:
-            return Ability.SUSPECT, "it has failed lately"
+            return Ability.SUSPECT, "it has failed recently"
         return Ability.FIT, ""
 
     def _suspect_seconds(self, node_id: str) -> float:

@@ -39,9 +39,9 @@ class PayloadDecoder:
             elif payload is not None:
                 self.require_known(payload.features)
         except NewerFormat as error:
-            return f"what this node cannot go on with: {error.message}; {error.hint}"
+            return f"something that this node does not support: {error.message}; {error.hint}"
         except (InvalidArgument, TooLarge) as error:
-            return f"a command that no leader proposes: {error.message}"
+            return f"an invalid command: {error.message}"
         return ""
 
     def require_known(self, level: int) -> None:
@@ -75,7 +75,7 @@ def _checked(changes: Sequence[Change]) -> Sequence[Change]:
     """Repeat the leader's validation, since applied values are later shown and snapshotted."""
     for change in changes:
         if not 0 <= change.time_ms <= MAX_CLUSTER_MS:
-            raise InvalidArgument(f"No cluster has the time {change.time_ms} ms.")
+            raise InvalidArgument(f"The cluster time {change.time_ms} ms is out of range.")
         validate(change.command, change.request_id)
     return changes
 

@@ -23,7 +23,7 @@ from nefia.state.limits import MAX_LEVELS
 OLD_LEADER_GRACE_SECONDS = 0.5
 """How long to wait for the old leader's answer after a new leader is known. The old leader of a
 transfer has yet to report its result."""
-_UNREADABLE = "the leader's answer cannot be understood"
+_UNREADABLE = "the leader's answer is malformed"
 T = TypeVar("T")
 
 
@@ -53,7 +53,7 @@ async def forward(
         raise NoLeader(f"the leader {leader_id} does not answer: {error.message}") from error
     if scope.cancelled_caught:
         raise OutcomeUnknown(
-            f"{leader_id} leads no more and has not answered", request_id=request_id
+            f"{leader_id} lost the leadership before it answered", request_id=request_id
         )
     return result_of(line, request_id)
 
@@ -65,7 +65,7 @@ def result_of(line: bytes, request_id: str | None = None) -> dict[str, Any]:
     """
     try:
         if len(line) > MAX_ASK_BYTES or nesting(line) > 2 * MAX_LEVELS:
-            raise ValueError("it is too long, or has too many levels")
+            raise ValueError("it is too long or too deeply nested")
         answer = json.loads(line.decode(), parse_float=_finite, parse_constant=_finite)
         if answer["ok"]:
             return {**answer["result"]}
@@ -127,5 +127,5 @@ def refusal_to(peer: str, configuration: Configuration) -> bytes:
     """
     if peer in configuration.ids:
         return b""
-    error = NotMember(f"{peer} is not a member of this cluster, so nothing is done at its request")
+    error = NotMember(f"{peer} is not a member of this cluster, so its request is refused")
     return json.dumps({"ok": False, "error": error.to_json()}).encode()

@@ -148,7 +148,9 @@ class LogRepair:
     async def _fill(self, peer: str, entries: list[Entry]) -> None:
         await self._store.fill(entries)
         _log.info("gap_filled", peer=peer, first=entries[0].index, last=entries[-1].index)
-        self._replica.end(DataDamaged(f"{peer} had what the log lacked, which is read anew now"))
+        self._replica.end(
+            DataDamaged(f"{peer} has supplied the missing entries; reloading the log")
+        )
 
     @staticmethod
     def handles(request: bytes) -> bool:

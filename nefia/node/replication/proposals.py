@@ -36,7 +36,8 @@ MAX_BATCH_BYTES = 1024 * 1024
 
 
 _NEVER_PROPOSED = NoQuorum(
-    "the change waited for others, a transfer of leadership, or the disk; it was not made"
+    "the change timed out waiting for other changes, a leadership transfer or the disk; it was "
+    "not made"
 )
 _UNCONFIRMED = "the change was proposed, but no majority confirmed it within the apply timeout"
 
@@ -99,7 +100,7 @@ class Proposals:
         if self._waiting >= MAX_WAITING and (
             len(queue) >= MAX_WAITING // len(self._queues) or self._waiting >= 2 * MAX_WAITING
         ):
-            raise Overloaded(f"{self._waiting} changes wait already", hint="try again later")
+            raise Overloaded(f"{self._waiting} changes are already waiting", hint="try again later")
         proposal = Proposal(command, request_id, settle, deadline, client)
         queue.append(proposal)
         self._queues[client] = queue
@@ -159,7 +160,7 @@ class Proposals:
 def entry_replaced() -> NotLeader:
     """Return the error for a proposed entry at whose index another entry was committed."""
     return NotLeader(
-        "another node took over before the change was committed, and dropped it",
+        "another node became the leader before the change was committed, and dropped it",
         hint="repeat it on the new leader",
         leader_id=None,
         leader_addr=None,

@@ -243,7 +243,9 @@ class Replica:
         """
         self.require_leader()
         if len(self._reads) >= MAX_PENDING_READS:
-            raise Overloaded(f"{MAX_PENDING_READS} reads wait already", hint="try again later")
+            raise Overloaded(
+                f"{MAX_PENDING_READS} reads are already waiting", hint="try again later"
+            )
         self._next_token += 1
         promise: Promise[Machine] = Promise()
         self._reads[self._next_token] = promise
@@ -277,8 +279,8 @@ class Replica:
         """Raise NotInitialized if this node does not belong to a cluster yet."""
         if not self.raft.is_initialized:
             raise NotInitialized(
-                "this node belongs to no cluster yet",
-                hint="see nefia cluster why: it says how this node comes to one",
+                "this node does not belong to a cluster yet",
+                hint="nefia cluster why says how to create or join one",
             )
 
     def not_leader(self) -> NotLeader | NoLeader:

@@ -86,11 +86,11 @@ class Installer:
         try:
             info = INFOS.decode(offer)
         except Malformed as error:
-            raise DataDamaged(f"the offer of a snapshot does not decode: {error}") from error
+            raise DataDamaged(f"the snapshot offer is malformed: {error}") from error
         if peer not in (self._raft.leader_id, self.source):
             raise NotLeader(f"{peer} is not the leader that this node follows")
         if info.described.cluster_id != self._store.identity.cluster_id:
-            raise OtherCluster(f"the snapshot is of the cluster {info.described.cluster_id}")
+            raise OtherCluster(f"the snapshot belongs to the cluster {info.described.cluster_id}")
         term = self._raft.term
         if peer == self.source and not skips_too_many_epochs(term, info.place.term):
             term = max(term, info.place.term)  # Without a leader, this node may have missed terms.
@@ -180,7 +180,10 @@ class Installer:
         """Return the state that belongs to the log's new base, `place`."""
         ready, self._ready = self._ready, None
         if place == EMPTY_BASE:
-            _log.error("state_given_up", reason="no leader had what this node took for committed")
+            _log.error(
+                "state_given_up",
+                reason="no leader has the entries that this node considered committed",
+            )
             return Machine(application=hosted(self._host))
         assert ready is not None, "the core has heard of a snapshot that is not ready"
         assert ready.place == place

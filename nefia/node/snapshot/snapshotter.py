@@ -119,14 +119,15 @@ class Snapshotter:
             )
         if wanted_index == 0:
             raise NotInitialized(
-                "there is nothing to take a snapshot of: this node belongs to no cluster yet",
-                hint="see nefia cluster why: it says how this node comes to one",
+                "there is nothing to take a snapshot of: this node does not belong to a cluster "
+                "yet",
+                hint="nefia cluster why says how to create or join one",
             )
         async with self._taking:
             if self.replica.applier.machine.restoring:
                 raise ChangeInProgress("a snapshot is being restored; try again when that is done")
             if self.replica.applier.failure is not None:
-                raise ChangeInProgress("the state is being made anew; try again when that is done")
+                raise ChangeInProgress("the state is being rebuilt; try again when that is done")
             found = self.snapshots.found
             if found and found[0].place.index >= wanted_index:
                 return found[0]  # Another caller has just taken it, or nothing has changed.

@@ -1,4 +1,4 @@
-"""Mistakes in how a node heals whose log was damaged: see `mistakes`."""
+"""Mistakes in the repair of a corrupt log."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ CORE = "nefia/raft/core.py"
 HEALING = "nefia/raft/repair.py"
 PROGRESS = "nefia/raft/progress.py"
 
-STORIES = ("tests/raft/test_raft_healing.py",)
+STORIES = ("tests/raft/test_raft_repair.py",)
 
-HEALING_MUTANTS = (
+CORRUPTION_MUTANTS = (
     Mutant(
         20,
         "level with a leader is healed",

@@ -1,4 +1,4 @@
-"""Nodes whose disks have lost something of the log, and get it back from the others (SPEC 6)."""
+"""Nodes whose disks have lost something of the log, and get it back from the others."""
 
 from __future__ import annotations
 
@@ -46,7 +46,9 @@ async def test_a_leader_fills_a_gap(nursery: trio.Nursery) -> None:
     assert "log_damaged" in history(cluster)
 
 
-async def test_a_leader_that_reads_damage_hands_over_first(nursery: trio.Nursery) -> None:
+async def test_a_leader_that_reads_corruption_transfers_leadership_first(
+    nursery: trio.Nursery,
+) -> None:
     cluster = await formed(nursery, "n1", "n2", "n3")
     began = trio.current_time()
     cluster.up["n1"].node.replica.fail(DataDamaged("entry 8 cannot be read"))

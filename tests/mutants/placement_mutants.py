@@ -1,14 +1,14 @@
-"""Mistakes with who leads: each would leave services down, or pass the lead around."""
+"""Mistakes in leader placement, which leave the services down or make the leader flap."""
 
 from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
 PREFERENCE = ("tests/raft/test_raft_preference.py",)
-FITNESS = ("tests/node/test_node_fitness.py",)
+FITNESS = ("tests/node/test_node_placement.py",)
 NUMBER = 24
 
-FITNESS_MUTANTS = (
+PLACEMENT_MUTANTS = (
     Mutant(
         NUMBER,
         "a leader hands over to who is no better",

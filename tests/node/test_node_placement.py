@@ -1,4 +1,4 @@
-"""Who leads can serve (SPEC 9): on whichever node something breaks, services run where they can."""
+"""Whichever node breaks, the services run on a node that is eligible to lead."""
 
 from __future__ import annotations
 
@@ -151,7 +151,9 @@ async def test_the_last_that_can_serve_is_not_removed(services: ServiceCluster) 
     assert await cluster.ask("n1", "remove_peer", id="n1", force=True) == {"changed": True}
 
 
-async def test_no_operator_hands_over_to_who_cannot_serve(services: ServiceCluster) -> None:
+async def test_no_operator_transfers_leadership_to_who_cannot_serve(
+    services: ServiceCluster,
+) -> None:
     before = [*services.lives.lives]
     services.links_down["n2"].set(True)
     await known(services, "n2", "UNFIT")
@@ -176,7 +178,7 @@ async def test_nothing_stops_for_a_successor_that_lags(services: ServiceCluster)
     cluster, before = services.cluster, [*services.lives.lives]
     cluster.disks["n2"].stall()
     await cluster.push("n1", 100)
-    with pytest.raises(PeerUnreachable, match="n2 is not up to date"):
+    with pytest.raises(PeerUnreachable, match="n2 has not caught up"):
         await cluster.ask("n1", "transfer_leader", to="n2")
     assert services.lives.running() == before
 
@@ -341,7 +343,7 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     cluster.crash("n1")
     await trio.sleep(5)
     status = await cluster.ask(str(cluster.leader), "status")
-    assert not_serving(status) == ["its services: leave out c"]
+    assert not_serving(status) == ["its configuration lacks the services c"]
 
 
 @pytest.mark.parametrize(

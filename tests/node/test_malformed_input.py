@@ -56,7 +56,7 @@ def test_so_is_a_result_without_what_was_asked_for() -> None:
 )
 def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
     why = PayloadDecoder(2).why_unsupported(1, batch_of([encode_change(change)]))
-    assert "no leader proposes" in why
+    assert "an invalid command" in why
 
 
 @pytest.mark.parametrize("name", ["count", "at_ms", "suspect_until_ms"])

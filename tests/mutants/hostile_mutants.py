@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 ACCEPTING = ("tests/net/test_net_acceptor.py",)
-BOUNDS = ("tests/raft/test_raft_bounds.py",)
+BOUNDS = ("tests/raft/test_raft_validation.py",)
 WIRE = ("tests/state/test_wire.py",)
 
 
@@ -13,7 +13,7 @@ def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) ->
     return Mutant(22, name, file, old, new, tests, simulated=False)
 
 
-LIAR_MUTANTS = (
+HOSTILE_MUTANTS = (
     _mutant(
         "a message of any size is decoded",
         "nefia/state/codec.py",

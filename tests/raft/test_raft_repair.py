@@ -1,4 +1,4 @@
-"""A node whose log was damaged, and what others make of it (`raft.repair`; SPEC 6)."""
+"""A node with a corrupt log, and how the other members treat it (`raft.repair`)."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_with_a_gap_a_node_does_not_stand_for_election() -> None:
     assert not cluster.said("a", PreVote)
 
 
-def test_a_leader_fills_the_gap_of_whom_it_knew_to_be_level() -> None:
+def test_a_leader_fills_the_gap_of_whom_it_knew_to_be_caught_up() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     last = leader.log.last_index
@@ -170,7 +170,7 @@ def test_who_has_forgotten_neither_votes_nor_stands() -> None:
     assert not [m for m in cluster.sent if isinstance(m, VoteReply | PreVoteReply | PreVote)]
 
 
-def test_an_entry_proposed_since_and_committed_without_it_heals() -> None:
+def test_an_entry_proposed_since_and_committed_without_it_repairs() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.pass_time(1.5)  # no earlier leader's tenure is left
@@ -188,7 +188,7 @@ def test_an_entry_proposed_since_and_committed_without_it_heals() -> None:
     assert leader.leader.repairs.counts("b")
 
 
-def test_nobody_heals_before_the_tenures_of_earlier_leaders_are_over() -> None:
+def test_nobody_repairs_before_the_tenures_of_earlier_leaders_are_over() -> None:
     cluster = Cluster(members("abc"))
     leading(cluster, "a")
     cluster.cut("a", "bc")
@@ -204,7 +204,7 @@ def test_nobody_heals_before_the_tenures_of_earlier_leaders_are_over() -> None:
     assert not raft.repair.has_amnesia
 
 
-def test_a_deposed_leader_heals_nobody() -> None:
+def test_a_deposed_leader_repairs_nobody() -> None:
     """`c` has acknowledged to `b` what `a`, which does not know of `b` yet, has not."""
     cluster = Cluster(members("abc"))
     old = leading(cluster, "a")
@@ -233,7 +233,7 @@ def test_a_deposed_leader_heals_nobody() -> None:
     assert raft.hard_state.repair is None
 
 
-def test_a_restart_goes_on_healing() -> None:
+def test_a_restart_goes_on_repair() -> None:
     cluster = Cluster(members("abc"), logs=dict.fromkeys("abc", (1, 1)))
     restarted(cluster, "a", 2, FORGOTTEN)
     cluster.cut("a", "bc")
@@ -245,7 +245,7 @@ def test_a_restart_goes_on_healing() -> None:
     assert restarted(cluster, "a", 3, None).repair.has_amnesia
 
 
-def test_a_new_damage_needs_a_new_entry() -> None:
+def test_a_new_corruption_needs_a_new_entry() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.cut("c", "ab")
@@ -266,7 +266,7 @@ def test_a_new_damage_needs_a_new_entry() -> None:
     assert second.repair.has_amnesia
 
 
-def test_what_was_said_before_the_damage_tells_of_no_healing() -> None:
+def test_what_was_said_before_the_corruption_tells_of_no_repair() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     before = cluster.said("b", AppendReply)[-1]
@@ -280,13 +280,13 @@ def test_what_was_said_before_the_damage_tells_of_no_healing() -> None:
     assert leader.commit_index == committed
 
 
-def test_who_heals_is_not_handed_the_leadership() -> None:
+def test_who_repairs_is_not_handed_the_leadership() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.cut("c", "ab")
     restarted(cluster, "b", 2, FORGOTTEN)
     cluster.pass_time(0.15)
-    with pytest.raises(PeerUnreachable, match="b has not healed"):
+    with pytest.raises(PeerUnreachable, match="b is still repairing"):
         leader.transfer(cluster.now, "b")
     assert leader.transfer(cluster.now, None) == "c"
 
@@ -308,7 +308,7 @@ def test_who_has_a_gap_is_not_taken_for_the_best_successor() -> None:
     assert leader.transfer(cluster.now, None) == "b"
 
 
-def test_no_member_is_removed_whom_those_that_heal_need() -> None:
+def test_no_member_is_removed_whom_those_that_repair_need() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.pass_time(0.1)
@@ -372,7 +372,7 @@ def lied_to(cluster: Cluster) -> Raft:
     return raft
 
 
-def test_who_has_believed_a_liar_begins_anew_when_no_leader_agrees_with_it() -> None:
+def test_who_has_believed_a_liar_restarts_when_no_leader_agrees_with_it() -> None:
     cluster = Cluster(members("abcde"))
     cluster.elect("a")
     lied_to(cluster)

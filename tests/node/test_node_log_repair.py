@@ -1,4 +1,4 @@
-"""Filling gaps of the log from members while the core goes on, on either side (SPEC 6)."""
+"""Filling gaps of the log from members while the core goes on, on either side."""
 
 from __future__ import annotations
 

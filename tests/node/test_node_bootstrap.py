@@ -1,4 +1,4 @@
-"""Who may found a cluster, and what becomes of one that was founded beside another (SPEC 2)."""
+"""Bootstrapping a cluster, and resolving a duplicate one."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_of_two_clusters_one_gives_way() -> None:
     )
 
 
-async def test_no_second_cluster_is_founded_where_a_peer_has_one(cluster: Cluster) -> None:
+async def test_no_second_cluster_is_bootstrapped_where_a_peer_has_one(cluster: Cluster) -> None:
     await cluster.start("n4", peers=("gone", "n2"))
     with pytest.raises(OtherCluster) as refused:
         await cluster.ask("n4", "init")
@@ -48,7 +48,7 @@ async def test_init_is_proposed_only_where_no_peer_can_have_a_cluster(nodes: Clu
     await trio.sleep(ROUND_SECONDS)
     hint = one.node.status()["hint"]
     assert "init" not in hint
-    assert "whether n2 has one is not known yet" in hint
+    assert "it is not known yet whether n2 has one" in hint
     await nodes.start("n2", peers=("n1", "n2"))
     await trio.sleep(ROUND_SECONDS)
     assert "run nefia cluster init here" in one.node.status()["hint"]
@@ -134,7 +134,7 @@ async def test_a_wiped_member_without_peers_hears_of_its_cluster_from_the_others
         await cluster.ask("n3", "init")
 
 
-async def test_of_two_clusters_founded_apart_one_stops_its_services(
+async def test_of_two_clusters_bootstrapped_apart_one_stops_its_services(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
     services = ServiceCluster(nodes, nursery)
@@ -150,7 +150,7 @@ async def test_of_two_clusters_founded_apart_one_stops_its_services(
     await nodes.until(lambda: {life.node for life in services.lives.running()} == {"n1"}, 30)
     await nodes.until(lambda: "warning" in nodes.up["n2"].node.status())
     warning = nodes.up["n2"].node.status()["warning"]
-    assert "gives way: its services do not run. To join the other, stop" in warning
+    assert "yields to it: its services do not run. To join the other, stop" in warning
     assert "on its leader, n1 at n1:9700, run nefia cluster add-peer --id n2" in warning
     assert "warning" not in nodes.up["n1"].node.status()
 

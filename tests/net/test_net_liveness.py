@@ -1,4 +1,4 @@
-"""When a peer counts as lost (SPEC 5, crash fast path)."""
+"""When a peer counts as lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A committed command that cannot be applied changes nothing, and the cluster goes on (SPEC 5)."""
+"""A committed command that cannot be applied changes nothing, and the cluster goes on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What no honest node can say is refused, and changes nothing (SPEC 5)."""
+"""What no honest node can say is refused, and changes nothing."""
 
 from __future__ import annotations
 
