@@ -223,7 +223,7 @@ def test_a_leader_whose_disk_hangs_makes_way_and_comes_back(
     with hung_disk(leader, *faults):
         until(makes_way, "it leads no more")
         next_change(cluster, without=leader)
-        assert "a write to the disk hangs" in leader.log_text
+        assert "a disk write has stalled" in leader.log_text
     if faults == LOST:
         leader.kill()
         leader.start()

@@ -136,7 +136,7 @@ def test_a_leader_that_is_terminated_hands_over(cluster: Cluster) -> None:
     before = {daemon.node_id: len(daemon.log_text) for daemon in cluster.daemons}
     assert leader.stop() == 0
     successor = cluster.wait_leader()
-    assert "hands over" in successor.log_text[before[successor.node_id] :]
+    assert "transferred the leadership" in successor.log_text[before[successor.node_id] :]
     assert "Traceback" not in leader.log_text
 
 

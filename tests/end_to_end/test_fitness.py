@@ -2,7 +2,7 @@
 
 Each fails unless the right node serves the client; how soon, `fitness_trials` itself measures.
 What takes long by its nature, priorities and flapping interfaces, is in simulated time here:
-`tests/node/test_node_fitness.py`.
+`tests/node/test_node_placement.py`.
 """
 
 from __future__ import annotations

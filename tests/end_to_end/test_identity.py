@@ -62,7 +62,7 @@ EXPECTED = (
     Row("removed while it was away", "speaks", LEARNS),
     Row("removed while it was away", "is added with its old key", BACK),
     Row("revoked while it was away", "speaks", LEARNS),
-    Row("revoked while it was away", "is added with its old key", "this key was locked out"),
+    Row("revoked while it was away", "is added with its old key", "this key was revoked"),
     Row("revoked while it was away", "is added with a key from before that it never showed", OLD),
     Row("revoked while it was away", "is added with a new key", BACK),
 )

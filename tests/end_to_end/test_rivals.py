@@ -86,7 +86,7 @@ def warning(machine: Machine) -> str:
 
 
 def gives_way(machine: Machine) -> bool:
-    return "gives way" in warning(machine) and not serves(machine)
+    return "yields to it" in warning(machine) and not serves(machine)
 
 
 def test_of_two_clusters_with_an_authority_each_one_gives_way(machines: list[Machine]) -> None:

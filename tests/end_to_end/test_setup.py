@@ -154,7 +154,7 @@ def test_a_node_with_other_settings_is_warned_of(place: Path) -> None:
         cluster.form()
         until(lambda: "settings_differ" in second.log_text, "the difference is told", 30)
         shown = second.cli("cluster", "status")
-        assert "cluster.raft.trailing_logs on this node: not as on node-1" in shown.stderr
+        assert "differs from leader node-1: cluster.raft.trailing_logs" in shown.stderr
         assert first.cli("cluster", "status").stderr == ""
 
 

@@ -127,10 +127,10 @@ def test_whoever_is_no_longer_trusted_is_cut(secured: Cluster, place: Path) -> N
 def test_a_reload_with_the_same_files_makes_nothing_anew(secured: Cluster) -> None:
     leader = secured.wait_healthy()
     before, reloads = loaded(leader), leader.log_text.count("configuration_reloaded")
-    broken = leader.log_text.count("made anew")
+    broken = leader.log_text.count("certificates have changed")
     os.kill(leader.pid, signal.SIGHUP)
     until(lambda: leader.log_text.count("configuration_reloaded") > reloads, "it has reloaded")
-    assert (loaded(leader), leader.log_text.count("made anew")) == (before, broken)
+    assert (loaded(leader), leader.log_text.count("certificates have changed")) == (before, broken)
 
 
 def test_files_that_cannot_be_used_change_nothing(secured: Cluster, place: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-MENDING = ("tests/node/test_node_mending.py",)
+MENDING = ("tests/node/test_node_state_rebuild.py",)
 DIGESTS = ("tests/node/test_node_digests.py",)
 RESTORING = ("tests/state/test_state_replacing.py",)
 NUMBER = 21
@@ -61,7 +61,7 @@ STATE_MUTANTS = (
         "nefia/raft/validation.py",
         "            return why_unsupported(message.entries, raft)\n",
         '            return ""\n',
-        ("tests/raft/test_raft_bounds.py",),
+        ("tests/raft/test_raft_validation.py",),
         simulated=False,
     ),
 )

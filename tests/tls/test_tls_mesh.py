@@ -64,7 +64,7 @@ async def test_no_member_speaks_in_anothers_name(make: Make, nursery: trio.Nurse
     await start(nursery, one, two)
     await eventually(lambda: one.events.reported("peer_refused"))
     [told] = one.events.reported("peer_refused")
-    assert told["reason"] == "the certificate of who calls itself two is for three"
+    assert told["reason"] == "the certificate presented as two is for three"
     with pytest.raises(TLSFailed, match="is for three"):
         await one.mesh.probe(two.address, "two", 5.0)
     with pytest.raises(TLSFailed, match="is for three"):
@@ -161,7 +161,7 @@ async def test_a_key_that_is_locked_out_is_told_so_and_heard_no_more(
         await thief.mesh.ask("one", b"x", 5.0)
     with pytest.raises(KeyRevoked):
         await thief.mesh.probe(one.address, "one", 5.0)
-    with pytest.raises(TLSFailed, match="this key was locked out") as refused:
+    with pytest.raises(TLSFailed, match="this key was revoked") as refused:
         await one.mesh.probe(thief.address, "thief", 5.0)
     assert not isinstance(refused.value, KeyRevoked), "it is not ours"
     assert (len(one.events.messages), len(one.events.requests)) == heard

@@ -260,7 +260,7 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
     assert not started & invocations(hub), "a daemon or a guard of the earlier package still runs"
     causes = [cause for term, cause in elections(hub).items() if term not in before]
     hub.say(f"elections meanwhile: {causes}")
-    assert ["hands over" in cause for cause in causes] == [True]
+    assert ["transferred the leadership" in cause for cause in causes] == [True]
     for machine in hub.machines:
         logged = machine.run("journalctl", "--unit=nefia", f"--since=@{began}").stdout
         assert "reason=SIGTERM" in logged, logged
