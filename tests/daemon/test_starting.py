@@ -10,7 +10,7 @@ import pytest
 
 from nefia.base.errors import Permission
 from nefia.config import ClusterConfig, Config
-from nefia.daemon import daemon
+from nefia.daemon import daemon, main
 
 
 def config_in(state_dir: Path) -> Config:
