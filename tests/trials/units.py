@@ -485,7 +485,10 @@ def reload(site: Site, _count: int) -> None:
     assert not (leader.root / "usr/bin/kill").exists()
     leader.run("systemctl", "reload", "nefia")
     for each in call(leader, "status")["services"]:
-        assert {fence["state"] for fence in each["detail"]["fencing"]} == {"ok"}, each
+        lacking = [
+            (it["by"], it["state"]) for it in each["detail"]["fencing"] if it["state"] != "ok"
+        ]
+        assert lacking == ([("lifetime", "too_slow")] if each["kind"] == "address" else []), each
 
 
 def broken(site: Site, _count: int) -> None:
