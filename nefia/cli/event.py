@@ -18,6 +18,7 @@ from nefia.base.errors import (
     NefiaError,
     Permission,
     TLSFailed,
+    TooLarge,
 )
 from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Group, Json, Setup, pass_setup
@@ -98,6 +99,8 @@ def send(
     try:
         token = "" if token_file is None else _token_for(message["host"], token_file)
         _send(json.dumps(message).encode(), urls, token, ca_file, seconds)
+    except (InvalidArgument, Permission, TooLarge):
+        raise  # Sending the same event again would not help.
     except (NefiaError, KeyboardInterrupt):
         note(f"To send the same event again, add --id {event_id}.")
         raise

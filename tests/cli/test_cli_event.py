@@ -138,6 +138,12 @@ def test_over_tls(tmp_path: Path, token_file: Path) -> None:
     assert len(node.tasks("events")) == 1
 
 
+def test_a_refused_event_is_not_to_be_repeated(tmp_path) -> None:
+    result = run(*SEND, "--url", "ws://127.0.0.1:1", "--token-file", str(tmp_path / "missing"))
+    assert result.exit_code == 6
+    assert "--id" not in result.stderr
+
+
 def test_nobody_there_and_how_to_repeat_it() -> None:
     url = f"ws://127.0.0.1:{free_ports(1)[0]}"
     result = run(*SEND, "--url", url, "--timeout", "200ms", "--id", "seven")
