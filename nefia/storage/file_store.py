@@ -22,23 +22,23 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.storage import files
 from nefia.storage.format3.migration import migrate_if_needed
-from nefia.storage.interface import LOW_BYTES, Ended, Identity, Room, Stored
+from nefia.storage.interface import LOW_BYTES, DiskSpace, Ended, Identity, Stored
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock
 from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY, FileSnapshots
 from nefia.storage.wal import log_files
 from nefia.storage.wal.direct_writer import DirectWriter
-from nefia.storage.wal.log_files import MAX_QUICK_BYTES, Addition, LogFiles
+from nefia.storage.wal.log_files import MAX_QUICK_BYTES, Append, LogFiles
 from nefia.storage.wal.stable_store import IDENTITY_FILE
 
 INSTANCE_ID_BYTES = 8
 CLOSE_TIMEOUT_SECONDS = 5.0
-REST_SECONDS = 0.1
+IDLE_SECONDS = 0.1
 """After this long without a write, the end of the log is recorded in the state files."""
-NOTE_SECONDS = 1.0
+RECORD_END_SECONDS = 1.0
 """While writes continue, the end is recorded at this interval."""
 
-ROOM_SECONDS = 5.0
+SPACE_CHECK_SECONDS = 5.0
 """The interval at which the file system's free space is measured."""
 
 _log = structlog.get_logger("nefia.storage")
@@ -86,11 +86,11 @@ class FileStore:
         self._closed = False
         self._written = trio.Event()
         self._direct: DirectWriter | None = None
-        self._chores = 0
+        self._maintenance_jobs = 0
         """The number of maintenance jobs in the writing thread. The event loop may append beside
         them."""
         self._files: LogFiles
-        self._room = Room(LOW_BYTES, LOW_BYTES)  # A placeholder until it is measured.
+        self._space = DiskSpace(LOW_BYTES, LOW_BYTES)  # A placeholder until it is measured.
 
     @property
     def identity(self) -> Identity:
@@ -104,26 +104,26 @@ class FileStore:
         return await self._do(self._reader, partial(self._files.load, tail_bytes))
 
     @property
-    def room(self) -> Room:
-        return self._room
+    def space(self) -> DiskSpace:
+        return self._space
 
-    def _look_at_room(self) -> None:
+    def _measure_space(self) -> None:
         found = os.statvfs(self._data_dir)
-        room = Room(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
-        if room.is_low and not self._room.is_low:
+        room = DiskSpace(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
+        if room.is_low and not self._space.is_low:
             _log.warning("disk_low", data_dir=str(self._data_dir), free_bytes=room.free_bytes)
-        self._room = room
+        self._space = room
 
-    async def _watch_room(self) -> None:
+    async def _watch_space(self) -> None:
         while True:
-            await sleep(self._clock, ROOM_SECONDS)
+            await sleep(self._clock, SPACE_CHECK_SECONDS)
             with suppress(errors.NefiaError):
-                await self._do(self._reader, self._look_at_room)
+                await self._do(self._reader, self._measure_space)
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._note_ends)
-            nursery.start_soon(self._watch_room)
+            nursery.start_soon(self._record_ends)
+            nursery.start_soon(self._watch_space)
             with suppress(OSError):  # Without it, the writing thread does all writes.
                 self._direct = DirectWriter(2 * MAX_QUICK_BYTES)
             task_status.started()
@@ -134,28 +134,28 @@ class FileStore:
                     self._writer.begin(self._direct.close)
                     self._direct = None
 
-    async def _note_ends(self) -> None:
+    async def _record_ends(self) -> None:
         while True:
             await self._written.wait()
-            due = self._clock.now() + NOTE_SECONDS
+            due = self._clock.now() + RECORD_END_SECONDS
             while self._written.is_set() and self._clock.now() < due:
                 self._written = trio.Event()
-                await sleep(self._clock, REST_SECONDS)
-            await self._begin_chore(self._files.note_end).wait()
+                await sleep(self._clock, IDLE_SECONDS)
+            await self._begin_maintenance(self._files.record_end).wait()
 
-    def _begin_chore(self, work: Callable[[], None]) -> Job[None]:
+    def _begin_maintenance(self, work: Callable[[], None]) -> Job[None]:
 
         def done(_: Outcome[None]) -> None:
-            self._chores -= 1
+            self._maintenance_jobs -= 1
 
-        self._chores += 1
+        self._maintenance_jobs += 1
         return self._writer.begin(_quietly(work), done)
 
     def begin_write(self, write: Write, ended: Ended) -> None:
         self._written.set()
         tell = partial(self._tell, ended, time.perf_counter())
         # The event loop may append only if the thread has nothing but maintenance jobs.
-        direct = self._direct if self._writer.unfinished == self._chores else None
+        direct = self._direct if self._writer.unfinished == self._maintenance_jobs else None
         addition = self._files.addition(write) if direct is not None else None
         if direct is None or addition is None:
             self._writer.begin(partial(self._files.write, write), tell)
@@ -164,14 +164,14 @@ class FileStore:
         if not direct.begin(addition.file, addition.data, addition.offset, added):
             self._writer.begin(partial(self._files.add, addition), tell)
 
-    def _added(self, addition: Addition, tell: Then[None], result: Outcome[None]) -> None:
+    def _added(self, addition: Append, tell: Then[None], result: Outcome[None]) -> None:
         tell(outcome.capture(self._files.added, result, addition))
 
     def _tell(self, ended: Ended, began: float, result: Outcome[None]) -> None:
         if isinstance(result, Value):
             self.wrote(time.perf_counter() - began)
-            if self._files.wants_spare and not (self._chores or self._closed):
-                self._begin_chore(self._files.have_spare)
+            if self._files.wants_spare and not (self._maintenance_jobs or self._closed):
+                self._begin_maintenance(self._files.prepare_spare)
             ended(None)
             return
         try:
@@ -250,12 +250,12 @@ class FileStore:
         self._opened.callback(self._snapshots.wait_until_closed)
         migrate_if_needed(self._data_dir, self._node_id)
         if not (path.exists() or self._is_known()):
-            assert self._node_id is not None, "only a directory that is there may be anyone's"
+            assert self._node_id is not None, "a new directory needs a node id"
             instance_id = secrets.token_hex(INSTANCE_ID_BYTES)
             log_files.create(path, Identity(self._node_id, instance_id, cluster_id=""))
         opened = LogFiles(path)
         self._opened.callback(opened.close)
-        self._opened.callback(_quietly(opened.note_end))
+        self._opened.callback(_quietly(opened.record_end))
         found = opened.identity.node_id
         if self._node_id not in (None, found):
             raise errors.OtherNode(
@@ -266,7 +266,7 @@ class FileStore:
         if opened.may_begin:
             opened.begin()
         self._files = opened
-        self._look_at_room()
+        self._measure_space()
 
     def _is_known(self) -> bool:
         """Return True if the directory once had a log. Then this is not a new node."""
@@ -295,9 +295,9 @@ class FileStore:
     def _how_to_rejoin(self) -> str:
         node_id = self._node_id or "ID"
         return (
-            "Nothing was repaired, since what is missing may have been acknowledged. To rejoin:"
-            f" on the leader `nefia cluster remove-peer --id {node_id}`, then move"
-            f" {self._data_dir} away on this node, then on the leader"
+            "Nothing was repaired, because the missing data may have been acknowledged. To rejoin,"
+            f" run `nefia cluster remove-peer --id {node_id}` on the leader, move"
+            f" {self._data_dir} away on this node, and then run on the leader"
             f" `nefia cluster add-peer --id {node_id} --addr ADDRESS`."
         )
 

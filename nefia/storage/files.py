@@ -151,13 +151,13 @@ def read_past_cache(path: Path) -> Iterator[bytes]:
 def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
     """Return the number of bytes read. Bad sectors are local, so a fully unreadable part raises."""
     with suppress(Lost):
-        return read_surely(partial(os.preadv, fd, [buffer], offset), directory)
+        return read_with_retry(partial(os.preadv, fd, [buffer], offset), directory)
     count = min(PART_BYTES, os.fstat(fd).st_size - offset)
     lost_bytes = 0
     for begin in range(0, count, mmap.PAGESIZE):
         page = memoryview(buffer)[begin : begin + mmap.PAGESIZE]
         try:
-            read_surely(partial(os.preadv, fd, [page], offset + begin), directory, pauses=(0,))
+            read_with_retry(partial(os.preadv, fd, [page], offset + begin), directory, pauses=(0,))
         except Lost:
             page[:] = UNREADABLE
             lost_bytes += mmap.PAGESIZE
@@ -166,7 +166,7 @@ def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
     return count
 
 
-def read_surely(read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
+def read_with_retry(read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
     """Return `read()`, and retry it after EIO. Raises Lost if only these data are unreadable.
 
     A test write in `directory` shows whether the disk works. If it fails too, its error is raised

@@ -32,7 +32,7 @@ class Identity:
 
 
 @frozen
-class Room:
+class DiskSpace:
     """The free and total space of the file system that holds the data directory."""
 
     free_bytes: int
@@ -59,7 +59,7 @@ class Stored:
     """Every configuration entry in the log, with its index."""
     tail: tuple[Entry, ...]
     """The newest entries, up to the requested size."""
-    damage: Corruption | None = None
+    corruption: Corruption | None = None
     """What is missing after `last_index`, if anything."""
 
 
@@ -80,7 +80,7 @@ class LogStore(Protocol):
     def identity(self) -> Identity: ...
 
     @property
-    def room(self) -> Room:
+    def space(self) -> DiskSpace:
         """The disk space as measured a few seconds ago, or earlier if the disk hangs."""
         ...
 

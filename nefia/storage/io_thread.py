@@ -79,7 +79,7 @@ class IoThread:
         Afterwards `then` is called in the event loop, and must not raise.
         """
         assert not self._stopped, "the store is closed"
-        assert self._jobs.qsize() < MAX_WAITING_JOBS, "jobs without end"
+        assert self._jobs.qsize() < MAX_WAITING_JOBS, "too many jobs are waiting"
         job = Job(work, partial(self._finished, then))
         self._unfinished += 1
         self._jobs.put(job.perform)

@@ -53,9 +53,9 @@ async def restore(
     feature level is above `features`.
     """
     build = partial(Machine.from_records, host=host)
-    await note_damage(store, random)
+    await record_found_corruption(store, random)
     try:
-        hard_state, log, machine = await begin_behind_snapshot(store, build, features)
+        hard_state, log, machine = await align_with_snapshot(store, build, features)
     except SnapshotMissing as error:
         _log.error("snapshot_missing", what=error.message)
         machine = None
@@ -78,33 +78,37 @@ async def salvage(store: LogStore) -> bool:
     return found
 
 
-async def note_damage(store: LogStore, random: Random) -> None:
+async def record_found_corruption(store: LogStore, random: Random) -> None:
     """Record corruption in the hard state. It must be the first write, which replaces the files."""
     stored = await store.load(0)
-    damage, before = stored.damage, stored.hard_state.repair
-    if damage is None:
+    corruption, before = stored.corruption, stored.hard_state.repair
+    if corruption is None:
         return
-    if isinstance(damage, Gap) and before is not None and before.place >= damage.place[::-1]:
+    if (
+        isinstance(corruption, Gap)
+        and before is not None
+        and before.place >= corruption.place[::-1]
+    ):
         return  # Every start finds the gap again until it is filled.
-    _log.error("log_damaged", what=describe(damage))
-    await store.write(Write(0, hard_state=_noted(stored, damage, random)))
+    _log.error("log_damaged", what=describe(corruption))
+    await store.write(Write(0, hard_state=_noted(stored, corruption, random)))
 
 
-def _noted(stored: Stored, damage: Corruption, random: Random) -> HardState:
+def _noted(stored: Stored, corruption: Corruption, random: Random) -> HardState:
     generation = random.getrandbits(GENERATION_BITS) + 1
-    return record_corruption(stored.hard_state, damage, log_of(stored).last_term, generation)
+    return record_corruption(stored.hard_state, corruption, log_of(stored).last_term, generation)
 
 
-def describe(damage: Corruption) -> str:
+def describe(corruption: Corruption) -> str:
     """Describe the corruption in one clause."""
-    match damage:
+    match corruption:
         case Gap(first=first):
-            return f"entry {first} of the log is damaged or missing, and perhaps more behind it"
+            return f"entry {first} of the log is corrupt or missing, and perhaps later ones too"
         case Amnesia(what=what):
             return what
 
 
-async def begin_behind_snapshot(
+async def align_with_snapshot(
     store: LogStore, build: Build[T], features: int = FEATURES
 ) -> tuple[HardState, Log, T | None]:
     """Load the newest valid snapshot. If the log lacks its last entry, restart the log after it.
@@ -113,17 +117,17 @@ async def begin_behind_snapshot(
     """
     stored = await store.load(LOADED_BYTES)
     log = log_of(stored)
-    places = (info.place for info in store.snapshots.found)  # One may be ahead of the log.
+    places = (info.place for info in store.snapshots.available)  # One may be ahead of the log.
     for configuration in (log.configuration, *(place.configuration for place in places)):
         require_known(configuration.features, features)
     try:
         await _discard_superseded(store, log)
-        place, built = await newest_sound_snapshot(store, log.base_index, build)
+        place, built = await newest_valid_snapshot(store, log.base_index, build)
     except SnapshotMissing:
         if not await store.snapshots.reinstate():
             raise
         await _discard_superseded(store, log)
-        place, built = await newest_sound_snapshot(store, log.base_index, build)
+        place, built = await newest_valid_snapshot(store, log.base_index, build)
     if place is not None and log.term_at(place.index) != place.term:
         # The snapshot has committed entries that this log lacks: it came from a leader, or it was
         # durable before the entries were. The log restarts after it. If the snapshot's term is new
@@ -138,14 +142,14 @@ async def begin_behind_snapshot(
 
 async def _discard_superseded(store: LogStore, log: Log) -> None:
     """Discard snapshots of an older epoch that the log lacks. `recover` has left those out."""
-    for info in store.snapshots.found:
+    for info in store.snapshots.available:
         place = info.place
         is_foreign = place.index >= log.base_index and log.term_at(place.index) != place.term
         if is_foreign and epoch_of(place.term) < epoch_of(log.last_term):
             await store.snapshots.discard(info)
 
 
-async def newest_sound_snapshot(
+async def newest_valid_snapshot(
     store: LogStore,
     base_index: int,
     build: Build[T],
@@ -159,7 +163,7 @@ async def newest_sound_snapshot(
     otherwise SnapshotMissing.
     """
     undecodable: Undecodable | None = None
-    for info in store.snapshots.found:
+    for info in store.snapshots.available:
         if info.place.index < base_index:
             break
         if info.place.index >= before:
@@ -178,8 +182,7 @@ async def newest_sound_snapshot(
         raise undecodable
     if base_index > 0:
         raise SnapshotMissing(
-            f"the log begins behind entry {base_index}, and there is no sound snapshot of what "
-            "was before",
+            f"the log starts after entry {base_index}, and no valid snapshot reaches that entry",
             hint=NOTHING_REPAIRED,
         )
     return None, None
@@ -187,8 +190,8 @@ async def newest_sound_snapshot(
 
 def missing_from(stored: Stored) -> str:
     """Describe what a corrupt log that is not yet repaired lacks; empty if it is complete."""
-    if stored.damage is not None:
-        return describe(stored.damage)
+    if stored.corruption is not None:
+        return describe(stored.corruption)
     return "an earlier corruption is not repaired yet" if stored.hard_state.repair else ""
 
 

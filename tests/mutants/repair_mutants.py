@@ -88,7 +88,7 @@ REPAIR_MUTANTS = (
     tested(
         "a decoder decides that a snapshot is corrupt",
         SNAPSHOT_FILES,
-        "                    if _is_whole(where, info):\n",
+        "                    if _matches_checksum(where, info):\n",
         "                    if False:\n",
         f"{FILES}::test_a_failure_of_the_environment_is_no_verdict_on_the_data",
     ),

@@ -6,7 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 MENDING = ("tests/node/test_node_state_rebuild.py",)
 DIGESTS = ("tests/node/test_node_digests.py",)
-RESTORING = ("tests/state/test_state_replacing.py",)
+RESTORING = ("tests/state/test_restore.py",)
 NUMBER = 21
 
 STATE_MUTANTS = (

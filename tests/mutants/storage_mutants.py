@@ -25,20 +25,20 @@ STORAGE_MUTANTS = (
     ),
     Mutant(
         15,
-        "a damaged piece is taken for one that was never written whole",
+        "a damaged frame is taken for one that was never written whole",
         PIECES,
-        "damaged = at in heads or _DAMAGED in rest or _BEGINS in rest",
-        "damaged = False",
-        ("tests/storage/test_damage.py",),
+        "corrupt = at in heads or _CORRUPT in rest or _BEGINS in rest",
+        "corrupt = False",
+        ("tests/storage/test_corruption.py",),
         simulated=False,
     ),
     Mutant(
         15,
-        "a piece that is lost in the middle goes unnoticed",
+        "a frame that is lost in the middle goes unnoticed",
         LOG_INDEX,
         "            self.behind.append(LogIndex(head.first - 1))\n",
         "            self.log = LogIndex(head.first - 1)\n",
-        ("tests/storage/test_damage.py",),
+        ("tests/storage/test_corruption.py",),
         simulated=False,
     ),
     Mutant(
@@ -47,7 +47,7 @@ STORAGE_MUTANTS = (
         LOG_READING,
         "    if durable > (last.head.sequence if last else 0):\n",
         "    if durable > (last.head.sequence if last else durable):\n",
-        ("tests/storage/test_damage.py",),
+        ("tests/storage/test_corruption.py",),
         simulated=False,
     ),
     Mutant(
@@ -56,17 +56,17 @@ STORAGE_MUTANTS = (
         STATE_FILES,
         "        for fd in self._fds:\n",
         "        for fd in self._fds[:1]:\n",
-        ("tests/storage/test_damage.py",),
+        ("tests/storage/test_corruption.py",),
         simulated=False,
     ),
     Mutant(
         15,
         "what was never synced is not written anew",
         LOG_FILES,
-        "            kept = in_use[:-1] if self.damage is None else []\n"
+        "            kept = in_use[:-1] if self.corruption is None else []\n"
         "            spans = log.spans(log.first_in(in_use[-1].number) if kept else "
         "log.first_index)\n",
-        "            kept = in_use if self.damage is None else []\n"
+        "            kept = in_use if self.corruption is None else []\n"
         "            spans = [] if kept else log.spans(log.first_index)\n",
         ("tests/storage/test_log_files.py",),
         simulated=False,

@@ -15,7 +15,7 @@ from nefia.storage.snapshot.format import FORMAT_1_KINDS, KindSize, SnapshotInfo
 from nefia.tls.invitation import EXCHANGE_VERSION, require_version
 from tests.releases import data
 from tests.releases.record import cluster_of
-from tests.storage.snapshots_made import described
+from tests.storage.sample_snapshots import described
 
 
 @pytest.mark.parametrize("kind", records.KINDS)

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, TypeVar
 from nefia.base.errors import DataDamaged, out_of_memory
 from nefia.storage.files import undecodable
 from nefia.storage.snapshot.format import (
-    Described,
     KindSize,
     Sealer,
     SnapshotInfo,
-    damaged,
+    SnapshotOrigin,
+    corrupt,
     data_hasher,
     gone,
     read_records,
@@ -45,7 +45,7 @@ class SnapshotShelf:
             data = self.staged[1]
             del data[random.randint(0, len(data)) :]
 
-    def damage(self, random: Random) -> None:
+    def corrupt(self, random: Random) -> None:
         """Of the newest snapshot some byte is not what it was."""
         info, data = max(self.snapshots.values(), key=lambda each: each[0].order)
         spoilt = bytearray(data)
@@ -61,11 +61,11 @@ class MemorySnapshots:
         self._shelf = shelf
 
     @property
-    def found(self) -> tuple[SnapshotInfo, ...]:
+    def available(self) -> tuple[SnapshotInfo, ...]:
         infos = [info for info, _ in self._shelf.snapshots.values()]
         return tuple(sorted(infos, key=lambda info: info.order, reverse=True))
 
-    async def create(self, described: Described) -> _MemoryWriter:
+    async def create(self, described: SnapshotOrigin) -> _MemoryWriter:
         await self.step()
         return _MemoryWriter(self, self._shelf, described)
 
@@ -106,7 +106,7 @@ class MemorySnapshots:
 
     async def prune(self, retain: int) -> None:
         await self.step()
-        for info in self.found[retain:]:
+        for info in self.available[retain:]:
             del self._shelf.snapshots[info.id]
 
     async def stage(self, info: SnapshotInfo) -> int:
@@ -134,7 +134,7 @@ class MemorySnapshots:
         assert staged == info
         self._shelf.staged = None
         if not is_sound(info, bytes(data)):
-            raise damaged(f"the snapshot {info.id} from another node", "its checksum does not fit")
+            raise corrupt(f"the snapshot {info.id} from another node", "it has a bad checksum")
         self._shelf.snapshots[info.id] = info, bytes(data)
 
     def _adopted(self, info: SnapshotInfo) -> bool:
@@ -142,7 +142,9 @@ class MemorySnapshots:
 
 
 class _MemoryWriter:
-    def __init__(self, store: MemorySnapshots, shelf: SnapshotShelf, described: Described) -> None:
+    def __init__(
+        self, store: MemorySnapshots, shelf: SnapshotShelf, described: SnapshotOrigin
+    ) -> None:
         self._store = store
         self._shelf = shelf
         self._described = described

@@ -21,7 +21,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
 from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, SnapshotMeta
-from nefia.storage.interface import Ended, Identity, Room, Stored
+from nefia.storage.interface import DiskSpace, Ended, Identity, Stored
 from nefia.storage.wal.reader import END_MISSING
 from tests.storage.memory_snapshots import MemorySnapshots, SnapshotShelf
 
@@ -63,7 +63,7 @@ class Disk:
         self.end_is_missing = False
         self.owner: MemoryStore | None = None
         self.shelf = SnapshotShelf()
-        self.room = Room(ENOUGH_BYTES, ENOUGH_BYTES)
+        self.space = DiskSpace(ENOUGH_BYTES, ENOUGH_BYTES)
         self._in_flight: deque[Write] = deque()
         self._full: bool | None = None  # None: the disk is in order
         self._failed_writes_land = False
@@ -132,7 +132,7 @@ class Disk:
         self.lost, self.behind = [], []
 
     @property
-    def damage(self) -> Corruption | None:
+    def corruption(self) -> Corruption | None:
         if self.end_is_missing:
             return END_MISSING
         if not self.lost:
@@ -244,7 +244,7 @@ class MemoryStore:
         self._identity = identity
         self._writing = False
         self._failure: errors.DiskFailed | None = None
-        self._damage = disk.damage
+        self._damage = disk.corruption
         self._nursery: trio.Nursery
         self.snapshots = MemorySnapshots(self, disk.shelf)
         disk.owner = self
@@ -254,8 +254,8 @@ class MemoryStore:
         return self._identity
 
     @property
-    def room(self) -> Room:
-        return self._disk.room
+    def space(self) -> DiskSpace:
+        return self._disk.space
 
     async def load(self, tail_bytes: int) -> Stored:
         disk = await self._read_disk()
@@ -264,7 +264,7 @@ class MemoryStore:
     def _still_missing(self, disk: Disk) -> Corruption | None:
         """Of what was when it was opened."""
         if not isinstance(self._damage, Gap) or disk.lost:
-            return disk.damage or self._damage
+            return disk.corruption or self._damage
         reached = self._damage.place
         if disk.last_place[::-1] >= reached[::-1]:
             return None
@@ -397,7 +397,7 @@ def stored_on(disk: Disk, tail_bytes: int, damage: Corruption | None = None) -> 
         term_starts=_term_starts(disk.entries),
         configurations=_configurations(disk.entries),
         tail=_tail(disk.entries, tail_bytes),
-        damage=damage,
+        corruption=damage,
     )
 
 

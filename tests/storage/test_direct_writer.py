@@ -31,8 +31,8 @@ from nefia.storage.wal import stable_store as state_files
 from nefia.storage.wal.direct_writer import DirectWriter, File, open_file
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 from nefia.storage.wal.log_files import LogFiles
-from nefia.storage.wal.stable_store import State, StateFiles
-from tests.storage.damage import small_segments
+from nefia.storage.wal.stable_store import StableStore, State
+from tests.storage.corruption import small_segments
 from tests.storage.logs import ALL_BYTES, marked
 
 FILE_BYTES = 16 * BLOCK_BYTES
@@ -334,13 +334,13 @@ async def test_a_write_waits_for_what_the_thread_writes(
     store: FileStore, tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
-    write = StateFiles.write
+    write = StableStore.write
 
-    def wait(state_files: StateFiles, state: State) -> None:
+    def wait(state_files: StableStore, state: State) -> None:
         go_on.wait(TIMEOUT_SECONDS)
         write(state_files, state)
 
-    monkeypatch.setattr(StateFiles, "write", wait)
+    monkeypatch.setattr(StableStore, "write", wait)
     nursery.start_soon(store.write, Write(1, hard_state=HardState(5)))
     await wait_all_tasks_blocked()
     ends = extend(store, 1)
@@ -357,13 +357,13 @@ async def test_writes_go_on_while_the_thread_sees_to_the_rest(
     """The next segment, and how far the log goes."""
     asked = threads_write(store, monkeypatch)
     go_on = threading.Event()
-    note_end = LogFiles.note_end
+    record_end = LogFiles.record_end
     begun = threading.Event()
 
     def wait(log: LogFiles) -> None:
         begun.set()
         go_on.wait(TIMEOUT_SECONDS)
-        note_end(log)
+        record_end(log)
 
     monkeypatch.setattr(LogFiles, "note_end", wait)
     assert await extend(store, 1).wait(1) == [None]
@@ -407,7 +407,7 @@ async def test_how_far_the_log_goes_is_noted_once_writes_rest(
     shutil.copytree(log, copy)
     for name, data in before.items():
         (copy / name).write_bytes(data)
-    assert LogFiles(copy).damage == Amnesia("the end of the log is missing")
+    assert LogFiles(copy).corruption == Amnesia("the end of the log is missing")
 
 
 async def test_a_store_closes_with_a_write_under_way(tmp_path: Path) -> None:

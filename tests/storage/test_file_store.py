@@ -27,14 +27,14 @@ from nefia.raft.entries import HardState, SnapshotMeta
 from nefia.storage import file_store, files
 from nefia.storage.file_store import CLOSE_TIMEOUT_SECONDS, FileStore, open_store
 from nefia.storage.files import disk_failed
-from nefia.storage.interface import Room
+from nefia.storage.interface import DiskSpace
 from nefia.storage.io_thread import IoThread
 from nefia.storage.locking import DirectoryLock
-from nefia.storage.wal.format import Scanned
+from nefia.storage.wal.format import SegmentScan
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import STATE_MISSING, LogReader
-from nefia.storage.wal.stable_store import NAMES, State, StateFiles
-from tests.storage.damage import files_in, small_segments
+from nefia.storage.wal.stable_store import NAMES, StableStore, State
+from tests.storage.corruption import files_in, small_segments
 from tests.storage.logs import (
     ALL_BYTES,
     CHILD_TIMEOUT_SECONDS,
@@ -104,7 +104,7 @@ async def test_a_state_that_the_disk_does_not_give_back(
         patched.setattr(files, "read_regular", fail)
         store = await open_store(tmp_path, "node-1")
         stored = await store.load(0)
-        assert (stored.last_index, stored.damage) == (200, None)
+        assert (stored.last_index, stored.corruption) == (200, None)
         await store.close()
 
 
@@ -115,7 +115,7 @@ async def test_a_log_that_is_gone_is_no_new_node(tmp_path: Path) -> None:
     for _ in range(2):
         store = await open_store(tmp_path, "node-1")
         assert store.identity == identity
-        assert (await store.load(0)).damage == STATE_MISSING
+        assert (await store.load(0)).corruption == STATE_MISSING
         await store.close()
         assert not path.exists(), "nothing is made before somebody has noted the damage"
     store = await open_store(tmp_path, "node-1")
@@ -124,7 +124,7 @@ async def test_a_log_that_is_gone_is_no_new_node(tmp_path: Path) -> None:
     assert loaded(path).hard_state == HardState(9)
     shutil.rmtree(path)
     (tmp_path / "identity").unlink()
-    with pytest.raises(errors.DataDamaged, match="nothing says whose it was"):
+    with pytest.raises(errors.DataDamaged, match="so is the identity file"):
         await open_store(tmp_path, "node-1")
 
 
@@ -155,14 +155,14 @@ async def test_what_is_no_file_is_as_good_as_a_missing_one(
     for _ in range(2):
         with trio.fail_after(CHILD_TIMEOUT_SECONDS):
             store = await open_store(tmp_path, "node-1")
-        damage = (await store.load(0)).damage
+        damage = (await store.load(0)).corruption
         assert (damage is not None) is (place.suffix == ".log")
         await store.close()
     store = await open_store(tmp_path, "node-1")
     await store.write(Write(1, hard_state=HardState(9)))
     await store.close()
     assert loaded(path).hard_state == HardState(9)
-    assert loaded(path).damage is None
+    assert loaded(path).corruption is None
     assert place.is_file() or place.suffix == ".log"
     if make is directory:
         assert any(name.endswith("/kept") for name in files_in(path)), "nobody's data are removed"
@@ -173,7 +173,7 @@ async def test_a_log_that_is_no_directory_is_damage(tmp_path: Path) -> None:
     shutil.rmtree(path)
     path.write_bytes(b"not lmdb")
     store = await open_store(tmp_path, "node-1")
-    assert (await store.load(0)).damage == STATE_MISSING
+    assert (await store.load(0)).corruption == STATE_MISSING
     await store.write(Write(1, hard_state=HardState(9)))
     await store.close()
     assert loaded(path).hard_state == HardState(9)
@@ -187,7 +187,7 @@ async def test_states_of_another_node_are_damage(tmp_path: Path) -> None:
         shutil.copy(other / name, path / name)
     store = await open_store(path.parent, "node-1")
     assert store.identity == identity
-    assert (await store.load(0)).damage == STATE_MISSING
+    assert (await store.load(0)).corruption == STATE_MISSING
     await store.close()
 
 
@@ -212,16 +212,16 @@ async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(file_store, "ROOM_SECONDS", 0.01)
     store = await open_store(tmp_path, "node-1")
     found = os.statvfs(tmp_path)
-    assert store.room.size_bytes == found.f_blocks * found.f_frsize
+    assert store.space.size_bytes == found.f_blocks * found.f_frsize
     nearly_full = SimpleNamespace(f_bavail=5, f_frsize=4096, f_blocks=1000)
     monkeypatch.setattr(os, "statvfs", lambda _: nearly_full)
     async with trio.open_nursery() as nursery:
         await nursery.start(store.run)
         with trio.fail_after(CHILD_TIMEOUT_SECONDS):
-            while not store.room.is_low:  # noqa: ASYNC110, a thread looks at it
+            while not store.space.is_low:  # noqa: ASYNC110, a thread looks at it
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
-    assert store.room == Room(5 * 4096, 1000 * 4096)
+    assert store.space == DiskSpace(5 * 4096, 1000 * 4096)
     await store.close()
 
 
@@ -230,7 +230,7 @@ async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.Monke
     [(0.9, 5, True), (1.1, 5, False), (9, 100, True), (11, 100, False), (0, 1, True)],
 )
 def test_when_room_is_low(free_gib: float, size_gib: int, is_low: bool) -> None:
-    assert Room(int(free_gib * 2**30), size_gib * 2**30).is_low is is_low
+    assert DiskSpace(int(free_gib * 2**30), size_gib * 2**30).is_low is is_low
 
 
 # One process a directory.
@@ -371,13 +371,13 @@ async def stuck(
     store = await open_store(tmp_path, "node-1")
     await store.write(Write(1, entries=(marked(1),)))
     go_on = threading.Event()
-    write_state = StateFiles.write
+    write_state = StableStore.write
 
-    def hang(state_files: StateFiles, state: State) -> None:
+    def hang(state_files: StableStore, state: State) -> None:
         go_on.wait(CHILD_TIMEOUT_SECONDS)
         write_state(state_files, state)
 
-    monkeypatch.setattr(StateFiles, "write", hang)
+    monkeypatch.setattr(StableStore, "write", hang)
     return store, go_on
 
 
@@ -463,7 +463,7 @@ async def test_two_threads_read_one_log(tmp_path: Path, monkeypatch: pytest.Monk
     log = LogFiles(path)
     scan = LogReader.scan
 
-    def forgotten(reader: LogReader, number: int) -> Scanned:
+    def forgotten(reader: LogReader, number: int) -> SegmentScan:
         scanned = scan(reader, number)
         reader.forget()
         return scanned

@@ -1,4 +1,4 @@
-"""What power cuts and a failing disk may leave of a log, and the files it keeps (SPEC 6)."""
+"""What power cuts and a failing disk may leave of a log, and the files it keeps."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from nefia.storage import files
 from nefia.storage.interface import Identity, Stored
 from nefia.storage.wal import log_files
 from nefia.storage.wal.direct_writer import File, open_file
-from nefia.storage.wal.format import SECTOR_BYTES, Scanned
+from nefia.storage.wal.format import SECTOR_BYTES, SegmentScan
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import LogReader
 from nefia.storage.wal.stable_store import name_of
-from tests.storage.damage import VOTERS, small_segments
+from tests.storage.corruption import VOTERS, small_segments
 from tests.storage.logs import ALL_BYTES
 
 ROUNDS = 40
@@ -202,7 +202,7 @@ def test_room_is_made_ahead_again_after_the_disk_was_full(
     fill(1)
     with monkeypatch.context() as patched:
         patched.setattr(files, "append_zeros", full)
-        log.have_spare()
+        log.prepare_spare()
     assert not log.wants_spare
     fill(1)
     fill(2)
@@ -218,7 +218,7 @@ def test_a_log_that_is_replaced_while_it_is_read_is_not_damaged(
     log.write(Write(1, entries=entries(Random(1), 1, 9, 1)))
     scan = LogReader.scan
 
-    def late(reader: LogReader, number: int) -> Scanned:
+    def late(reader: LogReader, number: int) -> SegmentScan:
         log.write(Write(2, snapshot=SnapshotMeta(5, 2, VOTERS, 1)))
         return scan(reader, number)
 
@@ -229,7 +229,7 @@ def test_a_log_that_is_replaced_while_it_is_read_is_not_damaged(
 
 
 def test_a_long_log_is_copied_whole(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a damage, on a disk with large sectors, where each piece of the copy ends with a block
+    """After a damage, on a disk with large sectors, where each frame of the copy ends with a block
     that is hardly used."""
     monkeypatch.setattr(log_files, "open_file", lambda path: open_file(path)._replace(unit=8))
     log = LogFiles(path)
@@ -244,7 +244,7 @@ def test_a_long_log_is_copied_whole(path: Path, monkeypatch: pytest.MonkeyPatch)
     log = LogFiles(path)
     log.write(Write(1, HardState(1)))
     log.close()
-    assert LogFiles(path).damage == Gap(2, place=(99, 1), behind=(3, 1))
+    assert LogFiles(path).corruption == Gap(2, place=(99, 1), behind=(3, 1))
 
 
 @pytest.mark.parametrize("fails", [False, True], ids=["power cut", "failing disk"])
@@ -271,9 +271,9 @@ def test_what_was_told_survives(
                 log.write(write)
                 stored = before = after
                 if log.wants_spare:
-                    log.have_spare()
+                    log.prepare_spare()
                 if random.random() < 0.2:
-                    log.note_end()
+                    log.record_end()
         except (PowerCut, errors.DiskFailed):
             happened += 1
             if fails and log is not None:
@@ -284,7 +284,7 @@ def test_what_was_told_survives(
         if log is not None:
             log.close()
         found = LogFiles(path).load(ALL_BYTES)
-        assert found.damage is None, (seed, round_)
+        assert found.corruption is None, (seed, round_)
         assert may_be(before, after, found), (seed, round_)
         stored = found
     assert happened > ROUNDS // 3

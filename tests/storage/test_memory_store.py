@@ -120,7 +120,7 @@ async def test_what_was_spoilt_can_be_mended() -> None:
         await store.write(one(index))
     await store.close()
     disk.spoil(2, 3)
-    assert disk.damage == Gap(2, (5, 1), (4, 1))
+    assert disk.corruption == Gap(2, (5, 1), (4, 1))
     disk.mend()
-    assert disk.damage is None
+    assert disk.corruption is None
     assert (await (await opened(disk)).load(0)).last_index == 5

@@ -33,8 +33,8 @@ from nefia.storage.snapshot import format as snapshot_format
 from nefia.storage.snapshot.interface import MAX_SET_ASIDE
 from nefia.storage.startup import restore
 from nefia.storage.wal import set_aside, stable_store
-from tests.storage.recovery.test_recovery_act import config_of
-from tests.storage.snapshots_made import MEMBERS, described, make
+from tests.storage.recovery.test_execute import config_of
+from tests.storage.sample_snapshots import MEMBERS, described, make
 
 LAST = 30
 ALONE = act.RecoveryRequest(lost=("node-2",))
@@ -44,7 +44,7 @@ pytestmark = pytest.mark.usefixtures("small_files")
 
 
 async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:
-    """A stopped node with one piece for each entry, whose log begins behind its last snapshot."""
+    """A stopped node with one frame for each entry, whose log begins behind its last snapshot."""
     store = await open_store(directory / name, name)
     await store.join("cluster-a")
     await store.write(Write(0, HardState(2), (Entry(1, 1, MEMBERS),)))
@@ -141,7 +141,7 @@ async def test_a_snapshot_that_cannot_be_read_for_a_while_stays_in_place(
         _, log, machine = await restore(store, Random(1))
     assert (machine.applied_index, log.last_index, names(data_dir)) == (0, LAST, before)
     assert await store.snapshots.reinstate()
-    assert [info.id for info in store.snapshots.found] == ["2-20"]
+    assert [info.id for info in store.snapshots.available] == ["2-20"]
     await store.close()
 
 
@@ -189,7 +189,7 @@ async def test_entries_that_were_misread_are_taken_back(tmp_path: Path, index: i
     assert (await start(data_dir))[1:] == (20, LAST)
 
 
-async def test_the_head_of_a_corrupt_piece_says_which_entry_is_lost(tmp_path: Path) -> None:
+async def test_the_head_of_a_corrupt_frame_says_which_entry_is_lost(tmp_path: Path) -> None:
     data_dir = await node(tmp_path)
     store = await open_store(data_dir, "node-1")  # It copies all entries into one piece.
     await store.write(Write(0, HardState(3), (Entry(LAST + 1, 3),)))
@@ -198,7 +198,7 @@ async def test_the_head_of_a_corrupt_piece_says_which_entry_is_lost(tmp_path: Pa
     flip(segment, segment.read_bytes().index(b"<entry %02d>" % LAST))
     await start(data_dir)
     store = await open_store(data_dir, "node-1")
-    assert await store.term_before((await store.load(0)).damage.behind) == 2
+    assert await store.term_before((await store.load(0)).corruption.behind) == 2
     assert await store.term_before((LAST + 1, 4)) is None
     await store.close()
 
@@ -324,7 +324,7 @@ async def test_the_logs_that_are_set_aside_are_bounded(
 async def test_recover_uses_a_discarded_snapshot_as_a_last_resort(tmp_path: Path) -> None:
     data_dir, config = await node(tmp_path, 20), config_of(tmp_path, "node-1")
     store = await open_store(data_dir, "node-1")
-    await store.snapshots.discard(store.snapshots.found[0])
+    await store.snapshots.discard(store.snapshots.available[0])
     await store.close()
     assert (await act.recover(config, ALONE, plan_only=True)).plan.winner.last_index == LAST
     assert (await start(data_dir))[1] == 0, "neither a plan nor a start uses it"
@@ -336,7 +336,7 @@ async def test_recover_goes_on_from_an_older_snapshot_and_keeps_the_log(tmp_path
     data_dir = await node(tmp_path, 10, 20)
     flip(data_dir / "snapshots" / "2-20" / "data")
     done = await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=False)
-    assert "no sound snapshot has entries 11 to 20" in done.plan.winner.missing
+    assert "no valid snapshot has entries 11 to 20" in done.plan.winner.missing
     hard_state, *indexes = await start(data_dir)
     assert (hard_state.repair, indexes) == (None, [10, 11])
     assert "discarded-log-1" in names(data_dir)
@@ -351,11 +351,11 @@ async def test_recover_gives_up_no_log_that_a_survivor_can_repair(tmp_path: Path
     request = act.RecoveryRequest(summaries=(summary,))
     with pytest.raises(RecoveryRefused, match="node-2 can supply one"):
         await act.recover(config_of(tmp_path, "node-2"), request, plan_only=True)
-    with pytest.raises(DataDamaged, match="nothing is left on node-1"):
+    with pytest.raises(DataDamaged, match="node-1 has no usable data"):
         await act.recover(config_of(tmp_path, "node-1"), ALONE, plan_only=True)
     alone = act.RecoveryRequest(lost=("node-1",))
     done = await act.recover(config_of(tmp_path, "node-2"), alone, plan_only=False)
-    with pytest.raises(RecoveryRefused, match="newer than the one that has won"):
+    with pytest.raises(RecoveryRefused, match="newer than the winner's"):
         await act.follow(config_of(tmp_path, "node-1"), done.ticket)
 
 

@@ -1,4 +1,4 @@
-"""Snapshot files through crashes at every step, and with every kind of damage (SPEC 6)."""
+"""Snapshot files through crashes at every step, and with every kind of damage."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from nefia.storage.snapshot.format import (
 )
 from nefia.storage.snapshot.interface import SnapshotStore, read_through
 from tests.storage.memory_store import Disk, open_memory
-from tests.storage.snapshots_made import contents, described, make, state
+from tests.storage.sample_snapshots import contents, described, make, state
 
 STEPS = (
     "make_directory",
@@ -126,18 +126,18 @@ async def test_a_crash_at_any_step_of_saving(tmp_path: Path, crasher: Crasher) -
 
     async def save() -> None:
         store = await opened(tmp_path)
-        seen.append(len(store.found))
-        assert store.found
-        for info in store.found:
+        seen.append(len(store.available))
+        assert store.available
+        for info in store.available:
             assert await contents(store, info) == state(info.place.index, FEW)
-        index = store.found[0].place.index + 1
+        index = store.available[0].place.index + 1
         await make(store, index, state(index, FEW))
         await store.prune(1)
 
     steps = await to_the_end(tmp_path, crasher, save)
     assert steps > 15
     assert set(seen) == {1, 2}
-    (left,) = (await opened(tmp_path)).found
+    (left,) = (await opened(tmp_path)).available
     assert [path.name for path in (tmp_path / "snapshots").iterdir()] == [left.id]
 
 
@@ -152,8 +152,8 @@ async def test_a_crash_at_any_step_of_an_install(tmp_path: Path, crasher: Crashe
 
     async def install() -> None:
         store = await opened(tmp_path)
-        assert set(store.found) <= {older, info}
-        assert older in store.found
+        assert set(store.available) <= {older, info}
+        assert older in store.available
         at = await store.stage(info)
         staged.append(at)
         while at < info.data_bytes:
@@ -164,7 +164,7 @@ async def test_a_crash_at_any_step_of_an_install(tmp_path: Path, crasher: Crashe
     assert steps > 0
     assert max(staged[:-1]) > 0
     store = await opened(tmp_path)
-    assert store.found == (info, older)
+    assert store.available == (info, older)
     assert await contents(store, info) == state(50, FEW)
 
 
@@ -186,7 +186,7 @@ async def test_a_full_disk_ends_the_snapshot_and_not_the_store(
     await writer.abandon()
     assert [path.name for path in (tmp_path / "snapshots").iterdir()] == [info.id]
     await make(store, 7)
-    assert [each.place.index for each in store.found] == [7, 5]
+    assert [each.place.index for each in store.available] == [7, 5]
 
 
 async def test_a_failed_sync_of_what_comes_in_is_never_believed(
@@ -276,7 +276,7 @@ async def test_what_cannot_be_read_of_a_snapshot_is_damage(
     monkeypatch.setattr(snapshot_files, "read_records", fail)
     monkeypatch.setattr(os, "pread", fail)
     for read in (store.restore(info, read_through), reader.read(0, 100)):
-        with pytest.raises(DataDamaged, match="does not give all of it back"):
+        with pytest.raises(DataDamaged, match="cannot read all of it"):
             await read
     monkeypatch.setattr(os, "fsync", fail)
     with pytest.raises(DiskFailed):
@@ -318,13 +318,13 @@ async def test_every_kind_of_damage_is_found(tmp_path: Path) -> None:
         spoilt = bytearray(data)
         spoilt[offset] ^= 0x01
         path.write_bytes(spoilt)
-        with pytest.raises(DataDamaged, match="is damaged"):
+        with pytest.raises(DataDamaged, match="is corrupt"):
             await contents(store, info)
         path.write_bytes(data[:offset])
-        with pytest.raises(DataDamaged, match="is damaged"):
+        with pytest.raises(DataDamaged, match="is corrupt"):
             await contents(store, info)
     path.write_bytes(data + data[: 20 + int.from_bytes(data[:4])])
-    with pytest.raises(DataDamaged, match="is damaged"):
+    with pytest.raises(DataDamaged, match="is corrupt"):
         await contents(store, info)
     path.write_bytes(data)
     assert await contents(store, info) == state(5, FEW)
@@ -341,7 +341,7 @@ async def test_what_is_no_file_is_damage(
     make(place)
     with trio.fail_after(5):
         store = await opened(tmp_path)
-    assert store.found == ()
+    assert store.available == ()
     assert os.listdir(tmp_path / "snapshots") == [f"damaged-{info.id}"]
     await store.close()
 
@@ -360,13 +360,13 @@ async def test_whole_data_of_another_snapshot_are_found_out(tmp_path: Path) -> N
     older, newer = await make(store, 5), await make(store, 6)
     data = tmp_path / "snapshots" / older.id / "data"
     data.rename(tmp_path / "snapshots" / newer.id / "data")
-    with pytest.raises(DataDamaged, match="not the data"):
+    with pytest.raises(DataDamaged, match="do not match its metadata"):
         await contents(store, newer)
 
 
 async def damaged_at_start(path: Path, info: SnapshotInfo) -> SnapshotStore:
     store = await opened(path)
-    assert info not in store.found
+    assert info not in store.available
     assert (path / "snapshots" / f"damaged-{info.id}").exists()
     return store
 
@@ -381,7 +381,7 @@ async def test_what_can_be_seen_at_once_is_set_aside(tmp_path: Path, name: str, 
         path.unlink()
     else:
         path.write_bytes(path.read_bytes()[:-3] if how == "short" else b"")
-    assert (await damaged_at_start(tmp_path, info)).found == (older,)
+    assert (await damaged_at_start(tmp_path, info)).available == (older,)
 
 
 async def test_metadata_that_were_changed_are_set_aside(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from nefia.storage.interface import LogStore
 from nefia.storage.snapshot.format import SnapshotInfo
 from nefia.storage.snapshot.interface import SnapshotStore
 from tests.storage.memory_store import Disk, open_memory
-from tests.storage.snapshots_made import contents, described, make, state
+from tests.storage.sample_snapshots import contents, described, make, state
 
 MANY = 3_000
 """Tasks that fill several chunks."""
@@ -44,7 +44,7 @@ class Place:
 
     def spoil(self, info: SnapshotInfo) -> None:
         if self._path is None:
-            self._disk.shelf.damage(Random(1))
+            self._disk.shelf.corrupt(Random(1))
             return
         data = self._path / "snapshots" / info.id / "data"
         spoilt = bytearray(data.read_bytes())
@@ -61,11 +61,11 @@ async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
 
 async def test_a_snapshot_is_there_after_reopening(place: Place) -> None:
     store = await place.open()
-    assert not store.found
+    assert not store.available
     before = state(20, MANY)
     info = await make(store, 20, before)
     store = await place.open()
-    assert store.found == (info,)
+    assert store.available == (info,)
     assert info.place.index == 20
     assert info.id == "2-20"
     sizes = {each.kind: each.count for each in info.kinds}
@@ -87,27 +87,27 @@ async def test_a_snapshot_that_has_gone_is_not_found(place: Place) -> None:
     with pytest.raises(NotFound):
         await contents(store, old)
     await store.set_aside(old)
-    assert [info.place.index for info in store.found] == [90]
+    assert [info.place.index for info in store.available] == [90]
 
 
 async def test_the_newest_is_found_first_and_the_oldest_goes(place: Place) -> None:
     store = await place.open()
     made = [await make(store, index) for index in (5, 90, 1_000)]
-    assert store.found == tuple(reversed(made))
+    assert store.available == tuple(reversed(made))
     await store.prune(2)
     store = await place.open()
-    assert store.found == (made[2], made[1])
+    assert store.available == (made[2], made[1])
 
 
 async def test_what_is_not_finished_is_no_snapshot(place: Place) -> None:
     store = await place.open()
     writer = await store.create(described(5))
     await writer.add(b"")
-    assert not store.found
+    assert not store.available
     abandoned = await store.create(described(6))
     await abandoned.abandon()
     store = await place.open()
-    assert not store.found
+    assert not store.available
 
 
 async def test_a_reader_keeps_its_data(place: Place) -> None:
@@ -129,9 +129,9 @@ async def test_damage_is_found_when_it_is_read_and_set_aside(place: Place) -> No
     with pytest.raises(DataDamaged):
         await contents(store, newer)
     await store.set_aside(newer)
-    assert store.found == (older,)
+    assert store.available == (older,)
     store = await place.open()
-    assert store.found == (older,)
+    assert store.available == (older,)
 
 
 # From another node.
@@ -153,15 +153,15 @@ async def test_what_is_staged_goes_on_after_a_restart(place: Place, tmp_path: Pa
     assert await store.stage(info) == 0
     assert await store.add_staged(data[:1000]) == 1000
     store = await place.open()
-    assert not store.found
+    assert not store.available
     assert await store.stage(info) == 1000
     assert await store.add_staged(data[1000:]) == len(data)
     await store.adopt(info)
-    assert store.found == (info,)
+    assert store.available == (info,)
     assert await store.stage(info) == len(data)
     assert await contents(store, info) == state(50, MANY)
     store = await place.open()
-    assert store.found == (info,)
+    assert store.available == (info,)
 
 
 async def test_another_snapshot_begins_anew(place: Place, tmp_path: Path) -> None:
@@ -187,8 +187,8 @@ async def test_what_is_not_whole_is_not_adopted(place: Place, tmp_path: Path, sp
     await store.add_staged(wrong)
     with pytest.raises(DataDamaged):
         await store.adopt(info)
-    assert not store.found
+    assert not store.available
     assert await store.stage(info) == 0
     await store.add_staged(data)
     await store.adopt(info)
-    assert store.found == (info,)
+    assert store.available == (info,)

@@ -359,16 +359,16 @@ async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
     for _ in range(2):  # what is behind the gap stays, whatever happens to the node
         stored = await contents(store)
         assert (stored.tail, stored.last_index) == (commands(1, 3), 3)
-        assert stored.damage == Gap(4, place=(9, 1), behind=(6, 1))
+        assert stored.corruption == Gap(4, place=(9, 1), behind=(6, 1))
         await store.write(Write(1, hard_state=HardState(2, "node-1", repair=healing)))
         store = await reopened(place, store)
     await store.fill(commands(4, 4))
-    assert (await contents(store)).damage == Gap(5, place=(9, 1), behind=(6, 1))
+    assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
     store = await reopened(place, store)
     await store.fill(commands(5, 7))
     for _ in range(2):
         stored = await contents(store)
-        assert (stored.tail, stored.damage) == (commands(1, 9), None)
+        assert (stored.tail, stored.corruption) == (commands(1, 9), None)
         assert stored.hard_state == HardState(2, "node-1", repair=healing)
         store = await reopened(place, store)
     await store.close()
@@ -382,7 +382,7 @@ async def test_what_a_leader_sends_into_a_gap_replaces_the_rest(place: Place) ->
     await store.write(Write(2, entries=commands(4, 6, term=3)))
     store = await reopened(place, store)
     stored = await contents(store)
-    assert (stored.tail, stored.damage) == ((*commands(1, 3), *commands(4, 6, term=3)), None)
+    assert (stored.tail, stored.corruption) == ((*commands(1, 3), *commands(4, 6, term=3)), None)
     await store.close()
 
 
@@ -399,10 +399,10 @@ async def test_a_snapshot_that_reaches_over_a_gap_loses_nothing(
     await store.write(Write(2, snapshot=base(at, term)))
     reached = kept >= 9 or term == 2
     gap = None if reached else Gap(at + 1, place=(9, 1), behind=(9, 1))
-    assert (await contents(store)).damage == gap
+    assert (await contents(store)).corruption == gap
     store = await reopened(place, store)
     stored = await contents(store)
-    assert (stored.snapshot, stored.damage) == (base(at, term), None)
+    assert (stored.snapshot, stored.corruption) == (base(at, term), None)
     assert stored.tail == commands(at + 1, kept)
     await store.close()
 
@@ -414,7 +414,7 @@ async def test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap(place: Place
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(4)))
     store = await reopened(place, store)
-    assert (await contents(store)).damage == Gap(5, place=(9, 1), behind=(6, 1))
+    assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
     await store.fill(commands(5, 6))
     assert (await contents(store)).tail == commands(5, 9)
     await store.close()
@@ -439,10 +439,10 @@ async def test_the_last_entries_may_be_missing_though_it_is_known_how_far_they_w
     await one_by_one(place, 9)
     place.spoil(8, 9)
     store = await place.open()
-    assert (await contents(store)).damage == Gap(8, place=(9, 1), behind=(9, 1))
+    assert (await contents(store)).corruption == Gap(8, place=(9, 1), behind=(9, 1))
     await store.fill(commands(8, 9))
     stored = await contents(store)
-    assert (stored.tail, stored.damage) == (commands(1, 9), None)
+    assert (stored.tail, stored.corruption) == (commands(1, 9), None)
     await store.close()
 
 
@@ -452,10 +452,10 @@ async def test_an_end_that_is_missing_is_missed(place: Place) -> None:
     store = await place.open()
     stored = await contents(store)
     assert stored.tail == commands(1, 6)
-    assert isinstance(stored.damage, Amnesia)
+    assert isinstance(stored.corruption, Amnesia)
     await store.write(Write(1, hard_state=HardState(2)))
     store = await reopened(place, store)
-    assert (await contents(store)).damage is None, "whoever has noted it goes on from there"
+    assert (await contents(store)).corruption is None, "whoever has noted it goes on from there"
     await store.close()
 
 

@@ -275,7 +275,7 @@ def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str
     what = ", ".join(f"{each.node_id}: {corrupt(each, random)}" for each in victims)
     print(f"{data_dir(victims[0]).parents[1]}: {what}", flush=True)
     survivors = surviving(cluster, last_index)
-    forgotten = sum(isinstance(LogFiles(log).damage, Amnesia) for log in logs)
+    forgotten = sum(isinstance(LogFiles(log).corruption, Amnesia) for log in logs)
     for daemon in cluster.daemons:
         daemon.start()
     if len(survivors) == last_index and forgotten < 2:

@@ -123,10 +123,10 @@ def _convert(database: Path, journal: Path, data_dir: Path, node_id: str | None)
             for entries in _in_batches(old.entries):
                 new.write(Write(0, entries=entries))
                 last_index = entries[-1].index
-            new.note_end()
+            new.record_end()
     with closing(LogFiles(path)) as written:
         stored = written.load(0)
-    if stored.damage or (stored.hard_state, stored.last_index) != (old.hard_state, last_index):
+    if stored.corruption or (stored.hard_state, stored.last_index) != (old.hard_state, last_index):
         raise errors.DiskFailed(f"{path} does not read back as it was written", full=False)
     return last_index
 

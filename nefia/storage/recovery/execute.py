@@ -27,11 +27,11 @@ from nefia.storage.snapshot.interface import read_through
 from nefia.storage.startup import (
     NOTHING_REPAIRED,
     SnapshotMissing,
-    begin_behind_snapshot,
+    align_with_snapshot,
     log_of,
     missing_from,
-    newest_sound_snapshot,
-    note_damage,
+    newest_valid_snapshot,
+    record_found_corruption,
     salvage,
 )
 from nefia.storage.wal import set_aside
@@ -125,14 +125,14 @@ async def recover(
             first = answering[0]
             raise RecoveryRefused(
                 f"{first.id} is not off: something answers at {first.address}",
-                hint=f"if the cluster's majority lives, nothing has to be recovered; else stop "
-                f"{first.id} and keep it off",
+                hint="If the cluster still has a quorum, it needs no recovery. Otherwise stop "
+                f"{first.id} and keep it off.",
             )
         # This is what a start does. If the rest fails, the node is repaired in the old cluster.
         if await _repair(store, kept) != me:
             raise RecoveryRefused(
-                f"the disk of {me.node_id} gave other data at the second reading",
-                hint="check the disk, and run this again",
+                f"the disk of {me.node_id} returned different data when it was read again",
+                hint="Check the disk, and run this command again.",
             )
         await store.snapshots.discard_beyond(me.last_index)
         if me.needs_index:
@@ -140,7 +140,7 @@ async def recover(
                 await store.snapshots.reinstate_discarded(last_resort)
             elif not me.uses_discarded:
                 await discard_log(store)
-            await begin_behind_snapshot(store, read_through)
+            await align_with_snapshot(store, read_through)
         lineage = secrets.token_hex(LINEAGE_BYTES)
         await store.recover(lineage, plan.write)
         return RecoveryOutcome(plan, (), Ticket(lineage, *plan.winner.position))
@@ -169,9 +169,9 @@ async def follow(config: Config, ticket: Ticket) -> Summary:
             stored = await store.load(0)
             if summary.last_index < stored.last_index:
                 raise RecoveryRefused(
-                    f"from entry {summary.last_index + 1} on {summary.node_id} has terms that no "
-                    "leader can have had",
-                    hint="empty its data directory, and add the node anew on the new leader",
+                    f"the log of {summary.node_id} has impossible terms from entry "
+                    f"{summary.last_index + 1} on",
+                    hint="Empty its data directory, and add it again on the new leader.",
                 )
             hard_state = None  # It stays unchanged, unless its term is implausible.
             if summary.term < stored.hard_state.term:
@@ -228,25 +228,25 @@ async def _repair(store: FileStore, kept: KeptLog | None = None) -> Summary:
     With `kept`, the log is rolled back to that first. Raises DataDamaged if no data are left.
     """
     missing = missing_from(await store.load(0))
-    await note_damage(store, Random())
+    await record_found_corruption(store, Random())
     if kept is not None:
         await roll_back(store, kept)
         missing = f"it was rolled back to {kept.name}"
     await store.snapshots.reinstate()
     has_snapshot = True
     try:
-        await begin_behind_snapshot(store, read_through)
+        await align_with_snapshot(store, read_through)
     except SnapshotMissing:
         has_snapshot = False
     await salvage(store)
     stored = await store.load(0)
     if not stored.last_index and missing:
-        raise DataDamaged(f"nothing is left here: {missing}", hint=NOTHING_REPAIRED)
+        raise DataDamaged(f"this node has no usable data: {missing}", hint=NOTHING_REPAIRED)
     if not store.identity.cluster_id or not stored.last_index:
         raise NotInitialized(
             f"{store.identity.node_id} belongs to no cluster, so there is nothing to recover"
         )
-    for info in store.snapshots.found:
+    for info in store.snapshots.available:
         if info.place.index > stored.last_index:  # It was skipped as undecodable: report that.
             await store.snapshots.restore(info, read_through)
     summary = Summary.of(store.identity, stored)
@@ -255,7 +255,7 @@ async def _repair(store: FileStore, kept: KeptLog | None = None) -> Summary:
     if await _last_resort(store):
         missing = "only a snapshot that was discarded as wrong reaches it"
         return evolve(summary, needs_index=stored.first_index - 1, missing=missing)
-    older, _ = await newest_sound_snapshot(store, 0, read_through)
+    older, _ = await newest_valid_snapshot(store, 0, read_through)
     return summary.without_log(older)
 
 

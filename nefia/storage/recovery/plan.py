@@ -59,7 +59,7 @@ class Summary:
             index, configuration = credible[-1]
         term, missing = stored.hard_state.term, missing_from(stored)
         if not _follows(term, last_term):
-            term, missing = last_term, missing or "it has come to a term that no leader can have"
+            term, missing = last_term, missing or "its term is impossibly high"
         return cls(
             node_id=identity.node_id,
             instance_id=identity.instance_id,
@@ -94,7 +94,7 @@ class Summary:
         left = evolve(self, first_index=1, last_index=0, last_term=0)
         return evolve(
             self.beginning_behind(place) if place else left,
-            missing=f"no sound snapshot has entries {index + 1} to {base_index}, so the log after "
+            missing=f"no valid snapshot has entries {index + 1} to {base_index}, so the log after "
             f"them, up to entry {self.last_index}, cannot be applied",
             needs_index=base_index,
         )
@@ -149,8 +149,8 @@ def from_json(text: str, source: str) -> Summary:
         raise
     except Exception as error:  # Every other error means that the file is invalid.
         raise InvalidArgument(
-            f"{source} is no summary of a node: {error}",
-            hint="make one on that node with nefia cluster recover --export FILE",
+            f"{source} is not a recovery summary: {error}",
+            hint="Create one on that node with nefia cluster recover --export FILE.",
         ) from error
 
 
@@ -179,11 +179,11 @@ class Ticket:
         """Raise RecoveryRefused if the log in `summary` is newer than the winner's."""
         if summary.position > (self.last_term, self.last_index):
             raise RecoveryRefused(
-                f"the log of {summary.node_id} is newer than the one that has won: it ends with "
-                f"entry {summary.last_index} of term {summary.last_term}, the other with "
+                f"the log of {summary.node_id} is newer than the winner's: it ends with "
+                f"entry {summary.last_index} of term {summary.last_term}, the winner's with "
                 f"{self.last_index} of {self.last_term}",
-                hint="following would throw away what only this node has; recover the cluster "
-                "here instead, with the summaries of all survivors",
+                hint="Following would lose entries that only this node has. Recover the cluster "
+                "here instead, with the summaries of all survivors.",
             )
 
 
@@ -233,12 +233,12 @@ def make_plan(
     _check_lost(winner.configuration, shown, lost)
     if winner is not me:
         raise RecoveryRefused(
-            f"{winner.node_id} must win: its log ends with entry {winner.last_index} of term "
+            f"{winner.node_id} has the newest log: it ends with entry {winner.last_index} of term "
             f"{winner.last_term}, that of {me.node_id} with {me.last_index} of {me.last_term}",
-            hint=f"run the same on {winner.node_id}, with the summary of {me.node_id}",
+            hint=f"Run this command on {winner.node_id}, with the summary of {me.node_id}.",
         )
     kept = tuple(_kept(me, shown, address))
-    told = f"without {', '.join(sorted(lost))}" if lost else "from a damaged log"
+    told = f"without {', '.join(sorted(lost))}" if lost else "from a corrupt log"
     note = Note(
         kind=RECOVERED,
         node_id=me.node_id,
@@ -262,14 +262,16 @@ def make_plan(
 
 def _check_survivors(me: Summary, survivors: Sequence[Summary]) -> None:
     if len({each.node_id for each in survivors}) < len(survivors):
-        raise InvalidArgument("the same node is given twice, or this node beside itself")
+        raise InvalidArgument(
+            "the same node is given twice; do not list this node as another survivor"
+        )
     for each in survivors:
         if (each.cluster_id, each.lineage) != (me.cluster_id, me.lineage):
             raise OtherCluster(
-                f"{each.node_id} is of the cluster {each.cluster_id}, lineage "
-                f"{each.lineage or 'original'}, and {me.node_id} of {me.cluster_id}, "
+                f"{each.node_id} belongs to cluster {each.cluster_id}, lineage "
+                f"{each.lineage or 'original'}, and {me.node_id} to {me.cluster_id}, "
                 f"lineage {me.lineage or 'original'}",
-                hint="a node that a recovery has left behind is emptied and added again",
+                hint="A node that an earlier recovery left out must be emptied and added again.",
             )
 
 
@@ -279,14 +281,14 @@ def _check_repairs(survivors: Sequence[Summary]) -> None:
     for each in survivors:
         if best is not None and 0 < each.needs_index <= best.last_index:
             raise RecoveryRefused(
-                f"{each.node_id} has no sound snapshot, but {best.node_id} can supply one, and "
-                f"the log of {each.node_id} may be the newer",
-                hint="start both daemons, wait for log_healed in the log of "
-                f"{each.node_id}, stop them, and run this again",
+                f"{each.node_id} has no valid snapshot, but {best.node_id} can supply one, and "
+                f"the log of {each.node_id} may be newer",
+                hint="Start both daemons, wait for log_healed in the log of "
+                f"{each.node_id}, stop them, and run this command again.",
             )
     if not (best := survivors[0]).last_index:
         raise DataDamaged(
-            f"nothing is left on {best.node_id}: {best.missing}", hint=NOTHING_REPAIRED
+            f"{best.node_id} has no usable data: {best.missing}", hint=NOTHING_REPAIRED
         )
 
 
@@ -296,8 +298,8 @@ def _check_lost(
     """Check that each voter is a survivor or declared lost, and that the quorum is really lost."""
     if strangers := sorted(set(shown) - configuration.ids):
         raise NotMember(
-            f"{strangers[0]} is no member of the cluster, by the newest log of the survivors",
-            hint="leave it out; it is emptied and added once the cluster runs again",
+            f"{strangers[0]} is not a member according to the newest survivor's log",
+            hint="Leave it out. Once the cluster runs, empty it and add it again.",
         )
     if unknown := sorted(set(lost) - configuration.voters):
         raise InvalidArgument(
@@ -312,14 +314,14 @@ def _check_lost(
     if len(here) >= needed:
         raise RecoveryRefused(
             f"{', '.join(sorted(here))} are a majority of the {len(configuration.voters)} voters, "
-            "so that nothing is lost",
-            hint="start their daemons: the cluster goes on by itself",
+            "so no recovery is needed",
+            hint="Start their daemons, and they will elect a leader.",
         )
     if missing := sorted(configuration.voters - set(shown) - set(lost)):
         raise RecoveryRefused(
-            f"nothing is said of the voter {missing[0]}",
-            hint=f"if it is gone for good add --lost {missing[0]}; if its disk is there give its "
-            "data directory or its summary: its log may be newer",
+            f"the voter {missing[0]} is listed neither as a survivor nor as lost",
+            hint=f"If it is gone for good, add --lost {missing[0]}. If its disk survives, give its "
+            "--data-dir or --summary, because its log may be newer.",
         )
 
 
@@ -335,10 +337,10 @@ def _kept(me: Summary, shown: dict[str, Summary], address: str) -> Iterator[Memb
                 member, address=address, voter=True, promote=False, instance=me.instance_id
             )
         elif member.id in shown:
-            heals = bool(shown[member.id].missing)
+            needs_repair = bool(shown[member.id].missing)
             yield evolve(
                 member,
                 instance=shown[member.id].instance_id,
-                voter=member.voter and not heals,
-                promote=member.promote or (member.voter and heals),
+                voter=member.voter and not needs_repair,
+                promote=member.promote or (member.voter and needs_repair),
             )

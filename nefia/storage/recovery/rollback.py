@@ -79,7 +79,7 @@ async def roll_back(store: FileStore, kept: KeptLog) -> None:
     await store.write(Write(0, hard_state, entries, snapshot=base))
     await store.snapshots.reinstate()
     log = log_of(await store.load(0))
-    places = [info.place for info in store.snapshots.found]
+    places = [info.place for info in store.snapshots.available]
     matching = [place.index for place in places if log.term_at(place.index) == place.term]
     await store.snapshots.discard_beyond(max(matching, default=log.base_index - 1))
 

@@ -26,7 +26,7 @@ COPY_BYTES = 1024 * 1024
 def newest_in(data_dir: Path) -> Path:
     """Return the newest snapshot in a data directory. Raises NotFound, Permission, NewerFormat."""
     found: list[tuple[tuple[int, int], Path]] = []
-    with _told(data_dir):
+    with _user_errors(data_dir):
         for path in (data_dir / SNAPSHOTS_DIRECTORY).glob("[0-9]*-[0-9]*"):
             try:
                 found.append((_metadata_of(path)[0].order, path))
@@ -35,7 +35,7 @@ def newest_in(data_dir: Path) -> Path:
     if not found:
         raise NotFound(
             f"there is no snapshot in {data_dir}",
-            hint="take one with nefia cluster snapshot while the daemon runs",
+            hint="Take one with nefia cluster snapshot while the daemon runs.",
         )
     return max(found)[1]
 
@@ -47,17 +47,17 @@ def save(source: Path, target: Path) -> SnapshotInfo:
     InvalidArgument, NotFound, DataDamaged, NewerFormat, DiskFailed and Permission.
     """
     if target.is_dir():
-        raise InvalidArgument(f"{target} is a directory", hint="give the name of a file in it")
+        raise InvalidArgument(f"{target} is a directory", hint="Give the name of a file in it.")
     if not target.absolute().parent.is_dir():
-        raise NotFound(f"there is no directory {target.parent}", hint="make it first")
+        raise NotFound(f"there is no directory {target.parent}", hint="Create it first.")
     unfinished = target.with_name(f".{target.name}.new")
-    with _told(source), (source / DATA_FILE).open("rb") as data:
+    with _user_errors(source), (source / DATA_FILE).open("rb") as data:
         info, _ = _metadata_of(source)
         try:
-            with _told(target):
+            with _user_errors(target):
                 _write(unfinished, info, data)
             verify(unfinished)
-            with _told(target):
+            with _user_errors(target):
                 files.rename(unfinished, target)
                 files.sync_directory(target.absolute().parent)
         except BaseException:
@@ -71,8 +71,8 @@ def _write(path: Path, info: SnapshotInfo, data: BinaryIO) -> None:
     fd = files.open_new(path)
     try:
         files.append(fd, encode_metadata(info))
-        while piece := data.read(COPY_BYTES):
-            files.append(fd, piece)
+        while part := data.read(COPY_BYTES):
+            files.append(fd, part)
         files.sync(fd)
         # Drop it from the cache, so that the verification reads the disk.
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -91,7 +91,7 @@ def verify(path: Path) -> SnapshotInfo:
 @contextmanager
 def opened(path: Path) -> Iterator[tuple[SnapshotInfo, Records]]:
     """Yield a snapshot's description and its records, which are checked as they are read."""
-    with _told(path):
+    with _user_errors(path):
         info, begin = _metadata_of(path)
         with (path / DATA_FILE if path.is_dir() else path).open("rb", COPY_BYTES) as file:
             file.seek(0 if path.is_dir() else begin)
@@ -105,7 +105,7 @@ def _metadata_of(path: Path) -> tuple[SnapshotInfo, int]:
 
 
 @contextmanager
-def _told(path: Path) -> Iterator[None]:
+def _user_errors(path: Path) -> Iterator[None]:
     """Turn errors of the file system into errors for the user."""
     try:
         yield
@@ -116,7 +116,7 @@ def _told(path: Path) -> Iterator[None]:
     except PermissionError as error:
         raise Permission(
             f"{error.filename}: {error.strerror}",
-            hint="run it as the user that runs the daemon",
+            hint="Run this command as the user that runs the daemon.",
         ) from error
     except OSError as error:
         raise files.disk_failed(path, error) from error

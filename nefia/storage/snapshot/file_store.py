@@ -25,11 +25,11 @@ from nefia.base import errors
 from nefia.storage import files
 from nefia.storage.io_thread import IoThread
 from nefia.storage.snapshot.format import (
-    Described,
     KindSize,
     Sealer,
     SnapshotInfo,
-    damaged,
+    SnapshotOrigin,
+    corrupt,
     data_hasher,
     encode_metadata,
     gone,
@@ -110,7 +110,7 @@ class SnapshotDirectory:
         """Create the directory if necessary, and remove the leftovers of a crash."""
         self._path = path
         self._incoming: tuple[SnapshotInfo, _DataFile] | None = None
-        self.found: tuple[SnapshotInfo, ...] = ()
+        self.available: tuple[SnapshotInfo, ...] = ()
         """The complete snapshots. The tuple is replaced, never changed, so any thread may read
         it.
         """
@@ -133,15 +133,15 @@ class SnapshotDirectory:
         try:
             info = self._described_in(path)
             if info.id != path.name or _size_of(path / DATA_FILE) != info.data_bytes:
-                raise damaged(str(path), "its data are not those that its metadata describe")
+                raise corrupt(str(path), "its data do not match its metadata")
         except (FileNotFoundError, errors.DataDamaged) as error:
             self._set_aside(path, str(error))
         else:
             self._add(info)
 
     def _add(self, info: SnapshotInfo) -> None:
-        others = [each for each in self.found if each.id != info.id]
-        self.found = tuple(sorted([*others, info], key=lambda each: each.order, reverse=True))
+        others = [each for each in self.available if each.id != info.id]
+        self.available = tuple(sorted([*others, info], key=lambda each: each.order, reverse=True))
 
     def place_of(self, info: SnapshotInfo) -> Path:
         return self._path / info.id
@@ -166,9 +166,9 @@ class SnapshotDirectory:
         self._add(info)
 
     def prune(self, retain: int) -> None:
-        for info in self.found[retain:]:
+        for info in self.available[retain:]:
             old = self._path / f"{OLD_PREFIX}{info.id}"
-            self.found = tuple([each for each in self.found if each.id != info.id])
+            self.available = tuple([each for each in self.available if each.id != info.id])
             files.remove(old)
             files.rename(self.place_of(info), old)  # A half-deleted one must not keep its name.
             files.remove(old)
@@ -179,7 +179,7 @@ class SnapshotDirectory:
 
     def set_aside(self, info: SnapshotInfo) -> None:
         if self._forget(info):
-            self._set_aside(self.place_of(info), "its data are damaged")
+            self._set_aside(self.place_of(info), "its data are corrupt")
 
     def discard(self, info: SnapshotInfo) -> None:
         if self._forget(info):
@@ -199,8 +199,11 @@ class SnapshotDirectory:
 
     def _forget(self, info: SnapshotInfo) -> bool:
         """Remove `info` from `available`. Returns False if it was not there."""
-        before, self.found = self.found, tuple([each for each in self.found if each != info])
-        return self.found != before
+        before, self.available = (
+            self.available,
+            tuple([each for each in self.available if each != info]),
+        )
+        return self.available != before
 
     def _set_aside(self, path: Path, reason: str) -> None:
         kept = path if path in self._unreadable else self._rename_aside(path, DAMAGED_PREFIX)
@@ -212,25 +215,25 @@ class SnapshotDirectory:
         files.rename(path, kept)
         return kept
 
-    def sound_among(self, prefix: str) -> list[SnapshotInfo]:
+    def valid_among(self, prefix: str) -> list[SnapshotInfo]:
         """Return the set-aside snapshots with this `prefix` that match their checksums."""
-        sound = []
+        valid = []
         for path in self._named_with(prefix):
             snapshot_id = path.name.removeprefix(prefix)
-            if any(each.id == snapshot_id for each in self.found):
+            if any(each.id == snapshot_id for each in self.available):
                 continue
             with suppress(files.Lost, *_UNUSABLE):
                 info = self._described_in(path)
-                if info.id == snapshot_id and _is_whole(path / DATA_FILE, info):
-                    sound.append(info)
-        return sound
+                if info.id == snapshot_id and _matches_checksum(path / DATA_FILE, info):
+                    valid.append(info)
+        return valid
 
     def reinstate(self) -> bool:
-        before = self.found
+        before = self.available
         for prefix in ("", DAMAGED_PREFIX):
-            for info in self.sound_among(prefix):
+            for info in self.valid_among(prefix):
                 self.take_back(prefix, info)
-        return self.found != before
+        return self.available != before
 
     def take_back(self, prefix: str, info: SnapshotInfo) -> None:
         """Put a snapshot that `valid_among(prefix)` returned back into use."""
@@ -244,7 +247,7 @@ class SnapshotDirectory:
         _log.info("snapshot_reinstated", snapshot=info.id)
 
     def discard_beyond(self, index: int) -> None:
-        self.found = tuple([each for each in self.found if each.place.index <= index])
+        self.available = tuple([each for each in self.available if each.place.index <= index])
         for prefix in (DAMAGED_PREFIX, ""):
             for path in self._named_with(prefix):
                 if _index_of(path) > index:
@@ -273,8 +276,8 @@ class SnapshotDirectory:
                 except errors.DataDamaged as error:
                     # Only the checksum decides that data are corrupt, never a decoder.
                     os.posix_fadvise(data.fd, 0, 0, os.POSIX_FADV_DONTNEED)
-                    if _is_whole(where, info):
-                        reason = error.message.removeprefix(f"{where} is damaged: ")
+                    if _matches_checksum(where, info):
+                        reason = error.message.removeprefix(f"{where} is corrupt: ")
                         raise files.undecodable(str(where), reason) from error
                     raise
 
@@ -283,10 +286,10 @@ class SnapshotDirectory:
     def read(self, read: Callable[[], T], path: Path) -> T:
         """Return `read()`. Raises DataDamaged if the disk works but has lost these data."""
         try:
-            return files.read_surely(read, path.parent)
+            return files.read_with_retry(read, path.parent)
         except files.Lost as error:
             self._unreadable.add(path.parent)
-            raise damaged(str(path), "the disk does not give all of it back") from error
+            raise corrupt(str(path), "the disk cannot read all of it") from error
 
     def _described_in(self, path: Path) -> SnapshotInfo:
         def read() -> SnapshotInfo:
@@ -303,7 +306,7 @@ class SnapshotDirectory:
     # Receiving a snapshot.
 
     def stage(self, info: SnapshotInfo) -> int:
-        if any(each == info for each in self.found):
+        if any(each == info for each in self.available):
             self._drop_incoming()
             return info.data_bytes
         path = self._path / INCOMING
@@ -331,7 +334,7 @@ class SnapshotDirectory:
             return file.size_bytes
 
     def adopt(self, info: SnapshotInfo) -> None:
-        if any(each == info for each in self.found):
+        if any(each == info for each in self.available):
             return
         with self._receiving() as file:
             assert self._incoming is not None
@@ -339,9 +342,9 @@ class SnapshotDirectory:
             file.sync()
         self._drop_incoming()
         path = self._path / INCOMING
-        if not _is_whole(path / DATA_FILE, info):
+        if not _matches_checksum(path / DATA_FILE, info):
             files.remove(path)
-            raise damaged(f"the snapshot {info.id} from another node", "its checksum does not fit")
+            raise corrupt(f"the snapshot {info.id} from another node", "it has a bad checksum")
         self.complete(path, info)
 
     @contextmanager
@@ -375,7 +378,7 @@ def _size_of(data: Path) -> int:
         os.close(fd)
 
 
-def _is_whole(data: Path, info: SnapshotInfo) -> bool:
+def _matches_checksum(data: Path, info: SnapshotInfo) -> bool:
     """Check the data on the disk itself. After a failed sync, the cache proves nothing."""
     hasher, size_bytes = data_hasher(), 0
     for part in files.read_past_cache(data):
@@ -413,10 +416,10 @@ class FileSnapshots:
             raise files.disk_failed(self._path, error) from error
 
     @property
-    def found(self) -> tuple[SnapshotInfo, ...]:
-        return self._directory.found
+    def available(self) -> tuple[SnapshotInfo, ...]:
+        return self._directory.available
 
-    async def create(self, described: Described) -> SnapshotWriter:
+    async def create(self, described: SnapshotOrigin) -> SnapshotWriter:
         snapshot_id = f"{described.place.term}-{described.place.index}"
         path, file = await self.do(partial(self._directory.begin, snapshot_id))
         return _FileWriter(self, self._directory, described, path, file)
@@ -439,7 +442,7 @@ class FileSnapshots:
 
     async def discarded(self) -> list[SnapshotInfo]:
         """Return the discarded snapshots that match their checksums."""
-        return await self.do(partial(self._directory.sound_among, files.DISCARDED_PREFIX))
+        return await self.do(partial(self._directory.valid_among, files.DISCARDED_PREFIX))
 
     async def reinstate_discarded(self, info: SnapshotInfo) -> None:
         """Put a discarded snapshot back into use. Only `recover` does, when no other is left."""
@@ -479,7 +482,7 @@ class _FileWriter:
         self,
         store: FileSnapshots,
         directory: SnapshotDirectory,
-        described: Described,
+        described: SnapshotOrigin,
         path: Path,
         file: _DataFile,
     ) -> None:

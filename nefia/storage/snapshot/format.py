@@ -64,7 +64,7 @@ Records: TypeAlias = Iterable[tuple[str, Record]]
 
 
 @frozen
-class Described:
+class SnapshotOrigin:
     """The origin of a snapshot: its position in the log, its cluster and its time."""
 
     place: SnapshotMeta
@@ -91,7 +91,7 @@ class SnapshotInfo:
     It is sent to other nodes before the data, so a new field must come last and have a default.
     """
 
-    described: Described
+    described: SnapshotOrigin
     kinds: tuple[KindSize, ...]
     data_bytes: int
     data_checksum: bytes
@@ -182,23 +182,23 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
     while header := file.read(_CHUNK.size):
         body = _body_of(file, header, number)
         if body is None:
-            raise damaged(where, f"chunk {number} has a bad checksum")
+            raise corrupt(where, f"chunk {number} has a bad checksum")
         hasher.update(header)
         hasher.update(body)
         try:
             if not 0 <= zstandard.frame_content_size(body) <= MAX_CHUNK_BYTES:
-                raise damaged(where, f"chunk {number} is too large")
+                raise corrupt(where, f"chunk {number} is too large")
             with _allocating():
                 records = _records_of(decompressor.decompress(body))
         except (zstandard.ZstdError, struct.error, Malformed) as error:
-            raise damaged(where, f"chunk {number} does not decode: {error}") from error
+            raise corrupt(where, f"chunk {number} does not decode: {error}") from error
         number += 1
         kinds = [_NAMES[type(record)] for record in records]
         found.update(kinds)
         yield from zip(kinds, records, strict=True)
     expected = Counter({size.kind: size.count for size in info.kinds})
     if hasher.digest() != info.data_checksum or found != expected:
-        raise damaged(where, "it is not the data that its metadata describe")
+        raise corrupt(where, "its data do not match its metadata")
 
 
 def _body_of(file: BinaryIO, header: bytes, number: int) -> bytes | None:
@@ -222,12 +222,12 @@ def _records_of(raw: bytes) -> list[Record]:
     return RECORDS.decode_all(encoded)
 
 
-def damaged(where: str, what: str, **details: Any) -> DataDamaged:
-    return DataDamaged(f"{where} is damaged: {what}", **details)
+def corrupt(where: str, what: str, **details: Any) -> DataDamaged:
+    return DataDamaged(f"{where} is corrupt: {what}", **details)
 
 
 def gone(info: SnapshotInfo) -> NotFound:
-    return NotFound(f"the snapshot {info.id} is no longer there: newer ones have taken its place")
+    return NotFound(f"the snapshot {info.id} no longer exists: a newer one has replaced it")
 
 
 # Metadata.
@@ -260,7 +260,7 @@ def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
     line = file.readline(MAX_METADATA_BYTES).removesuffix(b"\n")
     checksum = file.readline(2 * CHECKSUM_BYTES + 1)
     if checksum != _metadata_checksum(line) + b"\n":
-        raise damaged(where, "its metadata have a bad checksum")
+        raise corrupt(where, "its metadata have a bad checksum")
     try:
         value = json.loads(line)
         version = int(value["format"])
@@ -272,7 +272,7 @@ def read_metadata(file: BinaryIO, where: str) -> SnapshotInfo:
         return INFOS.decode(bytes.fromhex(value["info"]))
     except (LookupError, TypeError, ValueError, RecursionError) as error:
         what = f"its metadata do not decode: {error!r}"
-        raise damaged(where, what, checksum_holds=True) from error
+        raise corrupt(where, what, checksum_holds=True) from error
 
 
 class Encoder:
@@ -326,5 +326,5 @@ class Sealer:
         self.size_bytes += len(chunk)
         return chunk
 
-    def info(self, described: Described, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
+    def info(self, described: SnapshotOrigin, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
         return SnapshotInfo(described, kinds, self.size_bytes, self._hasher.digest())

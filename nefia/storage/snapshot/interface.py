@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Protocol, TypeVar
 
 from nefia.state.consistency import checked
-from nefia.storage.snapshot.format import Described, KindSize, Records, SnapshotInfo
+from nefia.storage.snapshot.format import KindSize, Records, SnapshotInfo, SnapshotOrigin
 
 MAX_SET_ASIDE = 2
 """How many corrupt snapshots are kept, and how many discarded ones."""
@@ -59,11 +59,11 @@ class SnapshotStore(Protocol):
     """
 
     @property
-    def found(self) -> tuple[SnapshotInfo, ...]:
+    def available(self) -> tuple[SnapshotInfo, ...]:
         """All complete snapshots, the newest first."""
         ...
 
-    async def create(self, described: Described) -> SnapshotWriter: ...
+    async def create(self, described: SnapshotOrigin) -> SnapshotWriter: ...
 
     async def reader(self, info: SnapshotInfo) -> SnapshotReader:
         """Raises NotFound if it has been pruned or set aside meanwhile."""

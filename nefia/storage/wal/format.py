@@ -27,18 +27,18 @@ MIN_BITS = 8
 """A sector with fewer set bits counts as unwritten, with a few flipped bits. A written sector has
 about 16 set bits in its checksum alone."""
 
-_NOTHING, _BEGINS, _GOES_ON, _DAMAGED = range(4)
+_NOTHING, _BEGINS, _CONTINUES, _CORRUPT = range(4)
 """The kinds of sectors. A sector's first byte is its kind, except for `_CORRUPT`."""
 _CHECKSUM = struct.Struct("<I")
 _CHECKED_BYTES = SECTOR_BYTES - _CHECKSUM.size
 _CONTENT_BYTES = _CHECKED_BYTES - 1
-_SOUND = 0x2144DF1C
+_VALID_CRC = 0x2144DF1C
 """The CRC-32 of any data that are followed by their own CRC-32."""
 _ALL_BITS = 0xFFFFFFFF
 _ZEROS = bytes(128 * SECTOR_BYTES)
 
 
-class Head(NamedTuple):
+class FrameHeader(NamedTuple):
     """The header of a frame. The frame's entries replace the log from index `first` on."""
 
     sequence: int
@@ -76,35 +76,37 @@ class Head(NamedTuple):
 _HEAD = struct.Struct(">9Q")
 
 
-class Found(NamedTuple):
+class Frame(NamedTuple):
     """A frame that starts at `sector`, as it was read."""
 
     sector: int
-    head: Head
+    head: FrameHeader
     entries: bytes | None
     """The encoded entries; None if the frame is incomplete."""
-    damaged: bool = False
+    corrupt: bool = False
     """True if it is incomplete because of corruption, not because its write was torn."""
 
 
-class Scanned(NamedTuple):
+class SegmentScan(NamedTuple):
     """The contents of a segment."""
 
-    pieces: Sequence[Found]
+    frames: Sequence[Frame]
     ends_clean: bool
     """True if only zeros, or the rest of one torn frame, follow the start of the last frame."""
 
 
-def head_of(entries: Sequence[Entry], sequence: int, replaced: tuple[int, int], size: int) -> Head:
+def header_of(
+    entries: Sequence[Entry], sequence: int, replaced: tuple[int, int], size: int
+) -> FrameHeader:
     """Build the header of a frame whose encoded `entries` take `size` bytes."""
     first, last = entries[0], entries[-1]
     configured = any(type(entry.payload) is Configuration for entry in entries)
-    return Head(
+    return FrameHeader(
         sequence, first.index, last.index, first.term, last.term, int(configured), *replaced, size
     )
 
 
-def seal(head: Head, body: bytes, seed: int, sector: int) -> bytes:
+def seal(head: FrameHeader, body: bytes, seed: int, sector: int) -> bytes:
     """Return the sectors of a frame that will start at `sector` of the segment with this `seed`."""
     content = _HEAD.pack(*head) + body
     sealed: list[bytes] = []
@@ -113,7 +115,7 @@ def seal(head: Head, body: bytes, seed: int, sector: int) -> bytes:
         part = bytes((kind,)) + content[start : start + _CONTENT_BYTES]
         part = part.ljust(_CHECKED_BYTES, b"\0")
         sealed += part, _CHECKSUM.pack(crc32(part, _seeded(seed, number)))
-        kind = _GOES_ON
+        kind = _CONTINUES
     return b"".join(sealed)
 
 
@@ -126,31 +128,33 @@ def _seeded(seed: int, sector: int) -> int:
     return (seed + sector) & _ALL_BITS
 
 
-def scan(data: bytes, seed: int, sectors: int, known: Mapping[int, Head] | None = None) -> Scanned:
+def scan(
+    data: bytes, seed: int, sectors: int, known: Mapping[int, FrameHeader] | None = None
+) -> SegmentScan:
     """Find the frames in a segment that should have `sectors` sectors.
 
     `known` maps sectors to headers that are known from elsewhere. They stand in for corrupt ones.
     """
     kinds = _kinds(data, seed, sectors)
-    heads = {at: head for at, head in (known or {}).items() if kinds[at] == _DAMAGED}
+    heads = {at: head for at, head in (known or {}).items() if kinds[at] == _CORRUPT}
     for at in heads:
         kinds[at] = _BEGINS
-    pieces: list[Found] = []
+    frames: list[Frame] = []
     end = at = 1
     while (at := kinds.find(_BEGINS, at)) >= 0:
-        head = heads.get(at) or Head._make(_HEAD.unpack_from(data, at * SECTOR_BYTES + 1))
+        head = heads.get(at) or FrameHeader._make(_HEAD.unpack_from(data, at * SECTOR_BYTES + 1))
         end = at + head.sectors
         rest = kinds[at + 1 : end]
-        if at not in heads and rest.count(_GOES_ON) == head.sectors - 1:
-            pieces.append(Found(at, head, _content(data, at, end)[_HEAD.size :][: head.body_bytes]))
+        if at not in heads and rest.count(_CONTINUES) == head.sectors - 1:
+            frames.append(Frame(at, head, _content(data, at, end)[_HEAD.size :][: head.body_bytes]))
             at = end
         else:
-            damaged = at in heads or _DAMAGED in rest or _BEGINS in rest
-            pieces.append(Found(at, head, None, damaged))
+            corrupt = at in heads or _CORRUPT in rest or _BEGINS in rest
+            frames.append(Frame(at, head, None, corrupt))
             at += 1
     behind = kinds[end:]
-    whole = not pieces or pieces[-1].entries is not None
-    return Scanned(pieces, _DAMAGED not in behind and (whole or _GOES_ON not in behind))
+    whole = not frames or frames[-1].entries is not None
+    return SegmentScan(frames, _CORRUPT not in behind and (whole or _CONTINUES not in behind))
 
 
 def _kinds(data: bytes, seed: int, sectors: int) -> bytearray:
@@ -160,14 +164,14 @@ def _kinds(data: bytes, seed: int, sectors: int) -> bytearray:
     while used and data[max(0, used - len(_ZEROS)) : used] == _ZEROS[: min(used, len(_ZEROS))]:
         used -= min(used, len(_ZEROS))
     kinds = bytearray(sectors)
-    kinds[there:] = bytes((_DAMAGED,)) * (sectors - there)
+    kinds[there:] = bytes((_CORRUPT,)) * (sectors - there)
     for at in range(used // SECTOR_BYTES):
         start = at * SECTOR_BYTES
         sector = data[start : start + SECTOR_BYTES]
-        if crc32(sector, (seed + at) & _ALL_BITS) == _SOUND:
+        if crc32(sector, (seed + at) & _ALL_BITS) == _VALID_CRC:
             kinds[at] = sector[0]
         elif int.from_bytes(sector).bit_count() >= MIN_BITS:
-            kinds[at] = _DAMAGED
+            kinds[at] = _CORRUPT
     return kinds
 
 

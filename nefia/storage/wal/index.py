@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.entries import Entry, Gap, SnapshotMeta
-from nefia.storage.wal.format import Head
+from nefia.storage.wal.format import FrameHeader
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """The position at which a frame starts."""
 
     segment: int
@@ -22,9 +22,9 @@ class Place(NamedTuple):
 
 
 class Span(NamedTuple):
-    """The entries `first` to `last`, which are in the frame at `location`."""
+    """The entries `first` to `last`, which are in the frame at `place`."""
 
-    place: Place
+    place: Location
     first: int
     last: int
 
@@ -45,7 +45,7 @@ class Runs:
     def last(self) -> LogIndex:
         return self.behind[-1] if self.behind else self.log
 
-    def add(self, place: Place, head: Head, entries: Sequence[Entry]) -> None:
+    def add(self, place: Location, head: FrameHeader, entries: Sequence[Entry]) -> None:
         """See `LogIndex.add`."""
         self.cut(head.first)
         if head.first > self.last.last_index + 1:
@@ -164,7 +164,7 @@ class LogIndex:
     def configurations(self) -> tuple[tuple[int, Configuration], ...]:
         return tuple(dropwhile(lambda each: each[0] <= self._base_index, self._configurations))
 
-    def add(self, place: Place, head: Head, entries: Sequence[Entry]) -> None:
+    def add(self, place: Location, head: FrameHeader, entries: Sequence[Entry]) -> None:
         """Add a frame, which replaces everything from its first entry on.
 
         `entries` are used only if they include a configuration or several terms.
@@ -239,7 +239,7 @@ class LogIndex:
             if not self.first_index <= first <= last:
                 return []
             some = slice(bisect_right(self._firsts, first) - 1, bisect_right(self._firsts, last))
-            places = map(Place, self._segments[some], self._sectors[some])
+            places = map(Location, self._segments[some], self._sectors[some])
             firsts = [*self._firsts[some], last + 1]
         return [
             Span(place, max(begin, first), after - 1)

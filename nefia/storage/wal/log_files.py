@@ -30,14 +30,20 @@ from nefia.raft.repair import tail_gap
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity, Stored
-from nefia.storage.wal import format as pieces
+from nefia.storage.wal import format as wal_format
 from nefia.storage.wal import set_aside, stable_store
 from nefia.storage.wal.direct_writer import File, open_file
-from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES, Head
-from nefia.storage.wal.index import Place, Runs
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES, FrameHeader
+from nefia.storage.wal.index import Location, Runs
 from nefia.storage.wal.reader import STATE_MISSING, LogReader, is_foreign, replay, replay_set_aside
 from nefia.storage.wal.set_aside import MAX_LOGS
-from nefia.storage.wal.stable_store import FORMAT_VERSION, Segment, State, StateFiles, name_of
+from nefia.storage.wal.stable_store import (
+    FORMAT_VERSION,
+    Segment,
+    StableState,
+    StableStore,
+    name_of,
+)
 
 DIRECTORY = "raft.db"
 
@@ -56,14 +62,14 @@ MAX_QUICK_BYTES = 1024 * 1024
 """Entries of more than this size are not encoded in the event loop."""
 
 
-class Addition(NamedTuple):
+class Append(NamedTuple):
     """An encoded frame that is ready to be written: `data` go to `offset` of `file`."""
 
     file: File
     offset: int
     data: bytes
-    place: Place
-    head: Head
+    place: Location
+    head: FrameHeader
     entries: Sequence[Entry]
 
 
@@ -82,7 +88,7 @@ def create(path: Path, identity: Identity) -> None:
     unfinished = path.with_suffix(".new")
     files.remove(unfinished)
     files.make_directory(unfinished)
-    StateFiles(unfinished, State(identity)).close()
+    StableStore(unfinished, StableState(identity)).close()
     files.rename(unfinished, path)
     files.sync_directory(path.parent)
 
@@ -98,16 +104,20 @@ class LogFiles:
         """Read and check all files without changing them. Call `begin` next."""
         self._path = path
         self._failure: errors.DiskFailed | None = None
-        self._noted = stable_store.read_identity(path)
+        self._identity_file = stable_store.read_identity(path)
         """The identity in the file beside the log."""
         state = stable_store.read(path)
-        if state is not None and self._noted is not None and is_foreign(path, state, self._noted):
+        if (
+            state is not None
+            and self._identity_file is not None
+            and is_foreign(path, state, self._identity_file)
+        ):
             state = None
-        identity = state.identity if state is not None else self._noted
+        identity = state.identity if state is not None else self._identity_file
         if identity is None:
-            raise errors.DataDamaged(f"{path} is damaged or missing, and nothing says whose it was")
-        self._state = state or State(identity)
-        self._state_files: StateFiles | None = None
+            raise errors.DataDamaged(f"{path} is corrupt or missing, and so is the identity file")
+        self._state = state or StableState(identity)
+        self._state_files: StableStore | None = None
         self._open: _Open | None = None
         self._spare: _Open | None = None
         """The next segment, which is prepared ahead of time."""
@@ -115,7 +125,7 @@ class LogFiles:
         self._sector = 0
         """The sector of the open segment at which the next frame starts."""
         self._reader = LogReader(path, self.identity.instance_id)
-        self._runs, self._course, found, is_corrupt = replay(self._reader, self._state)
+        self._runs, self._cursor, found, is_corrupt = replay(self._reader, self._state)
         self._found = found if state is not None else STATE_MISSING
         """The corruption that was found when the files were read."""
         self._terms_before: dict[tuple[int, int], int] | None = None
@@ -127,7 +137,7 @@ class LogFiles:
         return self._state.identity
 
     @property
-    def damage(self) -> Corruption | None:
+    def corruption(self) -> Corruption | None:
         """The corruption that was found and is not repaired yet. Corrupt files stay untouched until
         the first write."""
         if isinstance(self._found, Gap):
@@ -139,10 +149,10 @@ class LogFiles:
     @property
     def may_begin(self) -> bool:
         """True if nothing is missing, or if `HardState.repair` already records what is."""
-        damage, healing = self.damage, self._state.hard_state.repair
-        if isinstance(damage, Gap):
-            return healing is not None and healing.place >= damage.place[::-1]
-        return damage is None
+        corruption, repair = self.corruption, self._state.hard_state.repair
+        if isinstance(corruption, Gap):
+            return repair is not None and repair.place >= corruption.place[::-1]
+        return corruption is None
 
     def begin(self, added: Sequence[Entry] = (), **changes: Any) -> None:
         """Continue the log in new files, with the `added` entries and `changes` of the stable
@@ -158,8 +168,8 @@ class LogFiles:
             if self._must_set_aside:
                 set_aside.keep_log(self._path, files.ASIDE_PREFIX)
             log, behind = self._runs.log, self._runs.behind
-            in_use = [each for each in self._state.segments if each.number in self._course.begun]
-            kept = in_use[:-1] if self.damage is None else []
+            in_use = [each for each in self._state.segments if each.number in self._cursor.begun]
+            kept = in_use[:-1] if self.corruption is None else []
             spans = log.spans(log.first_in(in_use[-1].number) if kept else log.first_index)
             there = tuple(self._reader.entries(spans))
             rest = self._reader.entries([span for run in behind for span in run.spans()])
@@ -176,13 +186,13 @@ class LogFiles:
 
         These segments become the log, and `changes` take effect, in one atomic step.
         """
-        course = self._course
-        begun = {each.number: course.begun.pop(each.number) for each in kept}
-        course.sequence = min(course.begun.values(), default=course.sequence)
-        course.begun = begun
-        course.replaced = min(course.replaced[0], course.sequence), course.replaced[1]
-        if course.end and course.end[0] not in begun:
-            course.end = ()
+        cursor = self._cursor
+        begun = {each.number: cursor.begun.pop(each.number) for each in kept}
+        cursor.sequence = min(cursor.begun.values(), default=cursor.sequence)
+        cursor.begun = begun
+        cursor.replaced = min(cursor.replaced[0], cursor.sequence), cursor.replaced[1]
+        if cursor.end and cursor.end[0] not in begun:
+            cursor.end = ()
         if entries:
             self._runs.cut(entries[0].index)
         self._close_segments()
@@ -193,8 +203,8 @@ class LogFiles:
             assert addition is not None, "a new segment has room for all"
             self.add(addition)
         segments = *kept, self._open.segment
-        first_sequence = begun.get(segments[0].number, course.sequence)
-        self._change(segments=segments, first_sequence=first_sequence, end=course.end, **changes)
+        first_sequence = begun.get(segments[0].number, cursor.sequence)
+        self._change(segments=segments, first_sequence=first_sequence, end=cursor.end, **changes)
         self._remove_others()
 
     def _new_segment(self, needed_bytes: int, *, gently: bool = False) -> _Open:
@@ -228,14 +238,14 @@ class LogFiles:
         state = evolve(self._state, **changes)
         with self._writing():
             if self._state_files is None:
-                self._state_files = StateFiles(self._path, state)
+                self._state_files = StableStore(self._path, state)
             else:
                 self._state_files.write(state)
         self._state = self._state_files.state
-        if self._noted != self.identity:
+        if self._identity_file != self.identity:
             with self._writing():
                 stable_store.write_identity(self._path, self.identity)
-            self._noted = self.identity
+            self._identity_file = self.identity
 
     def _remove_others(self) -> None:
         """Delete the files that the state does not name. Directories there are not ours, and
@@ -278,7 +288,7 @@ class LogFiles:
             term_starts=index.term_starts,
             configurations=index.configurations,
             tail=tuple(tail),
-            damage=self.damage,
+            corruption=self.corruption,
         )
 
     def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
@@ -340,11 +350,13 @@ class LogFiles:
         entries = tuple(self._reader.entries(log.spans(max(first - 1, log.first_index))))
         self._reader.forget()
         body = codec.encode_entries(entries)
-        head = pieces.head_of(entries, 1, (0, 0), len(body))
-        frame = pieces.seal(head, body, pieces.seed_of(self.identity.instance_id, 1), FIRST_SECTOR)
+        head = wal_format.header_of(entries, 1, (0, 0), len(body))
+        frame = wal_format.seal(
+            head, body, wal_format.seed_of(self.identity.instance_id, 1), FIRST_SECTOR
+        )
         set_aside.keep_replaced(self._path, name_of(1), self._segment_header(1) + frame)
 
-    def addition(self, write: Write) -> Addition | None:
+    def addition(self, write: Write) -> Append | None:
         """Return the one append that makes `write` durable, or None if it needs the method `write`.
 
         It does not block, so the event loop may call it while no thread writes.
@@ -362,20 +374,22 @@ class LogFiles:
             return None
         return self._addition(write.entries)
 
-    def _addition(self, entries: Sequence[Entry]) -> Addition | None:
+    def _addition(self, entries: Sequence[Entry]) -> Append | None:
         """Encode a frame for the open segment. Returns None if there is no room."""
         assert entries[-1].index - entries[0].index == len(entries) - 1, "a gap"
         body = codec.encode_entries(entries)
-        head = pieces.head_of(entries, self._course.sequence, self._course.replaced, len(body))
+        head = wal_format.header_of(
+            entries, self._cursor.sequence, self._cursor.replaced, len(body)
+        )
         if not self._find_room(head.sectors):
             return None
         assert self._open is not None
         segment, file = self._open
-        seed = pieces.seed_of(self.identity.instance_id, segment.number)
-        sealed = pieces.seal(head, body, seed, self._sector)
+        seed = wal_format.seed_of(self.identity.instance_id, segment.number)
+        sealed = wal_format.seal(head, body, seed, self._sector)
         sealed += bytes(-len(sealed) % (file.unit * SECTOR_BYTES))
-        place = Place(segment.number, self._sector)
-        return Addition(file, self._sector * SECTOR_BYTES, sealed, place, head, entries)
+        place = Location(segment.number, self._sector)
+        return Append(file, self._sector * SECTOR_BYTES, sealed, place, head, entries)
 
     def _find_room(self, sectors: int) -> bool:
         """Make sure that the open segment has room, by switching to the spare one if necessary."""
@@ -396,18 +410,18 @@ class LogFiles:
             assert addition is not None
         self.add(addition)
 
-    def add(self, addition: Addition) -> None:
+    def add(self, addition: Append) -> None:
         """Write the frame. It is durable when this returns."""
         with self._writing():
             addition.file.write(addition.data, addition.offset)
         self.added(Value(None), addition)
 
-    def added(self, result: Outcome[None], addition: Addition) -> None:
+    def added(self, result: Outcome[None], addition: Append) -> None:
         """Account for a frame whose write ended with `result`. Raises the same errors as `add`."""
         with self._writing():
             result.unwrap()
         head, place = addition.head, addition.place
-        self._course.add(place, head, self._runs.last.last_index)
+        self._cursor.add(place, head, self._runs.last.last_index)
         self._runs.add(place, head, addition.entries)
         self._sector += len(addition.data) // SECTOR_BYTES
 
@@ -415,13 +429,13 @@ class LogFiles:
         """Start the log after `base`, and delete the segments that hold only earlier entries."""
         assert self._open is not None
         self._runs.log.compact(base.index, base.term)
-        course = self._course
-        newest = course.end[0] if course.end else self._open.segment.number
+        cursor = self._cursor
+        newest = cursor.end[0] if cursor.end else self._open.segment.number
         first = self._runs.log.first_segment or newest
         kept = tuple([each for each in self._state.segments if each.number >= first])
-        course.begun = {number: begun for number, begun in course.begun.items() if number >= first}
-        first_sequence = course.begun.get(first, course.sequence)
-        self._change(base=base, segments=kept, first_sequence=first_sequence, end=course.end)
+        cursor.begun = {number: begun for number, begun in cursor.begun.items() if number >= first}
+        first_sequence = cursor.begun.get(first, cursor.sequence)
+        self._change(base=base, segments=kept, first_sequence=first_sequence, end=cursor.end)
         self._remove_others()
 
     def join(self, cluster_id: str, lineage: str) -> None:
@@ -442,9 +456,13 @@ class LogFiles:
 
     def salvageable(self) -> Sequence[Entry]:
         """See `LogStore.salvageable`."""
-        healing, log = self._state.hard_state.repair, self._runs.log
-        gap = self.damage if isinstance(self.damage, Gap) else tail_gap(healing, log.last_index)
-        if healing is None or not (gap or healing.has_amnesia):
+        repair, log = self._state.hard_state.repair, self._runs.log
+        gap = (
+            self.corruption
+            if isinstance(self.corruption, Gap)
+            else tail_gap(repair, log.last_index)
+        )
+        if repair is None or not (gap or repair.has_amnesia):
             return ()
         # Without a known entry to reach, an older log could bring back replaced entries.
         for reader, runs in self._set_aside_logs(MAX_LOGS if gap else 1):
@@ -502,9 +520,9 @@ class LogFiles:
 
     # Maintenance jobs. They run in the writing thread while the event loop may append.
 
-    def note_end(self) -> None:
+    def record_end(self) -> None:
         """Record the end of the log in the state files, so that its loss can be detected."""
-        end = self._course.end
+        end = self._cursor.end
         if end != self._state.end and self._state_files is not None:
             self._change(end=end)
 
@@ -515,7 +533,7 @@ class LogFiles:
             return False
         return self._sector > self._open.segment.sectors // 2
 
-    def have_spare(self) -> None:
+    def prepare_spare(self) -> None:
         """Prepare the next segment, so that appends do not run into a full disk.
 
         If there is no room for it, the write that needs the segment reports that.

@@ -13,15 +13,15 @@ from nefia.raft.entries import Amnesia, Corruption, Entry
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity
-from nefia.storage.wal import format as pieces
+from nefia.storage.wal import format as wal_format
 from nefia.storage.wal import stable_store
-from nefia.storage.wal.format import SECTOR_BYTES, Found, Head, Scanned
-from nefia.storage.wal.index import Place, Runs, Span
-from nefia.storage.wal.stable_store import Segment, State, name_of
+from nefia.storage.wal.format import SECTOR_BYTES, Frame, FrameHeader, SegmentScan
+from nefia.storage.wal.index import Location, Runs, Span
+from nefia.storage.wal.stable_store import Segment, StableState, name_of
 
 
 @define
-class Course:
+class WriteCursor:
     """The position in the sequence of frames at which the next frame is written."""
 
     sequence: int
@@ -33,7 +33,7 @@ class Course:
     begun: dict[int, int] = field(factory=dict)
     """The sequence number of the first frame in each segment."""
 
-    def add(self, place: Place, head: Head, last_index: int) -> None:
+    def add(self, place: Location, head: FrameHeader, last_index: int) -> None:
         """Advance past a complete frame. Before it, the log ended at `last_index`."""
         self.sequence = head.sequence + 1
         self.end = (*place, *head)
@@ -44,8 +44,8 @@ class Course:
 
 class Replayed(NamedTuple):
     runs: Runs
-    course: Course
-    damage: Corruption | None
+    cursor: WriteCursor
+    corruption: Corruption | None
     is_corrupt: bool
     """True if the files themselves are corrupt, unlike valid files to which a gap was copied."""
 
@@ -59,7 +59,7 @@ class LogReader:
     def __init__(self, path: Path, instance_id: str) -> None:
         self._path = path
         self._instance_id = instance_id
-        self._lately: dict[int, dict[int, Found]] = {}
+        self._cache: dict[int, dict[int, Frame]] = {}
         """The cached frames by segment, and then by sector."""
 
     def numbers(self) -> Sequence[int]:
@@ -68,15 +68,17 @@ class LogReader:
         stems = [each.stem for each in self._path.iterdir() if each.suffix == ".log"]
         return [int(stem) for stem in stems if stem.isdecimal()]
 
-    def scan(self, number: int, sectors: int = 0, known: dict[int, Head] | None = None) -> Scanned:
+    def scan(
+        self, number: int, sectors: int = 0, known: dict[int, FrameHeader] | None = None
+    ) -> SegmentScan:
         """See `format.scan`. Without `sectors`, the file's length is taken to be correct."""
         try:
             data = b"".join(files.read_past_cache(self._path / name_of(number)))
         except FileNotFoundError:
             data = b""
-        seed = pieces.seed_of(self._instance_id, number)
-        scanned = pieces.scan(data, seed, sectors or len(data) // SECTOR_BYTES, known)
-        self._lately[number] = {found.sector: found for found in scanned.pieces}
+        seed = wal_format.seed_of(self._instance_id, number)
+        scanned = wal_format.scan(data, seed, sectors or len(data) // SECTOR_BYTES, known)
+        self._cache[number] = {found.sector: found for found in scanned.frames}
         return scanned
 
     def entries(self, spans: Sequence[Span]) -> Iterator[Entry]:
@@ -90,25 +92,25 @@ class LogReader:
 
     def forget(self, remembered: int = 0) -> None:
         """Shrink the cache to `remembered` segments."""
-        for number in list(self._lately)[: max(0, len(self._lately) - remembered)]:
-            self._lately.pop(number, None)
+        for number in list(self._cache)[: max(0, len(self._cache) - remembered)]:
+            self._cache.pop(number, None)
 
     def _entries_of(self, span: Span) -> Sequence[Entry]:
         """Raises DataDamaged if the entries can no longer be read."""
         number, sector = span.place
-        found = self._lately.get(number, {}).get(sector)
+        found = self._cache.get(number, {}).get(sector)
         if found is None:
-            there = self.scan(number).pieces
+            there = self.scan(number).frames
             found = next((each for each in there if each.sector == sector), None)
         if found is None or found.entries is None:
             raise errors.DataDamaged(
-                f"{self._path} is damaged: entry {span.first} cannot be read", index=span.first
+                f"{self._path} is corrupt: entry {span.first} cannot be read", index=span.first
             )
         first = found.head.first
         return decoded(found)[span.first - first : span.last + 1 - first]
 
 
-def decoded(found: Found) -> Sequence[Entry]:
+def decoded(found: Frame) -> Sequence[Entry]:
     assert found.entries is not None
     try:
         return codec.decode_entries(found.entries)
@@ -116,38 +118,38 @@ def decoded(found: Found) -> Sequence[Entry]:
         raise files.undecodable(f"entry {found.head.first} of the log", error) from error
 
 
-def replay(reader: LogReader, state: State) -> Replayed:
+def replay(reader: LogReader, state: StableState) -> Replayed:
     """Rebuild the index by replaying all frames in order."""
     base, runs = state.base, Runs(state.base)
-    course = Course(state.first_sequence)
-    last: Found | None = None
+    cursor = WriteCursor(state.first_sequence)
+    last: Frame | None = None
     ends_clean, is_corrupt = True, False
     for segment in state.segments:
         scanned = reader.scan(segment.number, segment.sectors, _known(state, segment))
-        ends_clean = scanned.ends_clean and (ends_clean or bool(scanned.pieces))
-        for found in scanned.pieces:
+        ends_clean = scanned.ends_clean and (ends_clean or bool(scanned.frames))
+        for found in scanned.frames:
             before, last, head = last, found, found.head
             if before is not None and before.entries is None and _extends(head, before.head):
                 runs.terms_before[head.first, head.first_term] = before.head.last_term
-            is_corrupt |= found.entries is None or head.sequence != course.sequence
+            is_corrupt |= found.entries is None or head.sequence != cursor.sequence
             if found.entries is None:
-                course.begun.setdefault(segment.number, head.sequence)
+                cursor.begun.setdefault(segment.number, head.sequence)
                 continue
-            if head.sequence != course.sequence and head.replaced_at >= course.sequence:
+            if head.sequence != cursor.sequence and head.replaced_at >= cursor.sequence:
                 runs.cut(head.replaced_from)  # A lost frame overwrote these.
-            place = Place(segment.number, found.sector)
-            course.add(place, head, runs.last.last_index)
+            place = Location(segment.number, found.sector)
+            cursor.add(place, head, runs.last.last_index)
             if base is None or head.last > base.index:
                 runs.add(place, head, () if head.is_plain else decoded(found))
             else:
                 runs.cut(head.first)  # It may have overwritten entries after the base.
-    damage = _missing(runs, last, course, state) if ends_clean else END_DAMAGED
-    if _is_old(reader, state, course, last):
-        damage = STATE_OLD
-    return Replayed(runs, course, damage, is_corrupt or isinstance(damage, Amnesia))
+    corruption = _missing(runs, last, cursor, state) if ends_clean else END_CORRUPT
+    if _is_old(reader, state, cursor, last):
+        corruption = STATE_OLD
+    return Replayed(runs, cursor, corruption, is_corrupt or isinstance(corruption, Amnesia))
 
 
-def _extends(head: Head, before: Head) -> bool:
+def _extends(head: FrameHeader, before: FrameHeader) -> bool:
     return (head.sequence, head.first) == (before.sequence + 1, before.last + 1)
 
 
@@ -160,20 +162,20 @@ def replay_set_aside(path: Path, identity: Identity) -> tuple[LogReader, Runs]:
     state = stable_store.read(path)
     if state is not None and state.identity.instance_id == identity.instance_id:
         replayed = replay(reader, state)
-        if replayed.damage != STATE_OLD:
+        if replayed.corruption != STATE_OLD:
             return reader, replayed.runs
     segments = tuple(Segment(number, 0) for number in sorted(reader.numbers()))
-    return reader, replay(reader, State(identity, segments=segments)).runs
+    return reader, replay(reader, StableState(identity, segments=segments)).runs
 
 
-END_DAMAGED = Amnesia("the end of the log is damaged")
+END_CORRUPT = Amnesia("the end of the log is corrupt")
 END_MISSING = Amnesia("the end of the log is missing")
-STATE_MISSING = Amnesia("the state of the log is missing")
+STATE_MISSING = Amnesia("the state files of the log are corrupt or missing")
 """No segment can be trusted then, because nothing says which ones belong to the log."""
-STATE_OLD = Amnesia("the state of the log is older than its entries")
+STATE_OLD = Amnesia("the state files of the log are older than its entries")
 
 
-def _is_old(reader: LogReader, state: State, course: Course, last: Found | None) -> bool:
+def _is_old(reader: LogReader, state: StableState, cursor: WriteCursor, last: Frame | None) -> bool:
     """Return True if there are entries of a term, or in a segment, that the state does not know.
 
     The state records both before the first such entry is written. The exception is a segment that a
@@ -182,37 +184,39 @@ def _is_old(reader: LogReader, state: State, course: Course, last: Found | None)
     """
     if last is not None and last.head.last_term > state.hard_state.term:
         return True
-    if not course.begun:
+    if not cursor.begun:
         return False
     newest = max([each.number for each in state.segments], default=0)
-    later = [reader.scan(number).pieces for number in reader.numbers() if number > newest]
-    return any(found and found[0].head.sequence >= course.sequence for found in later)
+    later = [reader.scan(number).frames for number in reader.numbers() if number > newest]
+    return any(found and found[0].head.sequence >= cursor.sequence for found in later)
 
 
-def is_foreign(path: Path, state: State, noted: Identity) -> bool:
+def is_foreign(path: Path, state: StableState, identity: Identity) -> bool:
     """Return True if `state` is another node's, while the segments at `path` belong to `noted`."""
-    if state.identity.instance_id == noted.instance_id:
+    if state.identity.instance_id == identity.instance_id:
         return False
-    reader = LogReader(path, noted.instance_id)
-    return any(reader.scan(number).pieces for number in reader.numbers())
+    reader = LogReader(path, identity.instance_id)
+    return any(reader.scan(number).frames for number in reader.numbers())
 
 
-def _known(state: State, segment: Segment) -> dict[int, Head]:
+def _known(state: StableState, segment: Segment) -> dict[int, FrameHeader]:
     """Return the frame headers that the state holds for this segment, by sector."""
     if not state.end or state.end[0] != segment.number:
         return {}
-    return {state.end[1]: Head._make(state.end[2:])}
+    return {state.end[1]: FrameHeader._make(state.end[2:])}
 
 
-def _missing(runs: Runs, last: Found | None, course: Course, state: State) -> Corruption | None:
+def _missing(
+    runs: Runs, last: Frame | None, cursor: WriteCursor, state: StableState
+) -> Corruption | None:
     """Return what the log lacks. `last` is its last frame, complete or not."""
-    durable = Head._make(state.end[2:]).sequence if state.end else 0
+    durable = FrameHeader._make(state.end[2:]).sequence if state.end else 0
     if durable > (last.head.sequence if last else 0):
         return END_MISSING
     reached = runs.last.last_place
     if last is not None and last.entries is None:
         sequence = last.head.sequence
-        if last.damaged or sequence <= durable or sequence != course.sequence:
+        if last.corrupt or sequence <= durable or sequence != cursor.sequence:
             runs.cut(last.head.first)
             reached = last.head.place
         # Otherwise its write was torn, and it was never acknowledged.

@@ -51,7 +51,7 @@ class Segment:
 
 
 @frozen
-class State:
+class StableState:
     """The content of the state files."""
 
     identity: Identity
@@ -68,7 +68,7 @@ class State:
     """It increases with every write."""
 
 
-_STATES: Codec[State] = Codec({1: State})
+_STATES: Codec[StableState] = Codec({1: StableState})
 
 
 def name_of(number: int) -> str:
@@ -76,19 +76,19 @@ def name_of(number: int) -> str:
     return f"{number:08d}.log"
 
 
-def read(path: Path) -> State | None:
+def read(path: Path) -> StableState | None:
     """Read the state of the log in the directory `path`. Returns None if both files are lost.
 
     Raises NewerFormat, Undecodable and OSError.
     """
     found = [_read(path / name) for name in NAMES]
-    whole = [state for state in found if isinstance(state, State)]
+    whole = [state for state in found if isinstance(state, StableState)]
     if len({state.identity.instance_id for state in whole}) > 1:  # One is another node's.
         own = read_identity(path)
         whole = [state for state in whole if own and state.identity == own]
     if whole:
         if len(whole) < len(NAMES):
-            _log.warning("log_damaged", what=f"one of the two files of the state in {path}")
+            _log.warning("log_damaged", what=f"one of the two state files in {path}")
         return max(whole, key=lambda state: state.version)
     for each in found:
         # It may be the only record of a vote, and become readable.
@@ -106,14 +106,14 @@ def read(path: Path) -> State | None:
 def read_identity(path: Path) -> Identity | None:
     """Read the identity file beside the log at `path`. Returns None if it is unreadable."""
     found = _read(path.with_name(IDENTITY_FILE))
-    return found.identity if isinstance(found, State) else None
+    return found.identity if isinstance(found, StableState) else None
 
 
 def write_identity(path: Path, identity: Identity) -> None:
     """Atomically replace the identity file beside the log at `path`."""
     target = path.with_name(IDENTITY_FILE)
     unfinished = target.with_name(f"{IDENTITY_FILE}.new")
-    os.close(_write_new(unfinished, _encode(State(identity))))
+    os.close(_write_new(unfinished, _encode(StableState(identity))))
     files.replace(unfinished, target)
     files.sync_directory(path.parent)
 
@@ -130,10 +130,10 @@ def _write_new(path: Path, data: bytes) -> int:
     return fd
 
 
-def _read(path: Path) -> State | int | files.Lost:
+def _read(path: Path) -> StableState | int | files.Lost:
     """Return the state if it is valid, else the read error, else the format version or 0."""
     try:
-        data = files.read_surely(partial(files.read_regular, path), path.parent)
+        data = files.read_with_retry(partial(files.read_regular, path), path.parent)
     except FileNotFoundError:
         return 0
     except files.Lost as error:
@@ -156,16 +156,16 @@ def _checksum(sealed: bytes) -> bytes:
     return blake2b(sealed, digest_size=CHECKSUM_BYTES).digest()
 
 
-def _encode(state: State) -> bytes:
+def _encode(state: StableState) -> bytes:
     body = _STATES.encode(state)
     sealed = len(body).to_bytes(LENGTH_BYTES) + body
     return b"nefia state %d\n" % FORMAT_VERSION + _checksum(sealed) + sealed
 
 
-class StateFiles:
+class StableStore:
     """Writes the state files of one open log. After an OSError it must not be used again."""
 
-    def __init__(self, path: Path, state: State) -> None:
+    def __init__(self, path: Path, state: StableState) -> None:
         """Write `state` to new files, which then replace the existing ones."""
         self.state = evolve(state, version=state.version + 1)
         data = _encode(self.state).ljust(FILE_BYTES, b"\0")
@@ -180,7 +180,7 @@ class StateFiles:
             self.close()
             raise
 
-    def write(self, state: State) -> None:
+    def write(self, state: StableState) -> None:
         """Write `state`. It is durable in both files when this returns."""
         self.state = evolve(state, version=self.state.version + 1)
         data = _encode(self.state)

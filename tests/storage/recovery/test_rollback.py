@@ -11,8 +11,8 @@ from nefia.storage.file_store import open_store
 from nefia.storage.recovery import execute
 from nefia.storage.wal import set_aside, stable_store
 from tests.storage.logs import loaded
-from tests.storage.recovery.test_recovery_act import config_of
-from tests.storage.snapshots_made import MEMBERS, described, make
+from tests.storage.recovery.test_execute import config_of
+from tests.storage.sample_snapshots import MEMBERS, described, make
 from tests.storage.test_nothing_erased import LAST, flip, names, node, start
 
 pytestmark = pytest.mark.usefixtures("small_files")
@@ -68,7 +68,7 @@ async def test_a_snapshot_of_the_abandoned_entries_is_not_used(tmp_path):
 async def test_a_discarded_log_comes_back(tmp_path, snapshots, has_new_log):
     data_dir = await node(tmp_path, *snapshots)
     store = await open_store(data_dir, "node-1")
-    for info in store.snapshots.found:
+    for info in store.snapshots.available:
         await store.snapshots.discard(info)
     await store.write(Write(0, HardState(3, repair=RepairState(7)), snapshot=EMPTY_BASE))
     await store.close()

@@ -1,4 +1,4 @@
-"""What those who watch are told of each change (SPEC 4, `watch`)."""
+"""What those who watch are told of each change."""
 
 from __future__ import annotations
 

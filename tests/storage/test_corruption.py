@@ -1,4 +1,4 @@
-"""A share of the damage in `damage`: nothing of it is ever taken for anything else (SPEC 6)."""
+"""A share of the damage in `damage`: nothing of it is ever taken for anything else."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nefia.storage.interface import Identity
 from nefia.storage.wal import log_files
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 from nefia.storage.wal.reader import STATE_OLD
-from tests.storage.damage import (
+from tests.storage.corruption import (
     STATES,
     Case,
     Damage,
@@ -74,7 +74,7 @@ def test_gaps_can_be_filled(case: Case, tmp_path: Path) -> None:
 
 
 def test_a_damaged_end_is_told_from_one_that_was_never_written(tmp_path: Path) -> None:
-    """The last piece, which nothing vouches for yet."""
+    """The last frame, which nothing vouches for yet."""
     case = make_case(tmp_path, seed=2, at_rest=False)
     judged, wrong = sweep(case, bits_of_the_end(case, Random(1), SHARE), tmp_path)
     assert not wrong
@@ -94,9 +94,9 @@ def test_a_state_that_knows_not_all_segments_is_noticed(tmp_path: Path) -> None:
         for index in range(1, 200):
             log.write(Write(index, entries=(marked(index),)))
         log.close()
-    assert LogFiles(path).damage is None
+    assert LogFiles(path).corruption is None
     states = {name: data for name, data in older.items() if name in STATES}
-    assert LogFiles(lay_out(files_in(path) | states, tmp_path / "old")).damage == STATE_OLD
+    assert LogFiles(lay_out(files_in(path) | states, tmp_path / "old")).corruption == STATE_OLD
 
 
 def test_states_that_were_set_back_together_are_noticed(case: Case, tmp_path: Path) -> None:
@@ -105,9 +105,9 @@ def test_states_that_were_set_back_together_are_noticed(case: Case, tmp_path: Pa
     for older in case.older:
         states = {name: data for name, data in older.items() if name in STATES}
         found = LogFiles(lay_out(case.files | states, tmp_path / "damaged")).load(ALL_BYTES)
-        if isinstance(found.damage, Amnesia):
+        if isinstance(found.corruption, Amnesia):
             forgotten += 1
             continue
         assert found.hard_state == sound.hard_state
-        assert found.damage is not None or found.tail[-len(sound.tail) :] == sound.tail
+        assert found.corruption is not None or found.tail[-len(sound.tail) :] == sound.tail
     assert 0 < forgotten < len(case.older)

@@ -1,4 +1,4 @@
-"""The task queue (SPEC 8): keys, how long finished tasks are kept, and what is told of a queue."""
+"""The task queue: keys, how long finished tasks are kept, and what is told of a queue."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nefia.state.commands import (
 )
 from nefia.state.records import QueueRates, TasksOutcome, TaskState
 from tests.state.state_driver import DAY_MS, Driver
-from tests.state.test_state_queue import finished_dead
+from tests.state.test_queue import finished_dead
 
 # Keys and retention.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.entries import SnapshotMeta
 from nefia.state.records import Counters, Record, Task, TaskState
-from nefia.storage.snapshot.format import Described, Encoder, SnapshotInfo
+from nefia.storage.snapshot.format import Encoder, SnapshotInfo, SnapshotOrigin
 from nefia.storage.snapshot.interface import SnapshotStore
 
 MEMBERS = Configuration((Member("node-1", "a:1", voter=True), Member("node-2", "b:1", voter=True)))
@@ -40,8 +40,8 @@ def task(number: int, payload_bytes: int) -> Task:
     )
 
 
-def described(index: int, term: int = 2) -> Described:
-    return Described(SnapshotMeta(index, term, MEMBERS, 1), "cluster-a", 1_000, "1.0")
+def described(index: int, term: int = 2) -> SnapshotOrigin:
+    return SnapshotOrigin(SnapshotMeta(index, term, MEMBERS, 1), "cluster-a", 1_000, "1.0")
 
 
 async def make(

@@ -1,4 +1,4 @@
-"""Sessions (SPEC 8): lifetimes, shortened ids, lists."""
+"""Sessions: lifetimes, shortened ids, lists."""
 
 from __future__ import annotations
 

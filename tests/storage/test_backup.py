@@ -12,7 +12,7 @@ from nefia.storage.snapshot.format import FORMAT_1_KINDS
 from tests import ROOT
 from tests.state.state_driver import Driver
 from tests.state.words import Words
-from tests.storage.snapshots_made import described
+from tests.storage.sample_snapshots import described
 
 
 def state() -> tuple[Record, ...]:

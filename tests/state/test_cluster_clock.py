@@ -1,4 +1,4 @@
-"""Cluster time outside the state (SPEC 8)."""
+"""Cluster time outside the state."""
 
 from __future__ import annotations
 

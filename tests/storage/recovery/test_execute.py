@@ -37,7 +37,7 @@ from nefia.storage.file_store import FileStore, open_store
 from nefia.storage.recovery import execute as act
 from nefia.storage.recovery.plan import Ticket, to_json
 from nefia.storage.snapshot.file_store import DATA_FILE
-from nefia.storage.snapshot.format import Described, Encoder
+from nefia.storage.snapshot.format import Encoder, SnapshotOrigin
 from nefia.storage.startup import restore
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 
@@ -82,7 +82,7 @@ def state_of(config: Config) -> tuple[str, HardState, int, Configuration]:
     """(lineage, hard state, last index, configuration)"""
     log = LogFiles(config.cluster.data_dir / DIRECTORY)
     stored = log.load(0)
-    assert stored.damage is None
+    assert stored.corruption is None
     newest = stored.configurations[-1][1]
     return log.identity.lineage, stored.hard_state, stored.last_index, newest
 
@@ -161,7 +161,7 @@ async def test_survivors_are_read_from_directories_and_summaries(tmp_path: Path)
 async def test_another_survivor_follows_unless_its_log_is_newer(tmp_path: Path) -> None:
     config = await survivor(tmp_path, "b", 19)
     before = state_of(config)
-    with pytest.raises(RecoveryRefused, match="newer than the one that has won"):
+    with pytest.raises(RecoveryRefused, match="newer than the winner"):
         await act.follow(config, Ticket("l1", TERM, 18))
     assert state_of(config) == before
     for _ in range(2):  # a second time changes nothing
@@ -192,7 +192,7 @@ async def test_a_term_that_cannot_be_is_left_behind(tmp_path: Path, entry: bool)
     lineage, hard_state, last_index, _ = state_of(config)
     assert (epoch_of(hard_state.term), last_index) == (1, 21)
     if entry:
-        with pytest.raises(RecoveryRefused, match="can have had"):
+        with pytest.raises(RecoveryRefused, match="impossible terms"):
             await act.follow(other, done.ticket)
     else:
         await act.follow(other, done.ticket)
@@ -205,7 +205,7 @@ async def with_snapshot(config: Config, index: int, term: int) -> None:
     configuration = (await store.load(0)).configurations[0][1]
     place = SnapshotMeta(index, term, configuration, 1)
     encoder = Encoder([("counters", Counters(index, 1_000, 0, 0, 0, 0))])
-    writer = await store.snapshots.create(Described(place, "cafe", 1_000, "1.0"))
+    writer = await store.snapshots.create(SnapshotOrigin(place, "cafe", 1_000, "1.0"))
     while chunk := encoder.next_chunk():
         await writer.add(chunk)
     await writer.finish(encoder.kinds)
@@ -239,7 +239,7 @@ async def test_a_log_without_its_snapshot_cannot_win(tmp_path: Path) -> None:
     (snapshot,) = (config.cluster.data_dir / "snapshots").iterdir()
     data = snapshot / DATA_FILE
     data.write_bytes(data.read_bytes()[:-1] + b"?")
-    with pytest.raises(DataDamaged, match="no sound snapshot"):
+    with pytest.raises(DataDamaged, match="no valid snapshot"):
         await act.recover(config, act.RecoveryRequest(lost=("b", "c")), plan_only=True)
 
 

@@ -76,8 +76,8 @@ def test_the_term_counts_before_the_length(
         return
     with pytest.raises(RecoveryRefused) as refused:
         plan_of(me, them)
-    assert refused.value.message.startswith("b must win")
-    assert "run the same on b" in refused.value.hint
+    assert refused.value.message.startswith("b has the newest log")
+    assert "Run this command on b" in refused.value.hint
     assert plan_of(them, me).winner is them
 
 
@@ -102,7 +102,7 @@ def test_the_address_of_this_node_is_the_present_one() -> None:
 @pytest.mark.parametrize(
     ("others", "lost", "kind", "sentence"),
     [
-        ([], "cde", RecoveryRefused, "nothing is said of the voter b"),
+        ([], "cde", RecoveryRefused, "the voter b is listed neither"),
         ([], "bcdx", InvalidArgument, "there is no such voter"),
         ([], "bcdf", InvalidArgument, "--lost f: there is no such voter"),
         ([], "abcde", InvalidArgument, "a is given as a survivor and as lost"),
@@ -110,7 +110,7 @@ def test_the_address_of_this_node_is_the_present_one() -> None:
         ([summary("b"), summary("c")], "de", RecoveryRefused, "a, b, c are a majority"),
         ([summary("b"), summary("b")], "cde", InvalidArgument, "the same node is given twice"),
         ([summary("a")], "bcde", InvalidArgument, "the same node is given twice"),
-        ([summary("x")], "bcde", NotMember, "x is no member"),
+        ([summary("x")], "bcde", NotMember, "x is not a member"),
         ([evolve(summary("b"), cluster_id="beef")], "cde", OtherCluster, "the cluster beef"),
         ([evolve(summary("b"), lineage="l1")], "cde", OtherCluster, "lineage l1"),
     ],
@@ -128,7 +128,7 @@ def test_the_configuration_of_the_newest_log_decides_who_must_be_named() -> None
     """The survivor that runs the command may not know yet that g was added."""
     with_g = FIVE.with_member(Member("g", "g:9700", voter=True))
     newer = evolve(summary("b", 50), configuration=with_g)
-    with pytest.raises(RecoveryRefused, match="nothing is said of the voter g"):
+    with pytest.raises(RecoveryRefused, match="the voter g is listed neither"):
         plan_of(summary("a"), newer, lost="cde")
 
 
@@ -150,7 +150,7 @@ def test_a_summary_survives_being_exported() -> None:
     ],
 )
 def test_what_is_no_summary_is_said_to_be_none(text: str) -> None:
-    with pytest.raises(InvalidArgument, match=r"a\.json is no summary of a node"):
+    with pytest.raises(InvalidArgument, match=r"a\.json is not a recovery summary"):
         from_json(text, "a.json")
 
 
@@ -160,7 +160,7 @@ def test_a_ticket_is_only_for_logs_that_have_lost() -> None:
     for each in (summary("b", 40, 7), summary("b", 12, 7), summary("b", 90, 6)):
         ticket.check(each)
     for each in (summary("b", 41, 7), summary("b", 2, 8)):
-        with pytest.raises(RecoveryRefused, match="newer than the one that has won"):
+        with pytest.raises(RecoveryRefused, match="newer than the winner"):
             ticket.check(each)
 
 

@@ -1,4 +1,4 @@
-"""The task queue (SPEC 8): order, leases, tokens, retries, keys, retention, lists."""
+"""The task queue: order, leases, tokens, retries, keys, retention, lists."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Damage to the files of a log, and the judgement of what is made of it (SPEC 6).
+"""Damage to the files of a log, and the judgement of what is made of it.
 
-Run at length: `python -m tests.storage.damage --flips 20000 --seed 7`. A share of it is in
+Run at length: `python -m tests.storage.corruption --flips 20000 --seed 7`. A share of it is in
 `test_damage`.
 """
 
@@ -58,8 +58,8 @@ def small_segments(size_bytes: int = SMALL_SEGMENT_BYTES) -> Iterator[None]:
 
 
 def files_in(log: Path) -> Files:
-    """Those of the data directory in which the log is."""
-    found = [each for each in log.parent.rglob("*") if each.is_file()]
+    """Return the files of the log, and those directly beside it."""
+    found = [each for each in (*log.parent.iterdir(), *log.iterdir()) if each.is_file()]
     return {str(each.relative_to(log.parent)): each.read_bytes() for each in found}
 
 
@@ -75,7 +75,7 @@ def lay_out(files: Files, data_dir: Path) -> Path:
 def reopened(log: LogFiles, path: Path) -> LogFiles:
     log.close()
     log = LogFiles(path)
-    assert log.damage is None, log.damage
+    assert log.corruption is None, log.corruption
     log.begin()
     return log
 
@@ -107,16 +107,16 @@ def live(path: Path, random: Random, writes: int, older: list[Files]) -> Iterato
         if random.random() < 0.04:
             log = reopened(log, path)
         if log.wants_spare:
-            log.have_spare()
+            log.prepare_spare()
         if random.random() < 0.1:
-            log.note_end()
+            log.record_end()
         if sequence % (writes // 3) == 0:
             first = (first + last) // 2
             held = log.read(first, first, 1)[0]
             log.write(Write(sequence, compact=SnapshotMeta(first, held.term, VOTERS, 1)))
         if random.random() < 0.1:
             older.append(files_in(path))
-    log.note_end()
+    log.record_end()
     log.close()
 
 
@@ -146,7 +146,7 @@ def make_case(directory: Path, seed: int, writes: int = 120, *, at_rest: bool = 
         if not at_rest:
             written |= add_to(path)
     found = LogFiles(path)
-    assert found.damage is None
+    assert found.corruption is None
     stored = found.load(ALL_BYTES)
     return Case(stored, written, files_in(path), older, files_in(other))
 
@@ -209,7 +209,7 @@ def random_bits(case: Case, random: Random, count: int) -> Iterator[tuple[str, D
 
 
 def bits_of_the_end(case: Case, random: Random, count: int) -> Iterator[tuple[str, Damage]]:
-    """Of the newest pieces."""
+    """Of the newest frames."""
     name = max(set(case.files) - STATES)
     end = used_sectors(case.files[name]) * SECTOR_BYTES
     for _ in range(count):
@@ -263,16 +263,16 @@ def judge(case: Case, path: Path) -> str:
     found, sound = log.load(ALL_BYTES), case.stored
     assert found.hard_state == sound.hard_state, "term or vote forgotten"
     assert found.snapshot == sound.snapshot
-    if found.damage is None:
+    if found.corruption is None:
         assert found == sound, "something is silently missing"
         return "whole"
     assert set(found.tail) <= case.written
     assert [each.index for each in found.tail] == list(
         range(found.first_index, found.last_index + 1)
     )
-    if isinstance(found.damage, Amnesia):
+    if isinstance(found.corruption, Amnesia):
         return "forgotten"
-    gap = found.damage
+    gap = found.corruption
     assert isinstance(gap, Gap)
     assert gap.place == (sound.tail[-1].index, sound.tail[-1].term)
     assert gap.first == found.last_index + 1
@@ -287,8 +287,8 @@ def mend(case: Case, path: Path) -> None:
     sound = case.stored
     log = LogFiles(path)
     log.write(Write(1, hard_state=sound.hard_state))
-    while isinstance(log.damage, Gap):
-        begin = log.damage.first - sound.first_index
+    while isinstance(log.corruption, Gap):
+        begin = log.corruption.first - sound.first_index
         log.fill(sound.tail[begin : begin + 20])
     assert log.load(ALL_BYTES) == sound
     assert reopened(log, path).load(ALL_BYTES) == sound

@@ -1,6 +1,6 @@
 """What comes of a log is the same in every version, and however its changes are cut into entries.
 
-`python -m tests.state.test_state_stories` (from the project's root) records anew what is compared,
+`python -m tests.state.test_stories` (from the project's root) records anew what is compared,
 which only a deliberate change of the state machine calls for: nodes of two versions would differ.
 """
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nefia.state import commands as c
 from nefia.state.records import Refusal
 from tests.state.state_driver import DAY_MS, NEW_SESSION
-from tests.state.test_state_limit import CLAIM, LARGE, limited, push, reloaded
+from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
 
 COUNT = 150
 EMPTY_BYTES = 16 * 1024

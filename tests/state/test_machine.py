@@ -206,7 +206,7 @@ def test_a_table_forgets_what_came_and_went_unseen() -> None:
 
 
 SCRIPT = """
-from tests.state.test_state_machine import busy
+from tests.state.test_machine import busy
 driver = busy()
 driver.wait(30_000)
 driver.claims(limit=3)

@@ -1,7 +1,7 @@
 """Bytes from outside decode to what was meant, or are `Malformed`; and formats never drift.
 
-`python -m tests.state.test_wire` (from the project's root) writes fixtures/wire/ anew, which only a
-deliberate change of a format calls for.
+`python -m tests.state.test_codec` (from the project's root) rewrites fixtures/wire/. Run it only
+for a deliberate change of a format.
 """
 
 from __future__ import annotations

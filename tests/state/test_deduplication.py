@@ -1,4 +1,4 @@
-"""Request ids (SPEC 4): "repeating one within an hour of cluster time answers with the first
+"""Request ids: "repeating one within an hour of cluster time answers with the first
 outcome and changes nothing, also after a leader change and a snapshot".
 """
 

@@ -70,7 +70,7 @@ async def test_the_same_writes_leave_the_same_contents(seed: int, tmp_path: Path
 
 async def do_something(random: Random, stores: Sequence[AnyStore], stored: Stored) -> None:
     """What a node, or its leader, does with a log that may have a gap."""
-    first, last, gap = stored.first_index, stored.last_index, stored.damage
+    first, last, gap = stored.first_index, stored.last_index, stored.corruption
     term = stored.hard_state.term + 1
     healing = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
     write: Write | None = Write(1, HardState(term, repair=healing))
@@ -91,7 +91,7 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
         if write is None:
             await store.fill(fill)
             continue
-        if write.entries and not write.snapshot:  # each of them a piece, to be damaged alone
+        if write.entries and not write.snapshot:  # each of them a frame, to be damaged alone
             for entry in write.entries:
                 await store.write(Write(1, entries=(entry,)))
         else:
@@ -116,7 +116,7 @@ async def test_damage_leaves_the_same_contents(
         for store in stores:
             await store.close()
         first, last = found[0].first_index, found[0].last_index
-        if found[0].damage is None and last > first and random.random() < 0.6:
+        if found[0].corruption is None and last > first and random.random() < 0.6:
             begin = random.randint(first, last)
             end = random.randint(begin, min(last, begin + 3))
             for place in places:
