@@ -45,7 +45,7 @@ from nefia.tls.network import TlsObject, tls_context
 from nefia.tls.openssl import SSL, x509
 from tests import ROOT
 from tests.fuzz import states
-from tests.storage.snapshots_made import described, state
+from tests.storage.sample_snapshots import described, state
 from tests.tls.certificates import RECIPES, bake, spoiled, write
 
 FIXTURES = ROOT / "fixtures/wire"
