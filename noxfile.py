@@ -15,7 +15,7 @@ QUICK = (
     "tests/cli/test_cli_event.py::test_over_tls",
     "tests/end_to_end/test_systemd.py::test_ready_and_stopping",
     "tests/net/test_net_acceptor.py",
-    "tests/state/test_wire.py",
+    "tests/state/test_codec.py",
     "tests/tls/test_certificates.py",
 )
 """Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes."""
@@ -27,7 +27,7 @@ LOWEST = (
     "tests/daemon",
     "tests/releases",
     "tests/services/reactor",
-    "tests/state/test_wire.py",
+    "tests/state/test_codec.py",
     "tests/tls",
 )
 """Between them these tests use every dependency."""

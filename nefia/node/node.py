@@ -398,7 +398,7 @@ class Node:
             shown["locked_out"] = True
         if self.bootstrapper.is_waiting:
             shown["hint"] = self.bootstrapper.hint
-        shown["disk"] = asdict(self._store.room)
+        shown["disk"] = asdict(self._store.space)
         shown["state_size"] = self.limiter.status()
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
@@ -418,7 +418,7 @@ class Node:
 
     def _warning(self, now: float) -> str:
         """Join the warnings of all parts."""
-        room = self._store.room
+        room = self._store.space
         clauses = (
             *report.slow_voters_warning(self._raft),
             self.replica.lease_monitor.warning(now),

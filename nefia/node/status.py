@@ -15,7 +15,7 @@ from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
 from nefia.raft.leader_preference import UNKNOWN, Eligibility
 from nefia.raft.quorum import majority
-from nefia.storage.interface import Room
+from nefia.storage.interface import DiskSpace
 
 
 def status(
@@ -73,7 +73,7 @@ def slow_voters_warning(raft: Raft) -> Iterator[str]:
         )
 
 
-def low_disk_warning(room: Room) -> str:
+def low_disk_warning(room: DiskSpace) -> str:
     """Return the warning for a nearly full disk."""
     free, size = room.free_bytes / 2**30, room.size_bytes / 2**30
     return (

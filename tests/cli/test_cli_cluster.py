@@ -144,12 +144,12 @@ def test_recover_plans_and_recovers(stopped: tuple[str, ...]) -> None:
 def test_recover_says_who_is_missing(stopped: tuple[str, ...]) -> None:
     refused = run(*stopped, "cluster", "recover", "--lost", "node-2")
     assert refused.exit_code == 5
-    assert "nothing is said of the voter node-3" in refused.stderr
+    assert "the voter node-3 is listed neither" in refused.stderr
     assert "Nothing was changed" in refused.stderr
     assert "node-1 none    " in refused.stdout, "what the survivors hold is shown nevertheless"
     nobody = run(*stopped, "cluster", "recover")
     assert nobody.exit_code == 5
-    assert "nothing is said of the voter node-2" in nobody.stderr
+    assert "the voter node-2 is listed neither" in nobody.stderr
 
 
 def test_recover_exports(stopped: tuple[str, ...], tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, ask, run
-from tests.storage.snapshots_made import described, state
+from tests.storage.sample_snapshots import described, state
 
 INDEX = 40
 TASKS = 1_200
@@ -51,7 +51,7 @@ def make(directory: SnapshotDirectory, index: int) -> None:
 
 
 def newest(directory: SnapshotDirectory) -> SnapshotInfo:
-    return directory.found[0]
+    return directory.available[0]
 
 
 TAKEN = {"index": INDEX, "term": 2, "bytes": 5}

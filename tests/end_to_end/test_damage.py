@@ -50,7 +50,7 @@ HEALED: dict[str, Callable[[Path], None]] = {
     "missing": shutil.rmtree,
 }
 REFUSED: dict[str, tuple[Callable[[Path], None], int, str]] = {
-    "whose?": (lose_all_names, 1, "nothing says whose it was"),
+    "whose?": (lose_all_names, 1, "so is the identity file"),
     "newer format": (newer_format, 5, "newer_format"),
     "corrupt format 3": (corrupt_format3, 1, "not an LMDB data file"),
 }

@@ -50,7 +50,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         recover(second, "--export", str(summary))
         alone = recover(first, "--plan", "--lost", "node-2", *LOST)
         assert "Voters after:     node-1\n" in alone
-        assert "nothing is said of the voter node-2" in recover(first, *LOST, code=5)
+        assert "the voter node-2 is listed neither" in recover(first, *LOST, code=5)
         given = (*LOST, "--summary", str(summary))
         assert "node-3 is not off" in recover(first, "--plan", *given)
         assert "node-3 is not off" in recover(first, *given, code=5)

@@ -6,7 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 ACCEPTING = ("tests/net/test_net_acceptor.py",)
 BOUNDS = ("tests/raft/test_raft_validation.py",)
-WIRE = ("tests/state/test_wire.py",)
+WIRE = ("tests/state/test_codec.py",)
 
 
 def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
@@ -82,6 +82,6 @@ HOSTILE_MUTANTS = (
         "nefia/state/validation.py",
         "last_task + 1 if before_ms <= time_ms else 0)",
         "MAX_COUNTED)",
-        ("tests/state/test_state_replacing.py",),
+        ("tests/state/test_restore.py",),
     ),
 )

@@ -284,7 +284,7 @@ MUTANTS = (
         "nefia/storage/startup.py",
         "    if place is not None and log.term_at(place.index) != place.term:\n",
         "    if False:\n",
-        ("tests/storage/recovery/test_recovery_act.py",),
+        ("tests/storage/recovery/test_execute.py",),
         simulated=False,
     ),
     Mutant(
@@ -343,7 +343,7 @@ MUTANTS = (
         "            return first.outcome\n",
         "            return None\n",
         (
-            "tests/state/test_state_requests.py",
+            "tests/state/test_deduplication.py",
             "tests/node/test_node_changes.py"
             "::test_a_repeated_request_answers_as_the_first_after_a_crash",
         ),

@@ -41,7 +41,7 @@ async def test_a_leader_fills_a_gap(nursery: trio.Nursery) -> None:
     await cluster.until(lambda: is_whole(n3))
     await cluster.until(cluster.is_calm)
     assert len(tasks(cluster, "n3")) == 20
-    assert disk.damage is None
+    assert disk.corruption is None
     await cluster.until(lambda: "log_healed" in history(cluster))
     assert "log_damaged" in history(cluster)
 

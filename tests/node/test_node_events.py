@@ -19,7 +19,7 @@ from nefia.services.reactor.service import Reactor
 from nefia.services.tenure import TenureManager
 from nefia.state.commands import Command, PushTasks, Remember
 from nefia.state.records import Outcome
-from nefia.storage.interface import Room
+from nefia.storage.interface import DiskSpace
 from tests.node.cluster import Cluster, Process
 from tests.node.service_stubs import ServiceCluster
 from tests.services.reactor.driving import rule
@@ -141,7 +141,7 @@ async def test_a_service_that_fails_and_starts_no_more(own: Reacting, on_failure
 async def test_the_troubles_of_a_follower(own: Reacting, leader_dies: bool) -> None:
     if leader_dies:
         own.cluster.crash("n1")
-    own.cluster.disks["n3"].room = Room(1, 2**30)
+    own.cluster.disks["n3"].space = DiskSpace(1, 2**30)
     own.cluster.up["n3"].node.health_events.certificate_due = lambda: "it expires\n" * 100
     own.links_down["n3"].set(True)
     for name in ("disk_low", "certificate_expiring", "node_unfit"):
@@ -159,7 +159,7 @@ async def test_what_lasts_is_told_again_only_as_a_reminder(
 ) -> None:
     monkeypatch.setattr(health_events, "QUIET_MS", 1000)
     monkeypatch.setattr(health_events, "REMINDER_SECONDS", 12.0)
-    own.cluster.disks["n1"].room = Room(1, 2**30)
+    own.cluster.disks["n1"].space = DiskSpace(1, 2**30)
     assert await own.hosts("disk_low", 10) == ["n1"]
     assert await own.hosts("disk_low", 10) == ["n1", "n1"]
 
@@ -169,7 +169,7 @@ async def test_a_trouble_that_returns_soon_and_lasts_is_told_after_the_quiet(
 ) -> None:
     monkeypatch.setattr(health_events, "QUIET_MS", 12_000)
     for free_bytes in (1, 2**30, 1):
-        own.cluster.disks["n1"].room = Room(free_bytes, 2**30)
+        own.cluster.disks["n1"].space = DiskSpace(free_bytes, 2**30)
         assert await own.hosts("disk_low", 3) == ["n1"]
     assert await own.hosts("disk_low", 8) == ["n1", "n1"]
 

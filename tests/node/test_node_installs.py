@@ -203,7 +203,7 @@ async def test_a_corrupt_snapshot_is_not_installed(nursery: trio.Nursery) -> Non
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)
     damaged = held(cluster, "n1")[0]
-    cluster.disks["n1"].shelf.damage(Random(1))
+    cluster.disks["n1"].shelf.corrupt(Random(1))
     await fill(cluster, 1)
     await cluster.start("n3")
     await cluster.until(cluster.is_calm)

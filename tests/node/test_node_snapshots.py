@@ -161,7 +161,7 @@ async def test_a_corrupt_one_leaves_the_one_before(nursery: trio.Nursery) -> Non
     await fill(cluster, 2)
     before = tasks(cluster, "n1")
     cluster.crash("n1")
-    cluster.disks["n1"].shelf.damage(Random(1))
+    cluster.disks["n1"].shelf.corrupt(Random(1))
     await cluster.start("n1")
     assert held(cluster, "n1") == [first["index"]]
     await cluster.new_leader()
@@ -176,7 +176,7 @@ async def test_without_a_sound_one_the_state_comes_from_the_leader(nursery: trio
         await cluster.ask(name, "snapshot")
     await cluster.until(lambda: cluster.disks["n3"].base_index > 10)
     cluster.crash("n3")
-    cluster.disks["n3"].shelf.damage(Random(1))
+    cluster.disks["n3"].shelf.corrupt(Random(1))
     before = tasks(cluster, "n1")
     n3 = await cluster.start("n3")
     assert n3.raft.log.last_index == cluster.up["n1"].raft.log.last_index, "its log is kept"

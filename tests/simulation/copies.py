@@ -93,10 +93,10 @@ def corrupt(disk: Disk, random: Random) -> str:
             flipped = bytearray(data)
             flipped[random.randrange(len(data))] ^= 1 << random.randrange(8)
             disk.shelf.snapshots[snapshot_id] = info, bytes(flipped)
-    if "log" in kinds and disk.entries and disk.damage is None:
+    if "log" in kinds and disk.entries and disk.corruption is None:
         first = random.choice(disk.entries).index
         disk.spoil(first, min(disk.last_index, first + random.choice([0, 0, 1, 5, 20])))
-        return f"{' and '.join(kinds)} ({disk.damage})"
+        return f"{' and '.join(kinds)} ({disk.corruption})"
     return "snapshots" if "snapshots" in kinds else "nothing"
 
 

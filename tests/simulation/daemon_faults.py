@@ -167,7 +167,7 @@ class Faults:
             return
         self._crash(name)
         disk = self.world.disks[name]
-        if not disk.entries or disk.damage is not None:
+        if not disk.entries or disk.corruption is not None:
             return
         index = self.random.choice(disk.entries).index
         if self.random.random() < 0.5:
@@ -177,7 +177,7 @@ class Faults:
             disk.cut(index)
             disk.hard_state = HardState(self.random.randint(1, disk.hard_state.term))
             self.world.journal.count("logs forgotten")
-        self.world.journal.record(name, f"is damaged: {disk.damage}")
+        self.world.journal.record(name, f"is damaged: {disk.corruption}")
 
     def _pause(self, name: str | None) -> None:
         if name is not None and name not in self.world.paused:

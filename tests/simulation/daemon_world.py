@@ -335,7 +335,9 @@ class World(Cluster):
 
     def is_whole(self, name: str) -> bool:
         disk = self.disks[name]
-        return disk.damage is None and disk.hard_state.repair is None and not lacks_snapshot(disk)
+        return (
+            disk.corruption is None and disk.hard_state.repair is None and not lacks_snapshot(disk)
+        )
 
     def decides(self, names: Collection[str]) -> bool:
         """Whether those of them whose logs are whole are a majority of all that may be in force."""

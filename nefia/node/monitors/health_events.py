@@ -77,8 +77,8 @@ class HealthEvents:
 
     def _own_problems(self) -> Iterator[tuple[str, str]]:
         raft = self._replica.raft
-        if self._store.room.is_low:
-            yield DISK_LOW, low_disk_warning(self._store.room)
+        if self._store.space.is_low:
+            yield DISK_LOW, low_disk_warning(self._store.space)
         yield from self._limiter.problems()
         if due := self.certificate_due():
             yield CERTIFICATE_EXPIRING, due

@@ -134,7 +134,7 @@ class DigestChecker:
         _log.error(STATE_DIFFERS, index=index)
         if raft.leader is not None:
             await self._record({raft.node_id: index})
-        for info in self._snapshots.found:
+        for info in self._snapshots.available:
             await self._snapshots.discard(info)
         self._replica.fail(error)
 

@@ -81,7 +81,7 @@ class LogRepair:
             if stored.last_index > end[0] and await self._halt(end):
                 self._replica.end(DataDamaged("a snapshot has closed the gap; reloading the log"))
                 return
-            gap = stored.damage
+            gap = stored.corruption
             if not isinstance(gap, Gap):
                 gap = tail_gap(raft.hard_state.repair, end[0])
             peers = {*raft.log.configuration.ids, *self._linked()} - {raft.node_id}

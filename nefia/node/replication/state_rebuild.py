@@ -21,7 +21,7 @@ from nefia.raft.entries import Entry
 from nefia.state.application import hosted
 from nefia.state.machine import CommandFailed, Machine
 from nefia.storage.interface import LogStore
-from nefia.storage.startup import newest_sound_snapshot
+from nefia.storage.startup import newest_valid_snapshot
 
 MAX_REPLAYED_ENTRIES = 64
 """The limit on the entries of one read. Heartbeats get a turn after each entry."""
@@ -76,7 +76,7 @@ class StateRebuilder:
         """Load the newest state on disk that precedes entry `index`."""
         base_index = self._replica.raft.log.base_index
         build = partial(Machine.from_records, host=self._host)
-        _, machine = await newest_sound_snapshot(self._store, base_index, build, before=index)
+        _, machine = await newest_valid_snapshot(self._store, base_index, build, before=index)
         return machine or Machine(application=hosted(self._host))
 
     async def _entries_from(self, first: int) -> tuple[Entry, ...]:

@@ -192,7 +192,7 @@ class Installer:
 
     async def discard_snapshots(self) -> None:
         """Set aside the snapshots of a state that was discarded. Raises DiskFailed."""
-        for info in self._store.snapshots.found:
+        for info in self._store.snapshots.available:
             await self._store.snapshots.discard(info)
 
 

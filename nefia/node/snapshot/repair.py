@@ -198,7 +198,7 @@ class SnapshotRepair:
         self._asked_at[peer] = self._clock.now()
         # After a failure the member is told once, so that it tries another.
         problem = self._problems.pop(peer, "")
-        found = self._store.snapshots.found
+        found = self._store.snapshots.available
         snapshot_index = found[0].place.index if found else 0
         has_state = not self._raft.repair.lacks_snapshot
         sending = peer in self._sending or self._sender.is_sending(peer)

@@ -117,7 +117,7 @@ class SnapshotSender:
         self._replica.raft.snapshot_sent(now, peer, None)
 
     async def _choose(self, minimum_index: int) -> SnapshotInfo:
-        found = self._snapshots.found
+        found = self._snapshots.available
         if found and found[0].place.index >= minimum_index:
             return found[0]
         return await self._snapshotter.take()  # The newest snapshot was corrupt.

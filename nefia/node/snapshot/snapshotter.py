@@ -32,7 +32,7 @@ from nefia.base.errors import (
 from nefia.node.replication.replica import Replica
 from nefia.node.settings import SnapshotSettings
 from nefia.raft.entries import SnapshotMeta
-from nefia.storage.snapshot.format import Described, Encoder, SnapshotInfo
+from nefia.storage.snapshot.format import Encoder, SnapshotInfo, SnapshotOrigin
 from nefia.storage.snapshot.interface import SnapshotStore
 
 MAX_MARKS = 64
@@ -97,7 +97,7 @@ class Snapshotter:
 
     @property
     def _entries_since(self) -> int:
-        found = self.snapshots.found
+        found = self.snapshots.available
         return self._applied_index - (found[0].place.index if found else 0)
 
     @property
@@ -128,7 +128,7 @@ class Snapshotter:
                 raise ChangeInProgress("a snapshot is being restored; try again when that is done")
             if self.replica.applier.failure is not None:
                 raise ChangeInProgress("the state is being rebuilt; try again when that is done")
-            found = self.snapshots.found
+            found = self.snapshots.available
             if found and found[0].place.index >= wanted_index:
                 return found[0]  # Another caller has just taken it, or nothing has changed.
             try:
@@ -145,7 +145,7 @@ class Snapshotter:
         encoder = Encoder(machine.snapshot_records())
         place = self._place(machine.applied_index)
         logged_bytes = self.replica.raft.log.appended_bytes
-        described = Described(place, self._cluster_id(), machine.time_ms, nefia.__version__)
+        described = SnapshotOrigin(place, self._cluster_id(), machine.time_ms, nefia.__version__)
         writer = await self.snapshots.create(described)
         try:
             while records := encoder.next_chunk():
