@@ -31,7 +31,7 @@ from nefia.storage.wal import stable_store as state_files
 from nefia.storage.wal.direct_writer import DirectWriter, File, open_file
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 from nefia.storage.wal.log_files import LogFiles
-from nefia.storage.wal.stable_store import StableStore, State
+from nefia.storage.wal.stable_store import StableState, StableStore
 from tests.storage.corruption import small_segments
 from tests.storage.logs import ALL_BYTES, marked
 
@@ -336,7 +336,7 @@ async def test_a_write_waits_for_what_the_thread_writes(
     go_on = threading.Event()
     write = StableStore.write
 
-    def wait(state_files: StableStore, state: State) -> None:
+    def wait(state_files: StableStore, state: StableState) -> None:
         go_on.wait(TIMEOUT_SECONDS)
         write(state_files, state)
 

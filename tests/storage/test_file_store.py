@@ -33,7 +33,7 @@ from nefia.storage.locking import DirectoryLock
 from nefia.storage.wal.format import SegmentScan
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import STATE_MISSING, LogReader
-from nefia.storage.wal.stable_store import NAMES, StableStore, State
+from nefia.storage.wal.stable_store import NAMES, StableState, StableStore
 from tests.storage.corruption import files_in, small_segments
 from tests.storage.logs import (
     ALL_BYTES,
@@ -373,7 +373,7 @@ async def stuck(
     go_on = threading.Event()
     write_state = StableStore.write
 
-    def hang(state_files: StableStore, state: State) -> None:
+    def hang(state_files: StableStore, state: StableState) -> None:
         go_on.wait(CHILD_TIMEOUT_SECONDS)
         write_state(state_files, state)
 

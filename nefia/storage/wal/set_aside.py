@@ -5,7 +5,8 @@
   stay valid when the state files that name them are lost. `startup.salvage` copies those back.
 * `discarded-log-<n>/` holds a log that contradicted the cluster's, or that `recover` gave up.
 * `replaced-log-<n>/` holds entries that a new leader overwrote, and the entry before them. They
-  were never acknowledged, unless another node's disk has lost a write without a trace.
+  were never acknowledged, unless another node's disk has lost a write without a trace. Nothing
+  is kept if a snapshot replaces the whole log, or if the disk is full.
 
 `nefia cluster recover --from-log` continues from any of them.
 """
@@ -47,12 +48,20 @@ def keep_log(log: Path, prefix: str) -> None:
 
 
 def keep_replaced(log: Path, name: str, segment: bytes) -> None:
-    """Durably keep a segment with entries of `log` that will be overwritten. Raises OSError."""
+    """Durably keep a segment with entries of `log` that will be overwritten. Raises OSError.
+
+    A full disk is no error: the log itself is preallocated, and the quorum may need this node.
+    """
     unfinished = log.with_name(_UNFINISHED)
     files.remove(unfinished)
-    files.make_directory(unfinished)
-    files.write_new(unfinished / name, [segment])
-    _log.info("entries_set_aside", kept_as=str(_publish(log, REPLACED_PREFIX)))
+    try:
+        files.make_directory(unfinished)
+        files.write_new(unfinished / name, [segment])
+        _log.info("entries_set_aside", kept_as=str(_publish(log, REPLACED_PREFIX)))
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        files.remove(unfinished)
     prune_logs(log, REPLACED_PREFIX)
 
 

@@ -42,7 +42,7 @@ from nefia.storage.startup import restore
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
 
 KILLED = 9
-STEPS = ("storage/files.py", "storage/direct_writer.py")
+STEPS = ("storage/files.py", "storage/wal/direct_writer.py")
 MAX_STEPS = 200
 TERM = 7
 

@@ -1,5 +1,6 @@
 """Entries that a leader overwrites or a node discards are kept, and `recover` can use them."""
 
+import errno
 from functools import partial
 
 import pytest
@@ -7,13 +8,14 @@ import pytest
 from nefia.base.errors import DataDamaged, NotFound, RecoveryRefused
 from nefia.raft.effects import Write
 from nefia.raft.entries import EMPTY_BASE, Entry, HardState, RepairState
+from nefia.storage import files
 from nefia.storage.file_store import open_store
 from nefia.storage.recovery import execute
 from nefia.storage.wal import set_aside, stable_store
 from tests.storage.logs import loaded
 from tests.storage.recovery.test_execute import config_of
 from tests.storage.sample_snapshots import MEMBERS, described, make
-from tests.storage.test_nothing_erased import LAST, flip, names, node, start
+from tests.storage.test_nothing_erased import LAST, flip, names, node, raising, start
 
 pytestmark = pytest.mark.usefixtures("small_files")
 
@@ -101,6 +103,14 @@ async def test_only_the_newest_overwritten_entries_are_kept(tmp_path):
     assert not list(data_dir.glob("replaced-*")), "an append overwrites nothing"
     await written(data_dir, *[overwrite(25, term) for term in range(4, 9)])
     assert len(list(data_dir.glob("replaced-*"))) == set_aside.MAX_LOGS
+
+
+async def test_a_full_disk_does_not_prevent_overwriting(tmp_path, monkeypatch):
+    data_dir = await node(tmp_path)
+    before = names(data_dir)
+    monkeypatch.setattr(files, "write_new", raising(OSError(errno.ENOSPC, "no")))
+    await written(data_dir, overwrite(25))
+    assert (names(data_dir), loaded(data_dir / "raft.db").last_index) == (before, 26)
 
 
 async def test_unusable_logs_are_refused_and_nothing_changes(tmp_path):
