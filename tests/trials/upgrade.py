@@ -3,6 +3,7 @@
 | trial    | what it shows                                                                     |
 |----------|-----------------------------------------------------------------------------------|
 | rolling  | a rolling upgrade from c22b662 under load, with commands and snapshots both ways  |
+| repair   | a corrupt snapshot is repaired beside c22b662, once one other node is upgraded    |
 | guard    | a guard that was left running is named as the cause, and a restart cures it       |
 | format3  | e82f0cb, killed under load, is migrated; mixed nodes refuse each other            |
 | killed   | a process that is killed at each step of the migration loses nothing              |
@@ -39,6 +40,7 @@ from tests.releases.crashing import crash_at
 from tests.releases.installed import ReleaseDaemon, install
 from tests.releases.load import Load
 from tests.releases.record import stories_of
+from tests.trials.corruption import flip_bit, snapshots_of
 from tests.waiting import until
 
 FIRST, PREVIOUS, TODAY = RELEASES[0], RELEASES[-1], None
@@ -195,6 +197,32 @@ def newer_data_is_refused(cluster, saved):
     check_logs(cluster)
 
 
+def repair(directory):
+    with running(PREVIOUS, directory) as cluster:
+        one, two, three = cluster.form().daemons
+        cluster.lead_with(one)
+        with Load(cluster) as load:
+            load.goes_on(100)
+            three.call("snapshot")
+            load.goes_on()
+            assert three.stop() == 0
+            for path in snapshots_of(three):
+                flip_bit(path / "data", 100)
+            start_as(TODAY, three)
+            until(lambda: "older nefia" in run(TODAY, three, "cluster", "why"), "why says why")
+            load.goes_on()
+            assert two.stop() == 0
+            load.goes_on()  # The node without a snapshot still stores entries for the quorum.
+            start_as(TODAY, two)
+            until(lambda: three.status()["healthy"], "the snapshot is repaired")
+            load.goes_on()
+        cluster.wait_equal()
+        for daemon in cluster.daemons:
+            load.check(daemon)
+        assert "snapshot_missing" in three.log_text
+    return f"{len(load.answered)} changes, none lost"
+
+
 @contextmanager
 def own_guard(daemon, release):
     """Run the guard as nefia-guard.service does: as a process that outlives the daemon."""
@@ -316,7 +344,7 @@ def replay(_):
     return f"{states} states equal"
 
 
-TRIALS = {trial.__name__: trial for trial in (rolling, guard, format3, killed, replay)}
+TRIALS = {trial.__name__: trial for trial in (rolling, repair, guard, format3, killed, replay)}
 
 
 def main(names):
