@@ -1,4 +1,4 @@
-"""Snapshots that nobody has saved: what `snapshot_restore` takes from whoever may write to it.
+"""Crafted snapshots, as any client that may call `snapshot_restore` could send them.
 
 Each has one thing wrong, and did something to every node when it was let in: the fault named here,
 at the next claim, expiry or answer.

@@ -1,4 +1,4 @@
-"""A program's own state machine inside nefia's: what it is given, what it may not, what is kept."""
+"""An embedded state machine: its inputs, its failures, and what nefia keeps of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is refused before it is proposed."""
+"""Commands that are refused before they are proposed."""
 
 from __future__ import annotations
 

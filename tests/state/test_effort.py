@@ -1,4 +1,4 @@
-"""No short command makes the state do, or hold, any amount."""
+"""No short command makes the state do unbounded work or hold unbounded memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Another state in place of this one: in order, all or nothing, alike on every node."""
+"""Restoring a snapshot: ordered, atomic, and identical on every node."""
 
 from __future__ import annotations
 

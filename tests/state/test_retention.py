@@ -1,4 +1,4 @@
-"""The task queue: keys, how long finished tasks are kept, and what is told of a queue."""
+"""The task queue: keys, the retention of finished tasks, and statistics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the leader's services leave behind in the state: who may run them, and what they learned."""
+"""The record of who runs the services, and the values that services store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What comes of a log is the same in every version, and however its changes are cut into entries.
+"""A log gives the same state in every version, however its changes are split into entries.
 
 `python -m tests.state.test_stories` (from the project's root) records anew what is compared,
 which only a deliberate change of the state machine calls for: nodes of two versions would differ.

@@ -1,4 +1,4 @@
-"""What the queue keeps its tasks in: sets of numbers, and records by number."""
+"""The containers of the queue: sets of numbers, and records by number."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What those who watch are told of each change."""
+"""The event that watchers receive for each change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Damage to the files of a log, and the judgement of what is made of it.
+"""Corrupts the files of a log, and checks what the log then reports.
 
 Run at length: `python -m tests.storage.corruption --flips 20000 --seed 7`. A share of it is in
 `test_damage`.

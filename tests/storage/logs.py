@@ -1,4 +1,4 @@
-"""Logs on the disk for tests: made, and looked into."""
+"""Creates and inspects logs on disk."""
 
 from __future__ import annotations
 

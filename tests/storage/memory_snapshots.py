@@ -1,4 +1,4 @@
-"""The twin of `snapshot_files` for simulation: on the same disk in memory as the log."""
+"""A `SnapshotStore` for simulation, on the same in-memory disk as the log."""
 
 from __future__ import annotations
 

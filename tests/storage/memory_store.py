@@ -1,4 +1,4 @@
-"""The twin of `file_store` for simulation: a disk in memory that is slow, full, stuck or dead.
+"""A `LogStore` for simulation: a disk in memory that can be slow, full, stalled or dead.
 
 A `Disk` is what survives a crash, as a directory would; a `MemoryStore` is opened on it. All of it
 runs in the event loop and on the node's own clock, because a mock clock takes a task that waits

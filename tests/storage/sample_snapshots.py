@@ -1,4 +1,4 @@
-"""Snapshots for tests, made as a node makes them, but of records that no machine has seen."""
+"""Sample snapshots, written as a node writes them, from made-up records."""
 
 from __future__ import annotations
 

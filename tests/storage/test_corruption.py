@@ -1,4 +1,4 @@
-"""A share of the damage in `damage`: nothing of it is ever taken for anything else."""
+"""A sample of the cases in `corruption`: each is detected as what it is."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def case(tmp_path_factory: pytest.TempPathFactory) -> Case:
     ],
     ids=["bits of headers", "any bits", "sectors", "whole files"],
 )
-def test_no_damage_is_taken_for_anything_else(case: Case, tmp_path: Path, kinds: Kinds) -> None:
+def test_no_corruption_is_taken_for_anything_else(case: Case, tmp_path: Path, kinds: Kinds) -> None:
     random = Random(1)
     damages = list(kinds(case, random))
     some = random.sample(damages, min(SHARE, len(damages)))
@@ -73,7 +73,7 @@ def test_gaps_can_be_filled(case: Case, tmp_path: Path) -> None:
     assert mended > 2
 
 
-def test_a_damaged_end_is_told_from_one_that_was_never_written(tmp_path: Path) -> None:
+def test_a_corrupt_end_is_told_from_one_that_was_never_written(tmp_path: Path) -> None:
     """The last frame, which nothing vouches for yet."""
     case = make_case(tmp_path, seed=2, at_rest=False)
     judged, wrong = sweep(case, bits_of_the_end(case, Random(1), SHARE), tmp_path)

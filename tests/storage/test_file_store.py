@@ -1,4 +1,4 @@
-"""What only the real store can be asked: files, processes, threads, damage."""
+"""What only the real store has: files, processes, threads and corruption."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_only_the_owner_can_read_what_is_stored(tmp_path: Path) -> None:
     assert {each.stat().st_mode & 0o777 for each in path.iterdir()} == {0o600}
 
 
-async def test_a_creation_that_was_cut_short_is_begun_anew(tmp_path: Path) -> None:
+async def test_a_creation_that_was_cut_short_is_begun_again(tmp_path: Path) -> None:
     (tmp_path / "raft.new").mkdir()
     (tmp_path / "raft.new" / "state.1").write_bytes(b"half")
     store = await open_store(tmp_path, "node-1")
@@ -168,7 +168,7 @@ async def test_what_is_no_file_is_as_good_as_a_missing_one(
         assert any(name.endswith("/kept") for name in files_in(path)), "nobody's data are removed"
 
 
-async def test_a_log_that_is_no_directory_is_damage(tmp_path: Path) -> None:
+async def test_a_log_that_is_no_directory_is_corruption(tmp_path: Path) -> None:
     path = await filled(tmp_path)
     shutil.rmtree(path)
     path.write_bytes(b"not lmdb")
@@ -180,7 +180,7 @@ async def test_a_log_that_is_no_directory_is_damage(tmp_path: Path) -> None:
     assert (tmp_path / "damaged-raft.db").read_bytes() == b"not lmdb"
 
 
-async def test_states_of_another_node_are_damage(tmp_path: Path) -> None:
+async def test_states_of_another_node_are_corruption(tmp_path: Path) -> None:
     path, other = await filled(tmp_path / "one"), await filled(tmp_path / "other")
     identity = LogFiles(path).identity
     for name in NAMES:

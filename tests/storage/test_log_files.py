@@ -1,4 +1,4 @@
-"""What power cuts and a failing disk may leave of a log, and the files it keeps."""
+"""The log after power cuts and disk failures, and the files that it keeps."""
 
 from __future__ import annotations
 
@@ -210,7 +210,7 @@ def test_room_is_made_ahead_again_after_the_disk_was_full(
     log.close()
 
 
-def test_a_log_that_is_replaced_while_it_is_read_is_not_damaged(
+def test_a_log_that_is_replaced_while_it_is_read_is_not_corrupt(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = LogFiles(path)

@@ -1,4 +1,4 @@
-"""Snapshot files through crashes at every step, and with every kind of damage."""
+"""Snapshot files with a crash at every step, and with every kind of corruption."""
 
 from __future__ import annotations
 
@@ -262,7 +262,7 @@ def test_what_a_disk_has_lost_is_told_from_a_disk_that_fails(
         list(files.read_past_cache(tmp_path / "file"))
 
 
-async def test_what_cannot_be_read_of_a_snapshot_is_damage(
+async def test_what_cannot_be_read_of_a_snapshot_is_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the node would begin anew for ever, and a leader offer it again and again."""
@@ -308,7 +308,7 @@ def spots(data: bytes) -> Iterator[int]:
     yield from (0, 3, 4, 19, 20, first // 2, first - 1, first, first + 4, first + 20, len(data) - 1)
 
 
-async def test_every_kind_of_damage_is_found(tmp_path: Path) -> None:
+async def test_every_kind_of_corruption_is_found(tmp_path: Path) -> None:
     store = await opened(tmp_path)
     info = await make(store, 5, state(5, FEW))
     path = tmp_path / "snapshots" / info.id / "data"
@@ -332,7 +332,7 @@ async def test_every_kind_of_damage_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: path.symlink_to(path)])
 @pytest.mark.parametrize("name", ["data", "metadata.json", ""])
-async def test_what_is_no_file_is_damage(
+async def test_what_is_no_file_is_corruption(
     tmp_path: Path, name: str, make: Callable[[Path], None]
 ) -> None:
     info = await make_closed(tmp_path)
@@ -413,13 +413,13 @@ def sealed(line: bytes) -> BytesIO:
         lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(["format", "info"]), inner),
     )
 )
-def test_metadata_that_anyone_may_have_sealed_are_damaged_at_worst(value: object) -> None:
+def test_metadata_that_anyone_may_have_sealed_are_corrupt_at_worst(value: object) -> None:
     with pytest.raises(DataDamaged):
         read_metadata(sealed(json.dumps(value).encode()), "it")
 
 
 @given(st.binary())
-def test_chunks_that_anyone_may_have_sealed_are_damaged_at_worst(records: bytes) -> None:
+def test_chunks_that_anyone_may_have_sealed_are_corrupt_at_worst(records: bytes) -> None:
     data = seal_chunk(0, records) + seal_chunk(1, b"\0\0\0\1" + records)
     info = SnapshotInfo(described(5), (), len(data), b"")
     with pytest.raises(DataDamaged):

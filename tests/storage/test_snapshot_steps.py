@@ -1,4 +1,4 @@
-"""The steps of a write are one: what fails between them leaves the disk as it was."""
+"""A write is atomic: a failure between its steps leaves the disk as it was."""
 
 from __future__ import annotations
 

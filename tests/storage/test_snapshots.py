@@ -1,4 +1,4 @@
-"""What every `SnapshotStore` does: the real one and its twin are held to the same sentences."""
+"""The contract of `SnapshotStore`, for the real store and the one in memory."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ async def test_a_reader_keeps_its_data(place: Place) -> None:
     reader.close()
 
 
-async def test_damage_is_found_when_it_is_read_and_set_aside(place: Place) -> None:
+async def test_corruption_is_found_when_it_is_read_and_set_aside(place: Place) -> None:
     store = await place.open()
     older, newer = await make(store, 5), await make(store, 6)
     place.spoil(newer)
@@ -164,7 +164,7 @@ async def test_what_is_staged_goes_on_after_a_restart(place: Place, tmp_path: Pa
     assert store.available == (info,)
 
 
-async def test_another_snapshot_begins_anew(place: Place, tmp_path: Path) -> None:
+async def test_another_snapshot_begins_again(place: Place, tmp_path: Path) -> None:
     info, data = await source(tmp_path)
     store = await place.open()
     await store.stage(info)

@@ -1,4 +1,4 @@
-"""What every `LogStore` does: the real one and its twin are held to the same sentences."""
+"""The contract of `LogStore`, for the real store and the one in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The real store and its twin in memory go through the same lives, damage too, side by side."""
+"""The real store and the one in memory behave alike, also with corruption."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_damage_leaves_the_same_contents(
+async def test_corruption_leaves_the_same_contents(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(log_files, "COPIED_BYTES", 1)

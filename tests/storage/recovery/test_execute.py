@@ -122,7 +122,7 @@ async def damaged(config: Config) -> None:
         segment.write_bytes(segment.read_bytes().replace(b"needle", b"noodle"))
 
 
-async def test_a_damaged_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
+async def test_a_corrupt_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
     config = await survivor(tmp_path, "a", 20)
     await damaged(config)
     request = act.RecoveryRequest(lost=("b", "c"))
@@ -134,7 +134,7 @@ async def test_a_damaged_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
     assert configuration.ids == {"a"}
 
 
-async def test_a_damaged_log_makes_no_majority_and_heals_as_a_learner(tmp_path: Path) -> None:
+async def test_a_corrupt_log_makes_no_majority_and_is_repaired_as_a_learner(tmp_path: Path) -> None:
     config = await survivor(tmp_path, "a", 21)
     await damaged(await survivor(tmp_path, "b", 20))
     request = act.RecoveryRequest(lost=("c",), data_dirs=(tmp_path / "b",))
@@ -333,7 +333,7 @@ def test_a_crash_at_any_step_leaves_the_old_or_the_new(tmp_path: Path) -> None:
     assert outcomes == {True, False}
 
 
-async def test_a_recovery_that_fails_leaves_a_node_that_heals(
+async def test_a_recovery_that_fails_leaves_a_node_that_is_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has forgotten its votes, and the cluster that there was may come back."""

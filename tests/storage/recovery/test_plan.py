@@ -1,4 +1,4 @@
-"""Which survivor must win, what it writes, and what is refused; summaries and tickets."""
+"""Planning a recovery: the winner, its write, refusals, summaries and tickets."""
 
 from __future__ import annotations
 
