@@ -45,7 +45,7 @@ from nefia.admin.protocol import (
     encode_event,
 )
 from nefia.admin.socket_file import listening
-from nefia.base.caller import now_asks
+from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, Overloaded
 from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import receive, send_now
@@ -204,7 +204,7 @@ class _Connection:
         self._sent = trio.Event()
 
     async def run(self) -> None:
-        now_asks(_user_of(self._stream))
+        set_caller(_user_of(self._stream))
         self._clients.all.add(self)
         try:
             async with trio.open_nursery() as self._nursery:

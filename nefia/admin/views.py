@@ -11,7 +11,7 @@ from nefia.admin.parameters import json_bytes
 from nefia.base.text import format_instant
 from nefia.state.limits import MAX_ANSWER_BYTES
 from nefia.state.records import Event, QueueRates, QueueStats, Session, Task, TaskState
-from nefia.state.watch_events import Happening
+from nefia.state.watch_events import WatchEvent
 
 MAX_REMEMBERED_INSTANTS = 1024
 
@@ -145,7 +145,7 @@ class Views:
             },
         }
 
-    def event(self, event: Happening | dict[str, Any]) -> dict[str, Any]:
+    def event(self, event: WatchEvent | dict[str, Any]) -> dict[str, Any]:
         """Convert an event of `watch`. A task is shown without its payload and result."""
         if isinstance(event, dict):
             return event

@@ -26,22 +26,22 @@ class Caller:
 _CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B039 - it is frozen
 
 
-def now_asks(user: str, node_id: str = "") -> None:
+def set_caller(user: str, node_id: str = "") -> None:
     """Set the caller for the current task and for the tasks that it starts afterwards."""
     _CALLER.set(Caller(printable(user[:MAX_USER_CHARACTERS]), node_id))
 
 
-def client_who_asks() -> Caller | str:
+def caller_key() -> Caller | str:
     """Return a key for one admin connection, or for all requests that one member forwards."""
     caller = _CALLER.get()
     return caller.node_id or caller
 
 
-def user_who_asks() -> str:
+def caller_user() -> str:
     return _CALLER.get().user
 
 
-def who_asks(here: str) -> str:
+def describe_caller(here: str) -> str:
     """Return text such as "uid 1000 on node-2", or "" if nefia acts by itself.
 
     `here` is this node's id.

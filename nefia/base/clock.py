@@ -15,9 +15,9 @@ from typing import Protocol
 import trio
 from trio.abc import Clock
 
-NEWS_SECONDS = 60.0
-MAX_NEWS = 64
-"""The most messages that a `LogThrottle` lets through in `NEWS_SECONDS`."""
+LOG_THROTTLE_SECONDS = 60.0
+MAX_THROTTLED_MESSAGES = 64
+"""The most messages that a `LogThrottle` lets through in `LOG_THROTTLE_SECONDS`."""
 
 
 class NodeClock(Protocol):
@@ -49,13 +49,15 @@ class LogThrottle:
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
         self._logged_at: dict[str, float] = {}
-        """The time at which each message of the last `NEWS_SECONDS` was logged."""
+        """The time at which each message of the last `LOG_THROTTLE_SECONDS` was logged."""
 
-    def worth_telling(self, what: str) -> bool:
+    def should_log(self, what: str) -> bool:
         """Return whether to log the message `what`, and count it if so."""
         now = self._clock.now()
-        self._logged_at = {w: at for w, at in self._logged_at.items() if now - at < NEWS_SECONDS}
-        if what in self._logged_at or len(self._logged_at) >= MAX_NEWS:
+        self._logged_at = {
+            w: at for w, at in self._logged_at.items() if now - at < LOG_THROTTLE_SECONDS
+        }
+        if what in self._logged_at or len(self._logged_at) >= MAX_THROTTLED_MESSAGES:
             return False
         self._logged_at[what] = now
         return True

@@ -11,9 +11,9 @@ from __future__ import annotations
 from hashlib import sha256
 
 SECRET_BYTES = 32
-PLEDGE_CHARACTERS = 64
+COMMITMENT_CHARACTERS = 64
 
 
-def pledge_of(secret: bytes) -> str:
+def commitment_of(secret: bytes) -> str:
     """Return the SHA-256 of `secret` as 64 hex digits."""
     return sha256(secret).hexdigest()

@@ -14,17 +14,17 @@ PRIORITIES = {"debug": 7, "info": 6, "warning": 4, "error": 3, "critical": 2}
 """The syslog priorities that journald reads from the start of a line (sd-daemon(3))."""
 
 
-class LogForm(Enum):
+class LogFormat(Enum):
     PLAIN = "key=value"
     JOURNAL = "the event, then key=value; time and level are the journal's"
     JSON = "an object"
 
 
-def log_form(environ: Mapping[str, str]) -> LogForm:
+def choose_log_format(environ: Mapping[str, str]) -> LogFormat:
     """Choose the format. systemd sets JOURNAL_STREAM for its services (systemd.exec(5))."""
     if environ.get(FORM) == "json":
-        return LogForm.JSON
-    return LogForm.JOURNAL if "JOURNAL_STREAM" in environ else LogForm.PLAIN
+        return LogFormat.JSON
+    return LogFormat.JOURNAL if "JOURNAL_STREAM" in environ else LogFormat.PLAIN
 
 
 def in_order(event: Mapping[str, Any]) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def send_datagrams(data: bytes, addresses: Iterable[tuple[str, int]]) -> str:
     return last_error
 
 
-def own_program(module: str) -> list[str]:
+def module_command(module: str) -> list[str]:
     """Return the command line that runs one of nefia's modules in a new process.
 
     Without -P, anyone who can write to the working directory could choose what the process imports.
@@ -82,7 +82,7 @@ def own_program(module: str) -> list[str]:
     return [sys.executable, "-P", "-m", module]
 
 
-def pid_behind(connection: socket.socket) -> int:
+def socket_peer_pid(connection: socket.socket) -> int:
     """Return the pid of a Unix socket's peer, or 0 if it is outside this PID namespace."""
     # The pid is the first int of `struct ucred`: unix(7).
     return connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)

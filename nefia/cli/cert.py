@@ -39,10 +39,10 @@ def cert() -> None:
 )
 def ca(directory: str, name: str, days: int) -> None:
     """Create a certificate authority (CA) for a cluster."""
-    from nefia.tls.certificates import make_authority
+    from nefia.tls.certificates import make_ca
 
     try:
-        pair = make_authority(name, timedelta(days=days), datetime.now(UTC))
+        pair = make_ca(name, timedelta(days=days), datetime.now(UTC))
     except ValueError as error:
         raise InvalidArgument(f"--name {name!r} cannot be used: {error}") from None
     folder = Path(directory)
@@ -117,11 +117,11 @@ def inspect(files: tuple[str, ...], form: str) -> None:
 
 
 def _inspected(path: Path) -> Iterator[dict[str, object]]:
-    from nefia.tls.certificates import describe, in_pem, untrusted
+    from nefia.tls.certificates import describe, parse_certificates, untrusted
 
     content = read_file(path)
     try:
-        for certificate in in_pem(content):
+        for certificate in parse_certificates(content):
             described = untrusted(partial(describe, certificate))
             yield _fields(path, described, datetime.now(UTC))
     except ValueError:
@@ -129,9 +129,9 @@ def _inspected(path: Path) -> Iterator[dict[str, object]]:
 
 
 def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, object]:
-    from nefia.tls.certificates import why_no_node
+    from nefia.tls.certificates import why_not_node_certificate
 
-    why_not = why_no_node(certificate)
+    why_not = why_not_node_certificate(certificate)
     usages = certificate.usages
     return {
         "file": str(path),
@@ -142,7 +142,7 @@ def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, ob
         "not_after": format_second(certificate.not_after.timestamp()),
         "valid_now": certificate.not_before <= now <= certificate.not_after,
         "days_left": (certificate.not_after - now).days,
-        "authority": certificate.is_authority,
+        "authority": certificate.is_ca,
         "extended_key_usages": None if usages is None else sorted(usages),
         "node_ids": sorted(certificate.node_ids),
         "for_nodes": why_not is None,

@@ -157,14 +157,14 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
 
 def _token_for(host: str, path: Path) -> str:
     """Return the first token in the file that is valid for `host`."""
-    from nefia.config.parsing.reactor_files import is_among, read_tokens
+    from nefia.config.parsing.reactor_files import matches_host, read_tokens
 
     try:
         tokens = read_tokens(path)
     except InvalidConfiguration as error:
         raise Permission(error.message) from None
     for token, hosts in tokens.items():
-        if is_among(host, hosts):
+        if matches_host(host, hosts):
             return token.decode()
     raise Permission(f"{path} has no token for {host}", hint="name another --host or --token-file")
 

@@ -13,7 +13,7 @@ from attrs import frozen
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.base.linux import memfd_create
-from nefia.base.system import own_program
+from nefia.base.system import module_command
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
 from nefia.config import EXTERNAL_KINDS, Config
@@ -51,7 +51,7 @@ def become_guard(setup: Setup) -> NoReturn:
     os.environ[NODE_ID] = settings.node_id
     # The exec frees the memory that reading the configuration took.
     options = ["--state-dir", settings.state_dir, "--services", str(services)]
-    os.execv(sys.executable, [*own_program("nefia.guard"), *options])
+    os.execv(sys.executable, [*module_command("nefia.guard"), *options])
 
 
 def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from nefia.base.system import pid_behind
+from nefia.base.system import socket_peer_pid
 
 _PROC = Path("/proc")
 _TCP_TABLES = (_PROC / "net/tcp", _PROC / "net/tcp6")
@@ -33,7 +33,7 @@ def cpu_seconds(pid: int | None) -> float | None:
 
 def server_of(connection: socket.socket) -> int | None:
     """Return the pid of the server at the other end of a Unix socket."""
-    return pid_behind(connection) or None
+    return socket_peer_pid(connection) or None
 
 
 def listeners_at(addresses: Mapping[str, str]) -> dict[str, int | None]:

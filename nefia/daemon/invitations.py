@@ -25,7 +25,7 @@ import structlog
 import trio
 from attrs import asdict, define, field, frozen
 
-from nefia.base.caller import now_asks, user_who_asks
+from nefia.base.caller import caller_user, set_caller
 from nefia.base.clock import LogThrottle, TrioNodeClock
 from nefia.base.errors import (
     AlreadyMember,
@@ -43,7 +43,14 @@ from nefia.config.parsing.reader import yaml_text
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
 from nefia.node.node import Node
-from nefia.tls.certificates import NODE_LIFETIME, KeyPair, in_pem, private_key, sign_node, untrusted
+from nefia.tls.certificates import (
+    NODE_LIFETIME,
+    KeyPair,
+    parse_certificates,
+    private_key,
+    sign_node,
+    untrusted,
+)
 from nefia.tls.invitation import (
     EXCHANGE_SECONDS,
     EXCHANGE_VERSION,
@@ -179,9 +186,9 @@ class Inviter:
         others = [each for each in self._invitations if each.node_id != node_id]
         if sum(not each.is_expired for each in others) >= MAX_INVITATIONS:
             raise Overloaded(f"{MAX_INVITATIONS} nodes are invited already; let some of them join")
-        [certificate] = in_pem(authority.certificate)
+        [certificate] = parse_certificates(authority.certificate)
         token, until = Token.make(certificate), time.time() + TOKEN_SECONDS
-        invitation = Invitation(node_id, token.secret.hex(), until, user=user_who_asks())
+        invitation = Invitation(node_id, token.secret.hex(), until, user=caller_user())
         replaces_a_used_one = any(each.key for each in self._invitations if each.node_id == node_id)
         self._invitations = [*others, invitation]
         await self._save()
@@ -219,7 +226,7 @@ class Inviter:
         try:
             key = read_secret(path)
             public = private_key(key).public_key()
-            authorities = in_pem(read_file(self._files.ca))
+            authorities = parse_certificates(read_file(self._files.ca))
         except (Permission, ValueError) as error:
             raise TLSFailed(
                 f"this member cannot invite, since it cannot use the CA key: {error}",
@@ -282,7 +289,7 @@ class Inviter:
         context.num_tickets = 0
         context.load_cert_chain(self._files.cert, self._files.key)
         own, authority = read_file(self._files.cert), read_file(self._files.ca)
-        leaf = in_pem(own)[0].public_bytes(serialization.Encoding.DER)
+        leaf = parse_certificates(own)[0].public_bytes(serialization.Encoding.DER)
         return ServerIdentity(context, leaf, (own.decode(), authority.decode()))
 
     async def _serve(self, proof: ServerIdentity, stream: trio.SocketStream) -> None:
@@ -304,7 +311,7 @@ class Inviter:
             await trio.aclose_forcefully(stream)
 
     def _report(self, event: str, remote: str, reason: str) -> None:
-        if self._log_throttle.worth_telling(reason):
+        if self._log_throttle.should_log(reason):
             _log.warning(event, remote=remote, reason=reason)
 
     async def _answer(
@@ -392,7 +399,7 @@ class Inviter:
                 if each.is_expired or members.get(each.node_id) is not None:
                     await self._forget(each)
                 elif each.key:
-                    now_asks(each.user)
+                    set_caller(each.user)
                     if await self._add(each.node_id, each.address, each.began):
                         await self._forget(each)  # It may be removed before the next poll.
             except NefiaError as error:

@@ -11,7 +11,14 @@ from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any
 
-from nefia.base.log_format import HEAD, LogForm, in_order, journal_head, log_form, without_head
+from nefia.base.log_format import (
+    HEAD,
+    LogFormat,
+    choose_log_format,
+    in_order,
+    journal_head,
+    without_head,
+)
 from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 
@@ -58,11 +65,11 @@ def _without_controls(value: Any) -> Any:
 
 def renderer_for(environ: Mapping[str, str]) -> structlog.typing.Processor:
     """Return the processor that formats an event as a line. `GuardLog` writes the same format."""
-    form = log_form(environ)
-    if form is LogForm.JSON:
+    form = choose_log_format(environ)
+    if form is LogFormat.JSON:
         encoded = structlog.processors.JSONRenderer()
         return lambda logger, method, event: encoded(logger, method, in_order(event))
-    if form is LogForm.JOURNAL:
+    if form is LogFormat.JOURNAL:
         details = structlog.processors.LogfmtRenderer(bool_as_flag=False)
         return lambda logger, method, event: (
             journal_head(event) + str(details(logger, method, without_head(event)))

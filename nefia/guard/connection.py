@@ -7,7 +7,7 @@ import socket
 from collections import deque
 
 from nefia.base.linux import pidfd_open
-from nefia.base.system import pid_behind
+from nefia.base.system import socket_peer_pid
 from nefia.guard.ipc import (
     MAX_MESSAGE_BYTES,
     FromGuard,
@@ -91,7 +91,7 @@ def pidfd_of_peer(connection: socket.socket) -> int | None:
     reused, it only becomes readable later than necessary, which is safe.
     """
     try:
-        return pidfd_open(pid_behind(connection))
+        return pidfd_open(socket_peer_pid(connection))
     except OSError:
         return None
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from attrs import define
 
-from nefia.base.commitment import pledge_of
+from nefia.base.commitment import commitment_of
 from nefia.guard.effects import SendProof
 
 PROOF_SECONDS = 0.5
@@ -40,7 +40,7 @@ class TenureProof:
     """The time at which the secret is discarded."""
     _pause: float = FIRST_PAUSE_SECONDS
 
-    def daemon_comes(self) -> None:
+    def daemon_connected(self) -> None:
         """Note a new daemon. The last one's exit is no longer observed, so its proof is dropped."""
         self.discard()
         self._has_daemon = True
@@ -50,7 +50,7 @@ class TenureProof:
         self.discard()
         self._secret = self.new_secret()
         self._pause = FIRST_PAUSE_SECONDS
-        return pledge_of(self._secret)
+        return commitment_of(self._secret)
 
     def tenure_over(self, now: float) -> None:
         if self._secret:

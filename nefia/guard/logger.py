@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Mapping
 
-from nefia.base.log_format import LogForm, journal_head, log_form, without_head
+from nefia.base.log_format import LogFormat, choose_log_format, journal_head, without_head
 from nefia.base.text import without_controls
 
 MAX_LINE_BYTES = 2048
@@ -26,7 +26,7 @@ class GuardLog:
     """Writes lines in the same format as the daemon's log."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
-        self._form = log_form(environ)
+        self._form = choose_log_format(environ)
         self._dropped = 0
         self._pipe = _start_writer()
 
@@ -57,9 +57,9 @@ class GuardLog:
             self._dropped += 1
 
     def _line(self, fields: Mapping[str, object]) -> str:
-        if self._form is LogForm.JSON:
+        if self._form is LogFormat.JSON:
             return json.dumps(fields, default=str)
-        if self._form is LogForm.JOURNAL:
+        if self._form is LogFormat.JOURNAL:
             return journal_head(fields) + _logfmt(without_head(fields))
         return _logfmt(fields)
 

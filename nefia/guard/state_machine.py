@@ -136,7 +136,7 @@ class TenureMachine:
         self._out.connected = True
         self._last_seq = 0
         self.newest_term = -1  # Its data directory may belong to another cluster by now.
-        self._proof.daemon_comes()
+        self._proof.daemon_connected()
         return ""
 
     def disconnect(self, now: float) -> None:

@@ -173,7 +173,7 @@ class Acceptor:
             await channel.close()
 
     def _report(self, level: Level, event: str, remote: str, reason: str) -> None:
-        if self._log_throttle.worth_telling(reason):
+        if self._log_throttle.should_log(reason):
             self._context.events.report(level, event, remote=remote, reason=reason)
 
     # Admission.

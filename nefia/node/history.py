@@ -7,7 +7,7 @@ from collections.abc import Callable
 import structlog
 from attrs import frozen
 
-from nefia.base.caller import who_asks
+from nefia.base.caller import describe_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.node.replication.replica import Replica
@@ -81,7 +81,7 @@ class EventRecorder:
             detail=detail[:MAX_DETAIL_CHARACTERS],
             reason=reason[:MAX_REASON_CHARACTERS],
             utc_ms=self.utc_ms(),
-            asked_by=who_asks(self.replica.raft.node_id),
+            asked_by=describe_caller(self.replica.raft.node_id),
         )
         try:
             await self.replica.change(event)

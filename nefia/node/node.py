@@ -16,7 +16,7 @@ from attrs import asdict
 
 import nefia
 from nefia.base.build import build_id
-from nefia.base.caller import now_asks
+from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.base.streams import Network
@@ -317,7 +317,7 @@ class Node:
 
     async def _lead(self, term: int) -> None:
         """Run the leader's tasks. This is the leadership scope, which the lease's end cancels."""
-        now_asks("")  # Do not inherit the caller of the request that started this task.
+        set_caller("")  # Do not inherit the caller of the request that started this task.
         _log.info("leadership_begins", term=term)
         try:
             async with trio.open_nursery() as nursery:

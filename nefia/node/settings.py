@@ -17,7 +17,7 @@ from nefia.config import Config, PeerConfig, RaftConfig
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
-from nefia.config.validation.programs import run_by
+from nefia.config.validation.programs import programs_run_by
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
@@ -129,7 +129,9 @@ def file_digests(config: Config) -> dict[str, str]:
     """
     paths = [os.path.abspath(s.config) for s in config.services if isinstance(s, WireguardConfig)]
     for service in config.services:
-        found = (word if "/" in word else shutil.which(word) for _, word in run_by(service))
+        found = (
+            word if "/" in word else shutil.which(word) for _, word in programs_run_by(service)
+        )
         paths += [each for each in found if each and _OPERATORS.match(each)]
     return {path: digest_of(_content(Path(path))) for path in paths}
 

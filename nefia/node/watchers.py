@@ -15,7 +15,7 @@ from nefia.base.errors import Overloaded, ShuttingDown
 from nefia.node.replication.replica import Replica
 from nefia.raft.effects import ConfigurationChanged, LeaderChanged, Notice, Removed, RoleChanged
 from nefia.state.records import RECORD_OVERHEAD_BYTES, Task
-from nefia.state.watch_events import Happening
+from nefia.state.watch_events import WatchEvent
 
 MAX_WATCHERS = 64
 MAX_UNREAD_EVENTS = 4096
@@ -25,7 +25,7 @@ MAX_EVENTS_BYTES = MAX_UNREAD_EVENTS * RECORD_OVERHEAD_BYTES
 TAKEN_BYTES = 128 * RECORD_OVERHEAD_BYTES
 """The size of one batch, give or take an event. Encoding it as JSON takes a millisecond or two."""
 
-WatchedEvent: TypeAlias = Happening | dict[str, Any]
+WatchedEvent: TypeAlias = WatchEvent | dict[str, Any]
 """A change of a session or task, or the JSON object of another event."""
 
 
@@ -85,7 +85,7 @@ class Watchers:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._watchers: list[Watcher] = []
-        self._changes: list[Happening] = []
+        self._changes: list[WatchEvent] = []
         """The changes of the batch being applied. There may be thousands, each for every
         watcher.
         """

@@ -280,13 +280,13 @@ class TenureManager(LeaderServices):
                 machine = await self._replica.read()
             except NefiaError:
                 await sleep(self._clock, RETRY_SECONDS)
-        if not machine.succession.is_released_for(raft.term) and raft.leader is not None:
-            before = machine.succession.term
+        if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:
+            before = machine.service_lease.term
             wait_seconds = max(0.0, raft.leader.predecessors_end_at - self._clock.now())
             _log.info("services_wait", for_term=before, seconds=round(wait_seconds, 3))
             with self._clock.deadline_scope(raft.leader.predecessors_end_at):
                 await self._node.fence_proofs.wait_for_proof(
-                    machine.succession.pledge_for(raft.term)
+                    machine.service_lease.commitment_for(raft.term)
                 )
                 _log.info("tenure_proven_over", term=before)
 
@@ -441,7 +441,7 @@ class TenureManager(LeaderServices):
                 self._waits_for = ""
 
     def _memory(self, service: str) -> dict[str, str]:
-        return self._replica.applier.machine.succession.remembered(service)
+        return self._replica.applier.machine.service_lease.remembered(service)
 
     # History.
 

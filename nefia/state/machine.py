@@ -59,7 +59,7 @@ from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.validation import task_number
-from nefia.state.watch_events import Happening, session_event, task_event
+from nefia.state.watch_events import WatchEvent, session_event, task_event
 
 T = TypeVar("T")
 
@@ -106,7 +106,7 @@ class Machine:
         self._queue = Queue(tasks, counters)
         self._requests = RequestCache(requests, self._queue.table.get)
         self._history = History(events)
-        self.succession = ServiceLease(counters, memories)
+        self.service_lease = ServiceLease(counters, memories)
         self.tunnels = Tunnels(peers)
         self._pending_restore: PendingRestore | None = None
         self.replaced = 0
@@ -157,10 +157,10 @@ class Machine:
             commands.BeginRestore: self._begin_restore,
             commands.RestorePart: self._restore_part,
             commands.EndRestore: self._end_restore,
-            commands.AcquireTenure: self.succession.acquire,
-            commands.PledgeTenure: self.succession.acquire,
-            commands.ReleaseTenure: self.succession.release,
-            commands.Remember: self.succession.remember,
+            commands.AcquireTenure: self.service_lease.acquire,
+            commands.PledgeTenure: self.service_lease.acquire,
+            commands.ReleaseTenure: self.service_lease.release,
+            commands.Remember: self.service_lease.remember,
             commands.AddTunnelPeer: self.tunnels.add,
             commands.RemoveTunnelPeer: self.tunnels.remove,
             commands.RestoreTunnelPeers: self._restore_part,
@@ -391,7 +391,7 @@ class Machine:
             + self._requests.table.digest()
             + self._history.table.digest()
             + self.tunnels.digest()
-            + self.succession.table.digest()
+            + self.service_lease.table.digest()
             + (self.application.digest() if self.application else 0)
         )
         return f"{total % DIGEST_MODULUS:0{2 * DIGEST_BYTES}x}"
@@ -501,9 +501,9 @@ class Machine:
         return len(self._queue.index.bucket(queue, host).ready)
 
     @property
-    def is_of_one_member(self) -> bool:
+    def never_had_peers(self) -> bool:
         """See `History.never_had_peers`."""
-        return self._history.is_of_one_member
+        return self._history.never_had_peers
 
     def history(self, limit: int) -> list[Event]:
         """Return the newest `limit` events, oldest first."""
@@ -513,7 +513,7 @@ class Machine:
         """Return the retained events after event `number`, oldest first."""
         return self._history.after(number)
 
-    def watch(self, notify: Callable[[Happening], object] | None) -> None:
+    def watch(self, notify: Callable[[WatchEvent], object] | None) -> None:
         """Call `notify` for each later change of a session or task. None stops the calls."""
         if notify is None:
             self._queue.table.observe = self._sessions.table.observe = None
@@ -534,7 +534,7 @@ class Machine:
         tasks, requests = self._queue.table.snapshot(), self._requests.table.snapshot()
         sessions, session_ids = self._sessions.table.records, list(self._sessions.ids)
         events, event_numbers = self._history.table.records, self._history.numbers()
-        memories, peers = self.succession.in_order(), self.tunnels.records()
+        memories, peers = self.service_lease.in_order(), self.tunnels.records()
         application = self.application.records() if self.application else ()
         counters, limit = self._counters(), self.budget.limit
 
@@ -619,8 +619,8 @@ class Machine:
             ready_before_task=before_task,
             task_retention_ms=queue.retention_ms,
             session_gc_ms=self._session_gc_ms,
-            tenure_term=self.succession.term,
-            tenure_held=self.succession.held,
+            tenure_term=self.service_lease.term,
+            tenure_held=self.service_lease.held,
         )
 
 

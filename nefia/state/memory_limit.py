@@ -196,7 +196,7 @@ class Budget:
             return refusal
         return self._requests.refusal() if has_id else None
 
-    def foreseen_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
+    def early_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
         return None if request_id in self._requests else self.refusal(push, bool(request_id), now)
 

@@ -25,7 +25,7 @@ _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
 
 
 @frozen
-class Happening:
+class WatchEvent:
     """A change of a session or task, as watchers see it."""
 
     change: str
@@ -35,7 +35,7 @@ class Happening:
     result here, and only the start of its error."""
 
 
-def task_event(old: Task | None, new: Task | None) -> Happening:
+def task_event(old: Task | None, new: Task | None) -> WatchEvent:
     task = new or old
     assert task is not None
     if old is None:
@@ -49,10 +49,10 @@ def task_event(old: Task | None, new: Task | None) -> Happening:
     else:
         change = _TASK_CHANGES[old.state, new.state]
     error = task.error[:MAX_ERROR_CHARACTERS]
-    return Happening(change, replace(task, payload=b"", result=b"", error=error))
+    return WatchEvent(change, replace(task, payload=b"", result=b"", error=error))
 
 
-def session_event(old: Session | None, new: Session | None, now: int) -> Happening:
+def session_event(old: Session | None, new: Session | None, now: int) -> WatchEvent:
     session = new or old
     assert session is not None
     if old is None:
@@ -63,4 +63,4 @@ def session_event(old: Session | None, new: Session | None, now: int) -> Happeni
         change = "used"
     else:
         change = "updated"
-    return Happening(change, session)
+    return WatchEvent(change, session)

@@ -25,9 +25,9 @@ SUBJECT_PUBLIC_KEY_INFO = serialization.PublicFormat.SubjectPublicKeyInfo
 
 ID_PREFIX = "nefia://"
 """A certificate names its node by a subject alternative name: this URI prefix, then the id."""
-AUTHORITY_LIFETIME, NODE_LIFETIME = timedelta(days=3650), timedelta(days=365)
+CA_LIFETIME, NODE_LIFETIME = timedelta(days=3650), timedelta(days=365)
 """The default lifetimes."""
-CLOCKS_DIFFER = timedelta(hours=1)
+CERTIFICATE_CLOCK_SKEW = timedelta(hours=1)
 """How early a certificate is accepted, since a node's clock may be slow.
 
 Backdating the certificate instead would hide its creation time, which revocation uses to recognize
@@ -65,7 +65,7 @@ class Description:
     """The node ids that the certificate names, if any."""
     may_sign: bool
     """False if a key usage extension rules out digital signatures."""
-    is_authority: bool
+    is_ca: bool
     fingerprint: str
     """The SHA-256 of the certificate."""
     key_fingerprint: str
@@ -107,7 +107,7 @@ def describe(certificate: x509.Certificate) -> Description:
             printable(uri.removeprefix(ID_PREFIX)) for uri in uris if uri.startswith(ID_PREFIX)
         ),
         may_sign=key_usage is None or key_usage.digital_signature,
-        is_authority=constraints is not None and constraints.ca,
+        is_ca=constraints is not None and constraints.ca,
         fingerprint=certificate.fingerprint(hashes.SHA256()).hex(),
         key_fingerprint=sha256(
             certificate.public_key().public_bytes(DER, SUBJECT_PUBLIC_KEY_INFO)
@@ -131,7 +131,7 @@ def _usage_name(usage: x509.ObjectIdentifier) -> str:
     return _USAGES.get(usage, usage.dotted_string)
 
 
-def why_no_node(certificate: Description) -> str | None:
+def why_not_node_certificate(certificate: Description) -> str | None:
     """Return why no node can use this certificate, whoever signed it, or None if one can.
 
     Every node is both client and server, so it needs both usages. A missing extension does not
@@ -147,7 +147,7 @@ def why_no_node(certificate: Description) -> str | None:
     return None
 
 
-def in_pem(pem: bytes) -> tuple[x509.Certificate, ...]:
+def parse_certificates(pem: bytes) -> tuple[x509.Certificate, ...]:
     """Return the certificates in a PEM file, in order. Raises ValueError for none or a bad one."""
     return untrusted(lambda: tuple(x509.load_pem_x509_certificates(clean_pem(pem))))
 
@@ -155,7 +155,7 @@ def in_pem(pem: bytes) -> tuple[x509.Certificate, ...]:
 # Creating certificates.
 
 
-def make_authority(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
+def make_ca(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
     """Create a self-signed CA that can sign node certificates, but no further CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)
@@ -165,14 +165,14 @@ def make_authority(name: str, lifetime: timedelta, now: datetime) -> KeyPair:
         .add_extension(_key_usage("key_cert_sign", "crl_sign"), critical=True)
     )
     certificate = builder.sign(key, hashes.SHA256())
-    return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), in_clear(key))
+    return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), private_key_pem(key))
 
 
 def make_node(ca: KeyPair, node_id: str, lifetime: timedelta, now: datetime) -> KeyPair:
     """Create a node's key and certificate. Raises ValueError as `sign_node` does."""
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = sign_node(ca, node_id, key.public_key(), lifetime, now)
-    return KeyPair(certificate, in_clear(key))
+    return KeyPair(certificate, private_key_pem(key))
 
 
 def sign_node(
@@ -187,8 +187,8 @@ def sign_node(
     Raises ValueError if `ca` is not a CA, or if its key does not match its certificate.
     """
     parse_node_id(node_id)
-    (signer, *_), signing_key = in_pem(ca.certificate), private_key(ca.key)
-    if not describe(signer).is_authority:
+    (signer, *_), signing_key = parse_certificates(ca.certificate), private_key(ca.key)
+    if not describe(signer).is_ca:
         raise ValueError("the certificate is not a CA certificate (its CA flag is not set)")
     if signer.public_key() != signing_key.public_key():
         raise ValueError("the key does not match the CA certificate")
@@ -260,7 +260,7 @@ def _key_usage(*usages: str) -> x509.KeyUsage:
     return x509.KeyUsage(**{usage: usage in usages for usage in _KEY_USAGES})
 
 
-def in_clear(key: ec.EllipticCurvePrivateKey) -> bytes:
+def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     """Return the key in PEM, without a passphrase, since a daemon cannot prompt for one."""
     return key.private_bytes(
         serialization.Encoding.PEM,

@@ -19,12 +19,12 @@ from attrs import field, frozen
 from nefia.base.errors import TLSFailed
 from nefia.base.system import why_not_secret
 from nefia.tls.certificates import (
-    CLOCKS_DIFFER,
+    CERTIFICATE_CLOCK_SKEW,
     Description,
     describe,
-    in_pem,
+    parse_certificates,
     untrusted,
-    why_no_node,
+    why_not_node_certificate,
 )
 from nefia.tls.keystore import MAX_FILE_BYTES, TlsFiles, clean_pem, why_not_pem
 from nefia.tls.openssl import crypto, ec, ed25519, rsa, serialization, x509
@@ -66,7 +66,7 @@ def _time_warning(certificate: Description, now: datetime) -> str | None:
     name, end = certificate.subject, certificate.not_after
     left, lifetime = end - now, end - certificate.not_before
     when = f"{end:%Y-%m-%d %H:%M} UTC"
-    if now < certificate.not_before - CLOCKS_DIFFER:
+    if now < certificate.not_before - CERTIFICATE_CLOCK_SKEW:
         return f"the certificate {name} is not valid yet; is this machine's clock right?"
     if left <= timedelta():
         return f"the certificate {name} has expired ({when}): no new connection can be made"
@@ -86,7 +86,7 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     given = cert.certificates()
     issuers = {each.issuer for each in given if each.issuer != each.subject}
     own, *chain = sorted(given, key=lambda each: each.subject in issuers)
-    if why := why_no_node(describe(own)):
+    if why := why_not_node_certificate(describe(own)):
         cert.refuse(why)
     if node_id and (ids := describe(own).node_ids) and node_id not in ids:
         cert.refuse(f"is the certificate of {', '.join(sorted(ids))}, and this node is {node_id}")
@@ -95,7 +95,7 @@ def load_credentials(files: TlsFiles, node_id: str = "") -> Credentials:
     if own.public_key() != key.public_key():
         key_file.refuse(f"is not the key of {files.cert}")
     try:
-        path = path_to_authority(own, chain, trust_store(cas))
+        path = verify_chain(own, chain, trust_store(cas))
     except crypto.X509StoreContextError as error:
         cert.refuse(f"is not signed by a CA in {files.ca} ({error})")
     return Credentials(
@@ -116,7 +116,7 @@ def trust_store(cas: tuple[x509.Certificate, ...]) -> crypto.X509Store:
     return store
 
 
-def path_to_authority(
+def verify_chain(
     certificate: x509.Certificate, chain: list[x509.Certificate], store: crypto.X509Store
 ) -> list[crypto.X509]:
     """Return the chain from `certificate` to a CA in `store`. Raises X509StoreContextError."""
@@ -144,7 +144,7 @@ class _File:
         if found.st_mode & stat.S_IWOTH:
             self.refuse(f"may be changed by everybody; chmod o-w {self.path}")
         try:
-            certificates = in_pem(content)
+            certificates = parse_certificates(content)
             for certificate in certificates:
                 untrusted(partial(describe, certificate))
         except ValueError:

@@ -27,8 +27,15 @@ from typing import Any
 from attrs import field, frozen
 
 from nefia.base.errors import InvalidArgument, NewerFormat, TLSFailed
-from nefia.tls.certificates import KeyPair, describe, in_pem, private_key, untrusted, why_no_node
-from nefia.tls.credentials import path_to_authority, trust_store
+from nefia.tls.certificates import (
+    KeyPair,
+    describe,
+    parse_certificates,
+    private_key,
+    untrusted,
+    why_not_node_certificate,
+)
+from nefia.tls.credentials import trust_store, verify_chain
 from nefia.tls.openssl import crypto, ec, hashes, serialization, x509
 
 SECRET_BYTES = 16
@@ -95,17 +102,17 @@ def is_proved(proof: object, secret: bytes, purpose: bytes, *parts: bytes) -> bo
 # The new machine's side.
 
 
-def require_authority(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
+def require_ca(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
     """Raise TLSFailed unless `leaf` (DER) chains to the token's CA among `presented` (PEM).
 
     Validity in time is ignored, since a new machine's clock may be wrong.
     """
     try:
-        chain = [certificate for pem in presented for certificate in in_pem(pem)]
+        chain = [certificate for pem in presented for certificate in parse_certificates(pem)]
         certificate = untrusted(partial(x509.load_der_x509_certificate, leaf))
-        why_not = why_no_node(untrusted(partial(describe, certificate)))
+        why_not = why_not_node_certificate(untrusted(partial(describe, certificate)))
         named = [c for c in chain if c.fingerprint(hashes.SHA256()) == token.ca_fingerprint]
-        path_to_authority(certificate, chain, trust_store(tuple(named[:1])))
+        verify_chain(certificate, chain, trust_store(tuple(named[:1])))
     except (ValueError, crypto.X509StoreContextError):
         why_not = "is not signed by the CA that the token names"
     if why_not:

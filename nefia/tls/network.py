@@ -25,8 +25,14 @@ from trio.abc import Listener, Stream
 
 from nefia.base.errors import TLSFailed
 from nefia.base.streams import Network, PeerCertificate, tls_failure
-from nefia.tls.certificates import CLOCKS_DIFFER, Description, describe, untrusted, why_no_node
-from nefia.tls.credentials import Credentials, path_to_authority, trust_store
+from nefia.tls.certificates import (
+    CERTIFICATE_CLOCK_SKEW,
+    Description,
+    describe,
+    untrusted,
+    why_not_node_certificate,
+)
+from nefia.tls.credentials import Credentials, trust_store, verify_chain
 from nefia.tls.openssl import SSL, crypto, x509
 
 T = TypeVar("T")
@@ -168,7 +174,7 @@ class TlsStream(Stream):
         """Return whether the peer's certificate chains to a CA in `store`."""
         certificate, *chain = self._tls.verdict.chain
         try:
-            path_to_authority(certificate, chain, store)
+            verify_chain(certificate, chain, store)
         except crypto.X509StoreContextError:
             return False
         return True
@@ -272,13 +278,13 @@ def _refusal(certificate: Description, error: int, depth: int) -> str:
     CAs.
     """
     is_early = error == _CODES.ERR_CERT_NOT_YET_VALID and (
-        certificate.not_before <= datetime.now(UTC) + CLOCKS_DIFFER
+        certificate.not_before <= datetime.now(UTC) + CERTIFICATE_CLOCK_SKEW
     )
     if not (error == _CODES.OK or is_early or (depth, error) == (0, _CODES.ERR_INVALID_PURPOSE)):
         why = _WHY_UNTRUSTED.get(error, f"is refused by OpenSSL (verification error {error})")
         whose = "its certificate" if depth == 0 else "its CA certificate"
         return f"{whose} {certificate.subject} {why}"
-    if depth == 0 and (why_not := why_no_node(certificate)):
+    if depth == 0 and (why_not := why_not_node_certificate(certificate)):
         return f"its certificate {certificate.subject} {why_not}"
     return ""
 

@@ -10,7 +10,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from nefia.base.clock import MAX_NEWS, NEWS_SECONDS, LogThrottle, TrioNodeClock
+from nefia.base.clock import (
+    LOG_THROTTLE_SECONDS,
+    MAX_THROTTLED_MESSAGES,
+    LogThrottle,
+    TrioNodeClock,
+)
 from nefia.base.errors import Conflict, NotFound, first_of, unwrapped
 from nefia.base.system import notify_manager, why_not_secret
 
@@ -33,10 +38,13 @@ def test_what_is_no_group_is_its_own_first() -> None:
 
 async def test_the_same_is_news_once_in_a_while(autojump_clock: MockClock) -> None:
     news = LogThrottle(TrioNodeClock())
-    assert [news.worth_telling("it") for _ in range(2)] == [True, False]
-    assert sum(news.worth_telling(f"number {n}") for n in range(2 * MAX_NEWS)) == MAX_NEWS - 1
-    await trio.sleep(NEWS_SECONDS)
-    assert news.worth_telling("it")
+    assert [news.should_log("it") for _ in range(2)] == [True, False]
+    assert (
+        sum(news.should_log(f"number {n}") for n in range(2 * MAX_THROTTLED_MESSAGES))
+        == MAX_THROTTLED_MESSAGES - 1
+    )
+    await trio.sleep(LOG_THROTTLE_SECONDS)
+    assert news.should_log("it")
 
 
 @pytest.mark.parametrize(

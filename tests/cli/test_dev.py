@@ -241,7 +241,7 @@ def test_new_nodes_have_the_services_of_the_existing_ones(tmp_path: Path) -> Non
 
 def test_root_runs_no_python_that_others_can_change(tmp_path, monkeypatch, capsys) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(nodes, "why_others_decide", lambda path: "it belongs to another user")
+    monkeypatch.setattr(nodes, "why_not_root_only", lambda path: "it belongs to another user")
     [node] = nodes.lay_out(tmp_path, 1)
     assert node.web_port is None
     assert "The web service is left out" in capsys.readouterr().err

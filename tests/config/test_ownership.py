@@ -10,7 +10,7 @@ import pytest
 
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.config.schema.top_level import ClusterConfig, Config
-from nefia.config.validation.ownership import trusted_paths, why_others_decide
+from nefia.config.validation.ownership import trusted_paths, why_not_root_only
 from nefia.config.validation.programs import lacking
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to another user")
@@ -28,8 +28,8 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_what_only_root_can_change_is_sound(file: Path) -> None:
-    assert why_others_decide(file) is None
-    assert why_others_decide(file.parent / "not there") is None
+    assert why_not_root_only(file) is None
+    assert why_not_root_only(file.parent / "not there") is None
 
 
 @pytest.mark.parametrize(
@@ -51,37 +51,37 @@ def test_what_only_root_can_change_is_sound(file: Path) -> None:
 )
 def test_the_file_and_the_way_to_it(file: Path, spoil: Callable[[Path], None], says: str) -> None:
     spoil(file)
-    assert why_others_decide(file) == says.format(file, file.parent)
+    assert why_not_root_only(file) == says.format(file, file.parent)
 
 
 def test_a_directory_like_tmp_leads_to_a_file_but_is_none_to_keep_state_in(file: Path) -> None:
     file.parent.chmod(0o1777)
-    assert why_others_decide(file) is None
-    assert "chmod go-w" in (why_others_decide(file.parent) or "")
+    assert why_not_root_only(file) is None
+    assert "chmod go-w" in (why_not_root_only(file.parent) or "")
 
 
 def test_links_are_followed_and_judged_themselves(file: Path, tmp_path: Path) -> None:
     link = tmp_path / "link"
     link.symlink_to("directory/../directory/file")
-    assert why_others_decide(link) is None
+    assert why_not_root_only(link) is None
     os.chown(link, NOBODY, 0, follow_symlinks=False)
-    assert why_others_decide(link) == f"{link} belongs to the user nobody; chown root {link}"
+    assert why_not_root_only(link) == f"{link} belongs to the user nobody; chown root {link}"
     os.chown(link, 0, 0, follow_symlinks=False)
     file.chmod(0o666)
-    assert str(file) in (why_others_decide(link) or "")
+    assert str(file) in (why_not_root_only(link) or "")
 
 
 def test_a_circle_of_links_is_for_who_opens_it(tmp_path: Path) -> None:
     (tmp_path / "a").symlink_to("b")
     (tmp_path / "b").symlink_to("a")
-    assert why_others_decide(tmp_path / "a") is None
+    assert why_not_root_only(tmp_path / "a") is None
 
 
 def test_what_is_missing_in_a_directory_like_tmp_may_come_from_anybody(file: Path) -> None:
     file.parent.chmod(0o1777)
     missing = file.with_name("missing")
-    assert "other users could create it in" in (why_others_decide(missing) or "")
-    assert why_others_decide(missing, is_made_by_us=True) is None
+    assert "other users could create it in" in (why_not_root_only(missing) or "")
+    assert why_not_root_only(missing, is_made_by_us=True) is None
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_what_is_missing_is_found_wherever_a_line_names_it(
 
 
 def test_a_relative_path_is_no_certain_file() -> None:
-    assert "write an absolute path" in (why_others_decide(Path("a.sh")) or "")
+    assert "write an absolute path" in (why_not_root_only(Path("a.sh")) or "")
 
 
 def test_what_a_tunnels_file_has_the_shell_run_decides(file: Path, tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ from nefia.daemon import invitations
 from nefia.daemon.invitations import Inviter
 from nefia.node.node import Node
 from nefia.raft.configuration import Configuration, Member, RevokedName
-from nefia.tls.certificates import describe, in_pem
+from nefia.tls.certificates import describe, parse_certificates
 from nefia.tls.invitation import Token, is_vouched
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, tls_paths, write_file
 from nefia.tls.openssl import ec
@@ -133,7 +133,7 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(place: Place) -
     key = new_key()
     answer = await join(address, token, key)
     assert answer["node_id"] == "node-2"
-    [certificate] = in_pem(answer["certificate"].encode())
+    [certificate] = parse_certificates(answer["certificate"].encode())
     assert certificate.public_key() == key.public_key()
     assert "run:" in answer["shared"] or '"run"' in answer["shared"]
     assert place.member.members == ["node-1"]
@@ -172,7 +172,7 @@ async def test_a_member_that_does_not_lead_passes_it_on_with_the_authoritys_word
     place.member.runs.add("node-2")
     await eventually(lambda: place.member.forwarded)
     [request] = place.member.forwarded
-    authorities = in_pem((place.directory / CA).read_bytes())
+    authorities = parse_certificates((place.directory / CA).read_bytes())
     said = {
         "cluster_id": CLUSTER,
         "node_id": "node-2",
@@ -201,7 +201,7 @@ async def test_who_is_not_invited_gets_nothing(place: Place) -> None:
 
 
 def began(answer: dict[str, Any]) -> int:
-    [certificate] = in_pem(answer["certificate"].encode())
+    [certificate] = parse_certificates(answer["certificate"].encode())
     return describe(certificate).shown.began_s
 
 

@@ -42,8 +42,8 @@ class AdvanceTime(""",
     ),
     Patch(
         "nefia/state/machine.py",
-        "            commands.Remember: self.succession.remember,",
-        f"""            commands.Remember: self.succession.remember,
+        "            commands.Remember: self.service_lease.remember,",
+        f"""            commands.Remember: self.service_lease.remember,
             commands.Greet: lambda greeting, now: self._history.record(
                 self.applied_index,
                 now,

@@ -12,7 +12,7 @@ from typing import Any
 
 from attrs import define, evolve, field
 
-from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.guard.effects import (
     CallAction,
     Census,
@@ -396,9 +396,9 @@ class World:
         self.proven += 1
         if self.processes or self.links:
             raise Violation("it is proven to be over while something is left")
-        if pledge_of(secret) not in self.pledged:
+        if commitment_of(secret) not in self.pledged:
             raise Violation("a tenure is proven to be over that has never begun here")
-        if self.pledged[pledge_of(secret)].lives:
+        if self.pledged[commitment_of(secret)].lives:
             raise Violation("a tenure is proven to be over whose daemon lives")
 
     def hear(self, message: FromGuard) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.guard.ipc import SOCKET_NAME, Ask, Over, Pledged, Recipients, Statuses
 from tests.guard.guard_driver import GuardProcess, guard, hook
 from tests.waiting import LIMIT_SECONDS, until
@@ -65,7 +65,7 @@ def test_the_secret_comes_after_the_clean_up(
         pledge = running.receive(Pledged).pledge
         assert running.start(hook("true", f"sleep 0.1; touch {tmp_path}/demoted")) == ""
     running.connection.close()
-    assert pledge_of(member.recv(SECRET_BYTES)) == pledge
+    assert commitment_of(member.recv(SECRET_BYTES)) == pledge
     assert (tmp_path / "demoted").exists()
 
 

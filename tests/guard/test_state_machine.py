@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.guard.effects import Census, KillAll, SendToDaemon, Spawn, TakeCensus, Terminate
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, FromGuard, LeaseHeld, Pledged
 from nefia.guard.lifecycle import MAX_SERVICES, ServiceSpec
@@ -57,7 +57,7 @@ def machine() -> TenureMachine:
     machine = TenureMachine(0.0, lambda: SECRET)
     assert machine.connect(0.0) == ""
     machine.begin(0.0, 1, term=1, lease_end=1.0, stop_budget=0.5)
-    assert said(machine) == [Pledged(pledge_of(SECRET)), Answered(1, "")]
+    assert said(machine) == [Pledged(commitment_of(SECRET)), Answered(1, "")]
     return machine
 
 

@@ -29,13 +29,13 @@ PROOF_MUTANTS = (
     _of_guard(
         "the daemon is told the secret",
         PROOF,
-        "return pledge_of(self._secret)",
+        "return commitment_of(self._secret)",
         "return self._secret.hex()",
     ),
     _of_cluster(
         "the pledge passes for the secret",
         PROOFS,
-        "shown = pledge_of(data)",
+        "shown = commitment_of(data)",
         "shown = data.hex()",
     ),
     _of_guard(

@@ -12,7 +12,7 @@ import trio.testing
 from attrs import evolve
 from trio.testing import MockClock
 
-from nefia.base.clock import MAX_NEWS, NEWS_SECONDS, TrioNodeClock
+from nefia.base.clock import LOG_THROTTLE_SECONDS, MAX_THROTTLED_MESSAGES, TrioNodeClock
 from nefia.base.errors import OtherCluster
 from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.net.acceptor import (
@@ -309,15 +309,17 @@ async def test_a_flood_of_garbage_does_not_fill_the_log(
     autojump_clock: MockClock, here: Here
 ) -> None:
     async def flood() -> None:
-        for number in range(3 * MAX_NEWS):
+        for number in range(3 * MAX_THROTTLED_MESSAGES):
             for _ in range(2):
                 await ends(await here.dial((10_000 + number).to_bytes(4, "big")))
 
     await flood()
-    assert len(here.reasons("garbage")) == len(set(here.reasons("garbage"))) == MAX_NEWS
-    await trio.sleep(NEWS_SECONDS)
+    assert (
+        len(here.reasons("garbage")) == len(set(here.reasons("garbage"))) == MAX_THROTTLED_MESSAGES
+    )
+    await trio.sleep(LOG_THROTTLE_SECONDS)
     await flood()
-    assert len(here.reasons("garbage")) == 2 * MAX_NEWS
+    assert len(here.reasons("garbage")) == 2 * MAX_THROTTLED_MESSAGES
 
 
 # Who may speak with whom.

@@ -52,7 +52,7 @@ class ProvingGuard(StubGuard):
 
     def _new_proof(self) -> TenureProof:
         proof = TenureProof(lambda: self._random.randbytes(SECRET_BYTES))
-        proof.daemon_comes()
+        proof.daemon_connected()
         return proof
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:

@@ -64,7 +64,7 @@ def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
 def test_absurd_faults_are_none(name: str, number: int) -> None:
     driver = Driver()
     driver.do(Remember(FAULTS, "n", f'{{"{name}":{number}}}'))
-    assert PlacementState.of(driver.restored().succession).faults == {"n": Faults()}
+    assert PlacementState.of(driver.restored().service_lease).faults == {"n": Faults()}
 
 
 async def test_a_long_readiness_is_not_decoded(cluster: Cluster) -> None:

@@ -28,7 +28,7 @@ def doubts(process: Process) -> bool:
 
 def spoil(cluster: Cluster, name: str) -> None:
     """As a memory that forgets would: one number of the state is another."""
-    cluster.up[name].machine.succession.term += 7
+    cluster.up[name].machine.service_lease.term += 7
 
 
 async def kinds(cluster: Cluster, name: str) -> list[tuple[str, str]]:

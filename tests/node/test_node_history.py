@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.caller import now_asks
+from nefia.base.caller import set_caller
 from nefia.base.errors import (
     InvalidArgument,
     NewerFormat,
@@ -349,11 +349,11 @@ async def test_without_the_setting_nobody_is_removed(cluster: Cluster) -> None:
 
 async def test_it_tells_which_user_of_which_member_has_asked(cluster: Cluster) -> None:
     """Also where a follower has passed it on; and nobody has asked for what nefia does itself."""
-    now_asks("uid 7")
+    set_caller("uid 7")
     await cluster.ask("n1", "remove_peer", id="n3")
     done = await cluster.ask("n2", "transfer_leader", to="n2", forward=True)
     assert done["leader_id"] == "n2", "the old leader is let say so"
-    now_asks("")
+    set_caller("")
     await trio.sleep(1.0)  # until the new leader has written down its election
     events = await history(cluster)
     by = {(event["kind"], event["node_id"]): event["asked_by"] for event in events}

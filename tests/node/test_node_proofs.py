@@ -7,7 +7,7 @@ import socket
 import pytest
 import trio
 
-from nefia.base.commitment import SECRET_BYTES, pledge_of
+from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.node.placement.fence_proofs import (
     GREETING_SECONDS,
     MAX_EARLY,
@@ -18,7 +18,7 @@ from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
 SECRET = b"s" * SECRET_BYTES
-PLEDGE = pledge_of(SECRET)
+PLEDGE = commitment_of(SECRET)
 
 
 async def pledge(cluster: Cluster, pledged: str) -> None:
@@ -45,7 +45,7 @@ async def test_the_secret_proves_it_however_often_it_comes(proofs: FenceProofs) 
     for _ in range(2):
         proofs.on_datagram(SECRET)
         assert await proves(proofs, PLEDGE)
-    assert not await proves(proofs, pledge_of(b"another"))
+    assert not await proves(proofs, commitment_of(b"another"))
 
 
 async def test_a_secret_may_come_before_its_pledge_is_applied(cluster: Cluster) -> None:

@@ -204,11 +204,11 @@ async def test_a_transfer_that_fails_begins_a_new_term(services: ServiceCluster)
 
 async def test_what_was_released_is_acquired_again(services: ServiceCluster) -> None:
     machine = services.cluster.up["n1"].machine
-    assert machine.succession.held
+    assert machine.service_lease.held
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
     machine = services.cluster.up["n2"].machine
-    assert (machine.succession.term, machine.succession.held) == (
+    assert (machine.service_lease.term, machine.service_lease.held) == (
         services.cluster.up["n2"].raft.term,
         True,
     )

@@ -16,7 +16,7 @@ from nefia.node.settings import SnapshotSettings
 from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, Options, epoch_of
 from nefia.state.restore import Step, encode_step, steps
-from nefia.state.watch_events import Happening
+from nefia.state.watch_events import WatchEvent
 from nefia.storage.snapshot.format import read_records
 from tests.node.cluster import SETTINGS, Cluster
 from tests.node.snapshots import (
@@ -257,7 +257,7 @@ async def test_who_watches_is_told_that_all_has_changed(nursery: trio.Nursery) -
         await fill(cluster, 1, seed=2)
         for watcher in watchers.values():
             (happening,) = await watcher.take()
-            assert isinstance(happening, Happening)
+            assert isinstance(happening, WatchEvent)
             assert happening.change == "pushed"
 
 

@@ -171,7 +171,7 @@ class Successions:
 
         def look() -> None:
             assert process is not None
-            if not acquired.is_set() and process.machine.succession.term == process.raft.term:
+            if not acquired.is_set() and process.machine.service_lease.term == process.raft.term:
                 acquired.set()
                 self._crash_unheard(name)
 

@@ -21,7 +21,7 @@ from nefia.state.commands import (
     UpdateSession,
 )
 from nefia.state.records import Outcome, TasksOutcome, TaskState
-from nefia.state.watch_events import Happening
+from nefia.state.watch_events import WatchEvent
 from tests.state.state_driver import HOUR_MS, NEW_SESSION, Driver
 
 PUSH = PushTasks((NewTask(b"1"),))
@@ -223,7 +223,7 @@ def test_sessions_are_remembered_likewise() -> None:
 def test_what_a_claim_has_brought_can_be_given_back_as_if_it_had_never_been() -> None:
     driver = Driver()
     driver.push(max_attempts=1)
-    seen: list[Happening] = []
+    seen: list[WatchEvent] = []
     driver.machine.watch(seen.append)
     for _ in range(3):
         claimed = driver.task(CLAIM, "claim")

@@ -306,7 +306,7 @@ def test_a_node_that_loads_a_snapshot_counts_and_decides_alike(seed):
             c.Change(driver.now_ms, random.choice(["", new_id()]), random_command(random, driver))
             for _ in range(random.randint(1, 8))
         ]
-        driver.machine.budget.foreseen_refusal(push(LARGE), "", driver.machine.time_ms)
+        driver.machine.budget.early_refusal(push(LARGE), "", driver.machine.time_ms)
         index = other.applied_index + 1
         outcomes = driver.machine.apply(index, changes)
         assert other.apply(index, changes) == outcomes

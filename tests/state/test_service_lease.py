@@ -12,7 +12,7 @@ from tests.state.state_driver import Driver
 
 
 def held(machine: Machine) -> tuple[int, bool]:
-    return machine.succession.term, machine.succession.held
+    return machine.service_lease.term, machine.service_lease.held
 
 
 def test_a_tenure_is_held_until_it_is_released() -> None:
@@ -36,26 +36,26 @@ def test_nobody_releases_the_tenure_of_a_later_term() -> None:
 def test_a_pledge_counts_for_the_tenure_that_it_came_with() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
-    assert driver.machine.succession.pledge_for(4) == "f" * 64
-    assert Machine.from_records(driver.machine.snapshot_records()).succession.pledge_for(4)
+    assert driver.machine.service_lease.commitment_for(4) == "f" * 64
+    assert Machine.from_records(driver.machine.snapshot_records()).service_lease.commitment_for(4)
     assert held(driver.machine) == (3, True)
     driver.do(AcquireTenure(5))
-    assert driver.machine.succession.pledge_for(6) == ""
+    assert driver.machine.service_lease.commitment_for(6) == ""
 
 
 def test_a_pledge_ends_with_its_epoch() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
-    assert driver.machine.succession.pledge_for(first_of_next_epoch(3)) == ""
+    assert driver.machine.service_lease.commitment_for(first_of_next_epoch(3)) == ""
 
 
 def test_so_does_a_release() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
-    assert not driver.machine.succession.is_released_for(4)
+    assert not driver.machine.service_lease.is_released_for(4)
     driver.do(ReleaseTenure(3))
-    assert driver.machine.succession.is_released_for(4)
-    assert not driver.machine.succession.is_released_for(first_of_next_epoch(3))
+    assert driver.machine.service_lease.is_released_for(4)
+    assert not driver.machine.service_lease.is_released_for(first_of_next_epoch(3))
 
 
 def test_what_was_learned_is_remembered_replaced_and_forgotten() -> None:
@@ -63,12 +63,12 @@ def test_what_was_learned_is_remembered_replaced_and_forgotten() -> None:
     driver.do(Remember("wg0", "b", "1"))
     driver.do(Remember("wg0", "a", "2"))
     driver.do(Remember("wg1", "a", "3"))
-    assert list(driver.machine.succession.remembered("wg0").items()) == [("a", "2"), ("b", "1")]
+    assert list(driver.machine.service_lease.remembered("wg0").items()) == [("a", "2"), ("b", "1")]
     driver.do(Remember("wg0", "a", "4"))
-    assert driver.machine.succession.remembered("wg0")["a"] == "4"
+    assert driver.machine.service_lease.remembered("wg0")["a"] == "4"
     driver.do(Remember("wg0", "a", ""))
     driver.do(Remember("wg0", "never", ""))
-    assert list(driver.machine.succession.remembered("wg0")) == ["b"]
+    assert list(driver.machine.service_lease.remembered("wg0")) == ["b"]
 
 
 def test_only_so_much_is_remembered() -> None:
@@ -79,9 +79,9 @@ def test_only_so_much_is_remembered() -> None:
     assert isinstance(refusal, Refusal)
     assert refusal.code == "overloaded"
     driver.do(Remember("wg0", "7", "y"))  # what is known may still change
-    assert driver.machine.succession.remembered("wg0")["7"] == "y"
+    assert driver.machine.service_lease.remembered("wg0")["7"] == "y"
     driver.do(Remember(DRAINED, "n1", YES))
-    assert driver.machine.succession.remembered(DRAINED) == {"n1": YES}
+    assert driver.machine.service_lease.remembered(DRAINED) == {"n1": YES}
 
 
 def test_both_are_in_snapshot_and_digest() -> None:
@@ -93,5 +93,5 @@ def test_both_are_in_snapshot_and_digest() -> None:
     assert len({before, tenure, driver.machine.digest()}) == 3
     again = Machine.from_records(driver.machine.snapshot_records())
     assert held(again) == (3, True)
-    assert again.succession.remembered("wg0") == driver.machine.succession.remembered("wg0")
+    assert again.service_lease.remembered("wg0") == driver.machine.service_lease.remembered("wg0")
     assert again.digest() == driver.machine.digest()

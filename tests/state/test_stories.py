@@ -19,7 +19,7 @@ from nefia.state.commands import Change
 from nefia.state.machine import Machine
 from nefia.state.queue import tasks as queue
 from nefia.state.records import Counters, Outcome, Record, TaskState
-from nefia.state.watch_events import Happening
+from nefia.state.watch_events import WatchEvent
 from tests import ROOT
 from tests.state.story import QUEUES, told
 
@@ -48,7 +48,7 @@ class Seen:
     """All that can be seen of changes that came in entries of a size, but for the entries."""
 
     outcomes: list[Outcome] = field(factory=list)
-    happenings: list[Happening] = field(factory=list)
+    happenings: list[WatchEvent] = field(factory=list)
     records: list[Record] = field(factory=list)
     derived: list[object] = field(factory=list)
 

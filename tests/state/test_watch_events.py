@@ -15,14 +15,14 @@ from nefia.state.commands import (
     UpdateSession,
 )
 from nefia.state.records import Session, Task
-from nefia.state.watch_events import MAX_ERROR_CHARACTERS, Happening
+from nefia.state.watch_events import MAX_ERROR_CHARACTERS, WatchEvent
 from tests.state.state_driver import Driver
 
 LEASE_MS = 1_000
 
 
-def watched(driver: Driver) -> list[Happening]:
-    seen: list[Happening] = []
+def watched(driver: Driver) -> list[WatchEvent]:
+    seen: list[WatchEvent] = []
     driver.machine.watch(seen.append)
     return seen
 

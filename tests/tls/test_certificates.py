@@ -11,7 +11,14 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import TLSFailed
-from nefia.tls.certificates import KeyPair, describe, in_pem, make_authority, make_node, why_no_node
+from nefia.tls.certificates import (
+    KeyPair,
+    describe,
+    make_ca,
+    make_node,
+    parse_certificates,
+    why_not_node_certificate,
+)
 from nefia.tls.credentials import load_credentials
 from nefia.tls.openssl import serialization
 from tests.tls.certificates import RECIPES, bake, signer, write
@@ -22,31 +29,37 @@ DAY = timedelta(days=1)
 
 @pytest.fixture(scope="module")
 def authority() -> KeyPair:
-    return make_authority("nefia", 100 * DAY, NOW)
+    return make_ca("nefia", 100 * DAY, NOW)
 
 
 class TestMaking:
     def test_an_authority(self, authority: KeyPair) -> None:
-        [certificate] = in_pem(authority.certificate)
+        [certificate] = parse_certificates(authority.certificate)
         described = describe(certificate)
         assert described.subject == described.issuer == "CN=nefia"
-        assert described.is_authority
+        assert described.is_ca
         assert described.usages is None
         assert described.not_after == NOW + 100 * DAY
-        assert why_no_node(described) is not None, "its own certificate is not a node's"
+        assert why_not_node_certificate(described) is not None, (
+            "its own certificate is not a node's"
+        )
 
     def test_a_node(self, authority: KeyPair) -> None:
-        [certificate] = in_pem(make_node(authority, "node-1", 30 * DAY, NOW).certificate)
+        [certificate] = parse_certificates(
+            make_node(authority, "node-1", 30 * DAY, NOW).certificate
+        )
         described = describe(certificate)
         assert (described.subject, described.issuer) == ("CN=node-1", "CN=nefia")
         assert described.usages == frozenset({"serverAuth", "clientAuth"})
         assert described.node_ids == {"node-1"}
         assert (described.not_before, described.not_after) == (NOW, NOW + 30 * DAY)
-        assert not described.is_authority
-        assert why_no_node(described) is None
+        assert not described.is_ca
+        assert why_not_node_certificate(described) is None
 
     def test_no_node_outlives_its_authority(self, authority: KeyPair) -> None:
-        [certificate] = in_pem(make_node(authority, "node-1", 999 * DAY, NOW).certificate)
+        [certificate] = parse_certificates(
+            make_node(authority, "node-1", 999 * DAY, NOW).certificate
+        )
         assert certificate.not_valid_after_utc == NOW + 100 * DAY
 
     def test_what_is_made_is_accepted(self, authority: KeyPair, tmp_path: Path) -> None:
@@ -63,7 +76,7 @@ class TestMaking:
             make_node(node, "node-2", 30 * DAY, NOW)
 
     def test_the_key_has_to_be_the_authoritys(self, authority: KeyPair) -> None:
-        mixed = evolve(authority, key=make_authority("other", DAY, NOW).key)
+        mixed = evolve(authority, key=make_ca("other", DAY, NOW).key)
         with pytest.raises(ValueError, match="the key does not match"):
             make_node(mixed, "node-2", 30 * DAY, NOW)
 
@@ -86,8 +99,8 @@ USAGE_RULES = {
 
 @pytest.mark.parametrize(("recipe", "good"), USAGE_RULES.items())
 def test_extended_key_usages(recipe: str, good: bool) -> None:
-    described = describe(in_pem(bake(recipe, "node-1").certificate)[0])
-    assert (why_no_node(described) is None) == good
+    described = describe(parse_certificates(bake(recipe, "node-1").certificate)[0])
+    assert (why_not_node_certificate(described) is None) == good
 
 
 def refusal(tmp_path: Path, pair: KeyPair, node_id: str = "node-1", **files: bytes) -> TLSFailed:
@@ -207,14 +220,14 @@ class TestTime:
     )
     def test_in_time(self, days: float, left: float, due: bool, tmp_path: Path) -> None:
         """Thirty days before the end, or in the last third of a short life."""
-        authority = make_authority("nefia", 1000 * DAY, NOW)
+        authority = make_ca("nefia", 1000 * DAY, NOW)
         node = make_node(authority, "node-1", days * DAY, NOW)
         found = load_credentials(write(tmp_path, node, ca=authority.certificate))
         warning = found.warning(NOW + (days - left) * DAY)
         assert (warning is not None and "CN=node-1 expires soon" in warning) == due
 
     def test_the_authority_counts_too(self, tmp_path: Path) -> None:
-        authority = make_authority("nefia", 20 * DAY, NOW - 15 * DAY)
+        authority = make_ca("nefia", 20 * DAY, NOW - 15 * DAY)
         node = make_node(authority, "node-1", 5 * DAY, NOW)
         found = load_credentials(write(tmp_path, node, ca=authority.certificate))
         warning = found.warning(NOW)

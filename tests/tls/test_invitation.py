@@ -9,12 +9,12 @@ import pytest
 
 from nefia.base.errors import InvalidArgument, TLSFailed
 from nefia.tls.certificates import (
-    AUTHORITY_LIFETIME,
+    CA_LIFETIME,
     NODE_LIFETIME,
     KeyPair,
-    in_pem,
-    make_authority,
+    make_ca,
     make_node,
+    parse_certificates,
 )
 from nefia.tls.invitation import (
     JOIN,
@@ -26,18 +26,18 @@ from nefia.tls.invitation import (
     is_vouched,
     prove,
     requested_key,
-    require_authority,
+    require_ca,
     vouch_for,
 )
 from nefia.tls.openssl import ec, serialization, x509
 
 NOW = datetime(2026, 12, 17, tzinfo=UTC)
-AUTHORITY = make_authority("ours", AUTHORITY_LIFETIME, NOW)
-OTHER = make_authority("theirs", AUTHORITY_LIFETIME, NOW)
+AUTHORITY = make_ca("ours", CA_LIFETIME, NOW)
+OTHER = make_ca("theirs", CA_LIFETIME, NOW)
 
 
 def certificate(pair: KeyPair) -> x509.Certificate:
-    return in_pem(pair.certificate)[0]
+    return parse_certificates(pair.certificate)[0]
 
 
 def leaf(authority: KeyPair) -> bytes:
@@ -80,8 +80,8 @@ def test_a_proof_holds_for_one_purpose_one_connection_and_one_text() -> None:
 def test_only_members_of_the_inviting_cluster_are_shown_a_proof() -> None:
     token = Token.make(certificate(AUTHORITY))
     ours, theirs = AUTHORITY.certificate, OTHER.certificate
-    require_authority(token, leaf(AUTHORITY), [ours])
-    require_authority(token, leaf(AUTHORITY), [theirs, ours])
+    require_ca(token, leaf(AUTHORITY), [ours])
+    require_ca(token, leaf(AUTHORITY), [theirs, ours])
     for shown, presented in (
         (leaf(OTHER), [theirs]),
         (leaf(OTHER), [ours]),
@@ -95,7 +95,7 @@ def test_only_members_of_the_inviting_cluster_are_shown_a_proof() -> None:
         with pytest.raises(
             TLSFailed, match="not a member of the cluster that issued the invitation"
         ):
-            require_authority(token, shown, presented)
+            require_ca(token, shown, presented)
 
 
 def test_a_certificate_is_made_for_who_has_the_key() -> None:

@@ -34,7 +34,7 @@ MUTANTS = {
     ),
     "released is taken for granted": Mutant(
         "nefia/services/tenure.py",
-        "if not machine.succession.is_released_for(raft.term) and raft.leader is not None:",
+        "if not machine.service_lease.is_released_for(raft.term) and raft.leader is not None:",
         "if False:",
         "kill_stubborn",
         LONG_BUDGET,

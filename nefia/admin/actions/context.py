@@ -11,7 +11,7 @@ from msgspec import Raw
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.views import Views
-from nefia.base.caller import client_who_asks, who_asks
+from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
 from nefia.node.node import Node
@@ -36,7 +36,7 @@ class Context:
 
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
-        outcome = await self.node.replica.change(command, request_id, client_who_asks())
+        outcome = await self.node.replica.change(command, request_id, caller_key())
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
         return outcome
@@ -83,4 +83,4 @@ def to_forward(request: AdminRequest, **changed: str) -> dict[str, Any]:
 def log_request(request: AdminRequest) -> None:
     """Log an operator's change with its parameters and its caller."""
     given = {name: value for name, value in vars(request.params).items() if value not in ("", None)}
-    _log.info("change_asked", action=request.action, by=who_asks("this node"), **given)
+    _log.info("change_asked", action=request.action, by=describe_caller("this node"), **given)

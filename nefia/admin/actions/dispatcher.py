@@ -12,7 +12,7 @@ from nefia.admin.actions.action import Access, View
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, JsonObject, Reply, Stream
-from nefia.base.caller import client_who_asks
+from nefia.base.caller import caller_key
 from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown
 from nefia.node.node import Node
 from nefia.state.records import Outcome, Refusal
@@ -71,7 +71,7 @@ class Dispatcher:
         try:
             command = action.command(self._handlers[request.action], request)
             settle = partial(self._settle, action.view, request, reply)
-            self._node.replica.propose(command, request.request_id, settle, client_who_asks())
+            self._node.replica.propose(command, request.request_id, settle, caller_key())
         except NefiaError as error:
             reply(error)
         return None

@@ -10,7 +10,7 @@ from nefia.admin.actions.action import REASON, Access, action, actions_of
 from nefia.admin.actions.context import Context, log_request, read_result
 from nefia.admin.parameters import NAME, Parameter
 from nefia.admin.protocol import AdminRequest
-from nefia.base.caller import client_who_asks
+from nefia.base.caller import caller_key
 from nefia.base.errors import NoLeader, NotInitialized, NotLeader
 
 _NAME = Parameter("name", NAME, "The name of the service.")
@@ -87,5 +87,5 @@ ACTIONS = actions_of(ServiceActions)
 
 def _asks_for_the_leader(request: AdminRequest) -> bool:
     """Return whether the client explicitly wants the leader's answer rather than this node's."""
-    was_forwarded = isinstance(client_who_asks(), str)
+    was_forwarded = isinstance(caller_key(), str)
     return request.forward or was_forwarded or "consistency" in request.raw

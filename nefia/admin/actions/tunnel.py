@@ -29,7 +29,7 @@ from nefia.admin.parameters import (
     whole_number,
 )
 from nefia.admin.protocol import AdminRequest
-from nefia.base.caller import client_who_asks, who_asks
+from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Overloaded, TooLarge
 from nefia.base.text import format_address, format_instant, format_second
 from nefia.config.diff import listed
@@ -261,7 +261,7 @@ class TunnelActions:
         self, commands: Sequence[AddTunnelPeer], refused: dict[str, str]
     ) -> list[str]:
         """Commit the commands together, and return the names of the peers that were added."""
-        replica, client = self._node.replica, client_who_asks()
+        replica, client = self._node.replica, caller_key()
         promises = []
         for command in commands:
             promise: Promise[Outcome] = Promise()
@@ -385,7 +385,7 @@ class TunnelActions:
         return {"peer": view, "changed": outcome.changed, "in_effect": in_effect}
 
     async def _record(self, detail: str) -> None:
-        _log.info("tunnel_changed", what=detail, by=who_asks("this node"))
+        _log.info("tunnel_changed", what=detail, by=describe_caller("this node"))
         await self._node.history.record(TUNNEL, self._node.replica.raft.node_id, detail)
 
     async def _find_as_leader(self, name: str) -> tuple[Tunnel, PeerDirectory]:

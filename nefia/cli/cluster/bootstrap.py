@@ -137,10 +137,10 @@ def _require_valid(setup: Setup, path: Path) -> None:
 def certify(directory: Path, node_id: str) -> list[Path]:
     """Create the CA and the node's certificate unless they exist. Return the new files."""
     from nefia.tls.certificates import (
-        AUTHORITY_LIFETIME,
+        CA_LIFETIME,
         NODE_LIFETIME,
         KeyPair,
-        make_authority,
+        make_ca,
         make_node,
     )
 
@@ -148,7 +148,7 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     if (directory / CA_KEY).exists():
         ca = KeyPair(read_file(directory / CA), read_secret(directory / CA_KEY))
     else:
-        ca = make_authority(f"nefia {node_id}", AUTHORITY_LIFETIME, now)
+        ca = make_ca(f"nefia {node_id}", CA_LIFETIME, now)
         new |= {CA_KEY: ca.key, CA: ca.certificate}
     if not (directory / CERT).exists():
         pair = make_node(ca, node_id, NODE_LIFETIME, now)

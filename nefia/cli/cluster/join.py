@@ -96,10 +96,10 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
 
 def _is_taken(path: Path) -> bool:
     """Return whether a file is in the way. The package's comment-only nefia.yaml is not."""
-    from nefia.config.parsing.writer import says_nothing
+    from nefia.config.parsing.writer import has_only_comments
 
     content = _read(path)
-    return os.path.lexists(path) and (content is None or not says_nothing(content))
+    return os.path.lexists(path) and (content is None or not has_only_comments(content))
 
 
 def _read_token() -> str:
@@ -135,11 +135,11 @@ def _require_free(conflicts: Sequence[str]) -> None:
 
 def _require_safe(paths: Iterable[Path]) -> None:
     """Raise Permission if another user could change a file that root is about to write."""
-    from nefia.config.validation.ownership import why_others_decide
+    from nefia.config.validation.ownership import why_not_root_only
 
     if os.geteuid() != 0:
         return
-    reasons = [why_others_decide(path, is_made_by_us=True) for path in paths]
+    reasons = [why_not_root_only(path, is_made_by_us=True) for path in paths]
     if found := dict.fromkeys(filter(None, reasons)):
         raise Permission("; ".join(found), hint="fix that, and run the command again")
 
@@ -149,13 +149,13 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
 
     A token is valid for only one key. The key has a temporary name until its certificate arrives.
     """
-    from nefia.tls.certificates import in_clear, private_key
+    from nefia.tls.certificates import private_key, private_key_pem
     from nefia.tls.openssl import ec as curves
 
     with suppress(Permission, ValueError):
         return private_key(read_secret(pending))
     key = curves.generate_private_key(curves.SECP256R1())
-    write_file(pending, in_clear(key), MODES[KEY])
+    write_file(pending, private_key_pem(key), MODES[KEY])
     return key
 
 

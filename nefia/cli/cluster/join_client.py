@@ -98,7 +98,7 @@ def ask(
         ask_for_certificate,
         is_proved,
         prove,
-        require_authority,
+        require_ca,
         require_version,
     )
 
@@ -107,7 +107,7 @@ def ask(
         exchange = Line(tls, EXCHANGE_SECONDS)
         greeting = exchange.receive(MAX_GREETING_BYTES)
         leaf = tls.getpeercert(binary_form=True) or b""
-        require_authority(token, leaf, [str(pem).encode() for pem in greeting["presented"]])
+        require_ca(token, leaf, [str(pem).encode() for pem in greeting["presented"]])
         require_version(greeting)
         if own_address is None:
             own_address = format_address(tls.getsockname()[0], int(greeting["port"]))

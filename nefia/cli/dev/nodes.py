@@ -19,7 +19,7 @@ from nefia.cli.dev.process import DevNode
 from nefia.cli.output import note
 from nefia.config import load
 from nefia.config.schema.services import CommandConfig
-from nefia.config.validation.ownership import why_others_decide
+from nefia.config.validation.ownership import why_not_root_only
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
 
@@ -112,7 +112,7 @@ def _install_web_service(root: Path, port: int) -> list[str]:
     """
     pythons = [os.path.realpath(sys.executable), shutil.which("python3", path=os.defpath)]
     for python in filter(None, pythons):
-        if os.geteuid() != 0 or not why_others_decide(Path(python)):
+        if os.geteuid() != 0 or not why_not_root_only(Path(python)):
             _write_private(root / WEB_SCRIPT, Path(__file__).with_name(WEB_SCRIPT).read_text())
             return [python, "-I", "-S", str(root / WEB_SCRIPT), str(port)]
     note(
@@ -129,11 +129,11 @@ def _write_private(path: Path, text: str) -> None:
 
 def _issue_certificate(root: Path, node: DevNode) -> None:
     """Write the node's mTLS files. The first call creates the cluster's CA."""
-    from nefia.tls.certificates import KeyPair, make_authority, make_node
+    from nefia.tls.certificates import KeyPair, make_ca, make_node
 
     now = datetime.now(UTC)
     if not (root / CA_KEY).exists():
-        made = make_authority("nefia dev", CERTIFICATE_LIFETIME, now)
+        made = make_ca("nefia dev", CERTIFICATE_LIFETIME, now)
         write_files(root, {CA_KEY: made.key, CA: made.certificate}, replace=True)
     ca = KeyPair(read_file(root / CA), read_file(root / CA_KEY))
     pair = make_node(ca, node.id, CERTIFICATE_LIFETIME, now)

@@ -16,9 +16,9 @@ from attrs import define, field
 from nefia.admin import SOCKET_NAME
 from nefia.base.errors import AddressUnavailable, NefiaError, OutcomeUnknown
 from nefia.base.linux import pidfd_open
-from nefia.base.system import own_program
+from nefia.base.system import module_command
 from nefia.cli.node_client import NodeClient
-from nefia.config.validation.ownership import why_others_decide
+from nefia.config.validation.ownership import why_not_root_only
 
 ANSWER_SECONDS = 0.25
 SILENCE_SECONDS = 1.0
@@ -65,7 +65,7 @@ class DevNode:
         config = self.directory / "nefia.yaml"
         node = ["--config", str(config), "--state-dir", str(self.directory)]
         return subprocess.Popen(
-            [*own_program("nefia"), *node, *arguments],
+            [*module_command("nefia"), *node, *arguments],
             env=_environment(),
             stdin=subprocess.DEVNULL,
             process_group=0,
@@ -135,7 +135,7 @@ def _environment() -> dict[str, str]:
     """Return our environment, without the directories in the PATH that root's daemon refuses."""
     if os.geteuid() != 0:
         return dict(os.environ)
-    trusted = [each for each in os.get_exec_path() if not why_others_decide(Path(each))]
+    trusted = [each for each in os.get_exec_path() if not why_not_root_only(Path(each))]
     return os.environ | {"PATH": os.pathsep.join(trusted) or os.defpath}
 
 

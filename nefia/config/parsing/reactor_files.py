@@ -41,7 +41,7 @@ _HEX_LENGTHS, _BASE64_LENGTH = (32, 64, 128), 88
 -base64` prints on two lines."""
 
 
-def is_among(host: str, hosts: Hosts) -> bool:
+def matches_host(host: str, hosts: Hosts) -> bool:
     return any(fnmatchcase(host, pattern) for pattern in hosts)
 
 

@@ -53,11 +53,11 @@ def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
         document["services"] = []
     document["services"].extend(map(dict, services))
     # ruamel.yaml drops the comments of a file that has nothing else.
-    comments = f"{text.rstrip()}\n\n" if text.strip() and says_nothing(text.encode()) else ""
+    comments = f"{text.rstrip()}\n\n" if text.strip() and has_only_comments(text.encode()) else ""
     return comments + _dump(yaml, document)
 
 
-def says_nothing(content: bytes) -> bool:
+def has_only_comments(content: bytes) -> bool:
     """Return whether the file has only comments, like the one that the package installs."""
     lines = map(str.strip, decode_text(content, "replace").splitlines())
     return all(line.startswith("#") for line in lines if line)

@@ -49,7 +49,7 @@ SET_BY_NEFIA = frozenset(
     f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
 )
 """The variables that `env` cannot set."""
-FLOWS_NEED = {"conntrackd": "conntrackd", "nft": "nftables"}
+CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 
 _INTERFACE = re.compile(rf"[!-.0-9;-~]{{1,{MAX_INTERFACE_CHARACTERS}}}")

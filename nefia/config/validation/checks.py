@@ -61,14 +61,14 @@ def check_ownership(config: Config) -> Iterator[Finding]:
     from nefia.config.validation.ownership import (
         CREATED_BY_DAEMON,
         trusted_paths,
-        why_others_decide,
+        why_not_root_only,
     )
 
     for key, path in trusted_paths(config):
-        if why := why_others_decide(path, is_made_by_us=key in CREATED_BY_DAEMON):
+        if why := why_not_root_only(path, is_made_by_us=key in CREATED_BY_DAEMON):
             yield Finding((key,), f"{why}. Anyone who can change it can run commands as root")
     for place in os.get_exec_path() if config.services else ():
-        if why := why_others_decide(Path(place)):
+        if why := why_not_root_only(Path(place)):
             message = f"{why}. It is in the PATH, where root's commands are looked up"
             yield Finding(("services",), message)
 

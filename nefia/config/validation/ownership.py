@@ -15,7 +15,7 @@ from pathlib import Path
 
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.schema.top_level import Config, ServiceConfig
-from nefia.config.validation.programs import run_by
+from nefia.config.validation.programs import programs_run_by
 
 ROOT = 0
 OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
@@ -23,7 +23,7 @@ MAX_LINKS = 40
 """The number of symlinks that the kernel follows in one lookup."""
 
 
-def why_others_decide(path: Path, *, is_made_by_us: bool = False) -> str | None:
+def why_not_root_only(path: Path, *, is_made_by_us: bool = False) -> str | None:
     """Return how a user other than root can change `path`, with the remedy, or None.
 
     For a missing file, only its parent directories count. Anyone can create it in a directory such
@@ -125,7 +125,7 @@ def _run_as_root(service: ServiceConfig) -> Iterator[tuple[str, Path]]:
     """Yield the programs that a service runs as root. Those of another user gain no privilege."""
     if getattr(service, "user", None) not in (None, "root"):
         return
-    for name, word in run_by(service):
+    for name, word in programs_run_by(service):
         found = word if "/" in word else shutil.which(word)
         if found:  # A missing program can appear later only in the PATH, which is checked too.
             yield name, Path(found)

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from nefia.config.schema.keys import TEXT, Texts, settings_of
 from nefia.config.schema.reactor import ExecConfig, ReactorConfig
-from nefia.config.schema.services import FLOWS_NEED, WireguardConfig, with_flows
+from nefia.config.schema.services import CONNTRACK_PROGRAMS, WireguardConfig, with_flows
 from nefia.config.schema.top_level import Config, ServiceConfig
 
 CommandLine: TypeAlias = Sequence[str]
@@ -49,9 +49,9 @@ SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 def lacking(config: Config) -> list[str]:
     """Return the programs and scripts that the services need and this machine lacks."""
-    named = {word for service in config.services for _, word in run_by(service)}
+    named = {word for service in config.services for _, word in programs_run_by(service)}
     if with_flows(config.services):
-        named.update(FLOWS_NEED)
+        named.update(CONNTRACK_PROGRAMS)
     return sorted(word for word in named if not (shutil.which(word) or os.path.exists(word)))
 
 
@@ -64,7 +64,7 @@ def missing_hook_files(config: Config) -> list[str]:
     return sorted(path for path in paths if not os.path.exists(path))
 
 
-def run_by(service: ServiceConfig) -> Iterator[tuple[str, str]]:
+def programs_run_by(service: ServiceConfig) -> Iterator[tuple[str, str]]:
     """Yield each program that `service` runs, as written, with its key within the service."""
     for name, line in _command_lines(service):
         yield from ((name, word) for word in _programs(line))

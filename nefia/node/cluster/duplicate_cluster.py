@@ -187,7 +187,7 @@ class DuplicateClusterResolver:
 
     @property
     def _accepts_unverified(self) -> bool:
-        return self._replica.applier.machine.is_of_one_member
+        return self._replica.applier.machine.never_had_peers
 
     async def _is_caught_up(self) -> bool:
         """Return True once all committed entries, and so the stored verdicts, are applied."""
@@ -222,7 +222,7 @@ class DuplicateClusterResolver:
 
     @property
     def _known(self) -> dict[str, str]:
-        return self._replica.applier.machine.succession.remembered(CLUSTERS)
+        return self._replica.applier.machine.service_lease.remembered(CLUSTERS)
 
     @property
     def _ahead(self) -> list[str]:

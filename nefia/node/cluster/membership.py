@@ -11,7 +11,7 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from nefia.base.caller import who_asks
+from nefia.base.caller import describe_caller
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     InvalidArgument,
@@ -290,7 +290,7 @@ class Membership:
 
     def _note(self, node_id: str, reason: str) -> Note:
         """Make the change's note here, since the caller is unknown inside the replica's pass."""
-        return Note("", node_id, reason, asked_by=who_asks(self.replica.raft.node_id))
+        return Note("", node_id, reason, asked_by=describe_caller(self.replica.raft.node_id))
 
     @property
     def _configuration(self) -> Configuration:

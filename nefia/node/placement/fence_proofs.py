@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.commitment import PLEDGE_CHARACTERS, SECRET_BYTES, pledge_of
+from nefia.base.commitment import COMMITMENT_CHARACTERS, SECRET_BYTES, commitment_of
 from nefia.base.text import format_duration
 from nefia.net.datagrams import receive_datagrams
 from nefia.node.replication.replica import Replica
@@ -52,7 +52,10 @@ class FenceProofs:
         while True:
             try:
                 await receive_datagrams(
-                    bind_addr, self._clock, self.on_datagram, max(PLEDGE_CHARACTERS, SECRET_BYTES)
+                    bind_addr,
+                    self._clock,
+                    self.on_datagram,
+                    max(COMMITMENT_CHARACTERS, SECRET_BYTES),
                 )
             except OSError as error:
                 problem = f"cannot bind UDP {bind_addr}: {error.strerror or error}"
@@ -64,11 +67,11 @@ class FenceProofs:
     def on_datagram(self, data: bytes) -> None:
         """Process a datagram from any sender."""
         self._problem = ""
-        pledge = self._replica.applier.machine.succession.pledge
+        pledge = self._replica.applier.machine.service_lease.pledge
         if pledge and data == pledge.encode():
             self._greeted_at = self._clock.now()
         elif len(data) == SECRET_BYTES:
-            shown = pledge_of(data)
+            shown = commitment_of(data)
             if shown == pledge:
                 self._proven = shown
             else:
@@ -84,7 +87,7 @@ class FenceProofs:
     @property
     def warning(self) -> str:
         """Why the current leader's proof could not reach this node, or ""."""
-        raft, succession = self._replica.raft, self._replica.applier.machine.succession
+        raft, succession = self._replica.raft, self._replica.applier.machine.service_lease
         may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
         if not (may_succeed and succession.pledge and succession.term == raft.term):
             return ""

@@ -147,7 +147,7 @@ class LeaderPlacement:
         placement = self._member_health.placement
         if voter in placement.passed_over:
             return math.inf
-        return placement.faults.get(voter, Faults()).patience_ms(self._now_ms()) / 1000
+        return placement.faults.get(voter, Faults()).failback_delay_ms(self._now_ms()) / 1000
 
     async def _transfer_to(self, to: TransferCandidate) -> None:
         own = self._own
@@ -209,7 +209,7 @@ class LeaderPlacement:
         self._member_health.reload_state()
         served, node_id = self._member_health.placement.served, self._replica.raft.node_id
         called = self._member_health.placement.called
-        if machine.succession.held and served:
+        if machine.service_lease.held and served:
             await self._note_fault(served, is_suspect=False)
         elif called not in ("", node_id):
             await self._note_fault(called, is_suspect=True)

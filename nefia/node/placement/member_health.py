@@ -119,7 +119,7 @@ class MemberHealth:
 
     def reload_state(self) -> None:
         """Reload `placement` if the replicated state or the configuration has changed."""
-        succession = self._replica.applier.machine.succession
+        succession = self._replica.applier.machine.service_lease
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
             if self._seen and self._seen[-1] is not seen[-1]:

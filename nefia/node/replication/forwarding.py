@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 import trio
 
-from nefia.base.caller import now_asks, user_who_asks
+from nefia.base.caller import caller_user, set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoLeader, NotMember, OutcomeUnknown, PeerUnreachable
 from nefia.base.text import nesting
@@ -90,13 +90,13 @@ def _finite(digits: str) -> float:
 
 def encode_request(request: dict[str, Any]) -> bytes:
     """Encode the caller's name and the request, whose values may be `Raw` JSON, as two lines."""
-    return f"{user_who_asks()}\n".encode() + msgspec.json.encode(request)
+    return f"{caller_user()}\n".encode() + msgspec.json.encode(request)
 
 
 def received_from(peer: str, request: bytes) -> bytes:
     """Undo `encode_request`: return the request, and make its caller that of the current task."""
     user, _, line = request.rpartition(b"\n")
-    now_asks(user.decode(errors="replace"), peer)
+    set_caller(user.decode(errors="replace"), peer)
     return line
 
 

@@ -213,7 +213,7 @@ class Replica:
         machine = self.applier.machine
         if type(command) is not PushTasks or self.applier.failure is not None:
             return
-        if refusal := machine.budget.foreseen_refusal(command, request_id, machine.time_ms):
+        if refusal := machine.budget.early_refusal(command, request_id, machine.time_ms):
             raise refusal.to_error()
 
     @property

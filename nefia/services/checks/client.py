@@ -11,7 +11,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.system import own_program
+from nefia.base.system import module_command
 from nefia.node.replication.promise import Promise
 from nefia.services.checks.helper import READY, CheckRequest
 
@@ -108,7 +108,7 @@ class Checks:
 
     async def _run_one(self) -> None:
         """Run one helper until it has gone. Raises OSError if it cannot start."""
-        argv = own_program("nefia.services.checks.helper")
+        argv = module_command("nefia.services.checks.helper")
         helper = await trio.lowlevel.open_process(
             argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
         )

@@ -24,7 +24,7 @@ from attrs import evolve, frozen
 
 from nefia.base.errors import ServiceFailed
 from nefia.base.program_output import cause_of_failure
-from nefia.config.schema.services import FLOWS_NEED
+from nefia.config.schema.services import CONNTRACK_PROGRAMS
 from nefia.guard.linux.netlink import (
     NETLINK_NETFILTER,
     NETLINK_ROUTE,
@@ -273,7 +273,9 @@ async def _installed(program: str) -> str:
     """Return the program's path. Raises ServiceFailed."""
     if path := await trio.to_thread.run_sync(shutil.which, program, abandon_on_cancel=True):
         return path
-    raise ServiceFailed(f"{program} is not installed", hint=f"apt install {FLOWS_NEED[program]}")
+    raise ServiceFailed(
+        f"{program} is not installed", hint=f"apt install {CONNTRACK_PROGRAMS[program]}"
+    )
 
 
 async def _run(*argv: str) -> None:

@@ -191,7 +191,7 @@ class ConntrackSync:
         copy.
         """
         replica, now = self._node.replica, self._clock.now()
-        succession = replica.applier.machine.succession
+        succession = replica.applier.machine.service_lease
         follows = replica.raft.leader_id not in (None, replica.raft.node_id)
         if not (follows and succession.held and succession.term == replica.raft.term):
             self._needed_at = now

@@ -15,7 +15,7 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import GuardLost
-from nefia.base.system import own_program, pid_behind
+from nefia.base.system import module_command, socket_peer_pid
 from nefia.guard.ipc import (
     MAX_MESSAGE_BYTES,
     PREDECESSOR_TIMEOUT_SECONDS,
@@ -216,7 +216,7 @@ def connect_guard(state_dir: Path) -> GuardConnection | None:
     except OSError as error:
         connection.close()
         raise GuardLost(f"cannot connect to the guard: {error.strerror or error}") from error
-    return GuardConnection(connection, pid_behind(connection))
+    return GuardConnection(connection, socket_peer_pid(connection))
 
 
 async def start_guard(
@@ -229,7 +229,7 @@ async def start_guard(
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs, ExitStack() as unless_started:
         unless_started.enter_context(ours)
-        command = [*own_program("nefia.guard"), "--state-dir", os.fspath(state_dir)]
+        command = [*module_command("nefia.guard"), "--state-dir", os.fspath(state_dir)]
         try:
             process = await trio.lowlevel.open_process(
                 [*command, "--connection", str(theirs.fileno())],

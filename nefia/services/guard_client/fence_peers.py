@@ -40,7 +40,7 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
         members = raft.log.configuration.members
         addresses = await _resolved(each.address for each in members if each.id != raft.node_id)
         guard.set_fence_peers(addresses)
-        pledge = node.replica.applier.machine.succession.pledge
+        pledge = node.replica.applier.machine.service_lease.pledge
         if raft.leader is not None and pledge:
             send_datagrams(pledge.encode(), addresses)
         with pause:

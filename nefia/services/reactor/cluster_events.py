@@ -94,7 +94,7 @@ class ClusterEvents:
             try:
                 await self._publish(lines)
             except NefiaError as error:
-                if self._log_throttle.worth_telling(error.code):
+                if self._log_throttle.should_log(error.code):
                     _log.warning("cluster_events_wait", reason=error.message)
                 await sleep(self._clock, RETRY_SECONDS)
                 continue
@@ -108,7 +108,7 @@ class ClusterEvents:
 
     def _first_cursor(self) -> int:
         """Return the stored cursor. A cluster's first Reactor skips all earlier terms."""
-        remembered = self._machine.succession.remembered(MEMORY).get(CURSOR, "")
+        remembered = self._machine.service_lease.remembered(MEMORY).get(CURSOR, "")
         if remembered.isdecimal():
             return int(remembered)
         lines = self._machine.history_after(0)

@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, TooLarge
 from nefia.base.text import nesting
-from nefia.config.parsing.reactor_files import Hosts, is_among
+from nefia.config.parsing.reactor_files import Hosts, matches_host
 from nefia.config.schema.reactor import DEFAULT_SEVERITY, SEVERITIES
 
 MAX_EVENT_BYTES = 64 * 1024
@@ -107,7 +107,7 @@ def authorize(event: HostEvent, hosts: Hosts) -> None:
             f'types that begin with "{OWN_TYPE_PREFIX}" are the cluster\'s own',
             hint="give the event another type",
         )
-    if not is_among(event.host, hosts):
+    if not matches_host(event.host, hosts):
         raise Permission(
             f'this token may not send events for the host "{event.host}"',
             hint="use that host's token, or add the host to this token's line in token_file",

@@ -194,7 +194,7 @@ class Listener:
         return None
 
     def _report(self, event: str, address: str, reason: str) -> None:
-        if self._log_throttle.worth_telling(reason):
+        if self._log_throttle.should_log(reason):
             _log.warning(event, address=address, reason=reason)
 
 

@@ -128,7 +128,7 @@ class Outbox:
                 if task := await self._claim(target):
                     return task, held_until
             except NefiaError as error:
-                if self._log_throttle.worth_telling(error.code):
+                if self._log_throttle.should_log(error.code):
                     _log.info("outbox_waits", reason=error.message)
                 await sleep(self._clock, RETRY_SECONDS)
 
@@ -184,7 +184,7 @@ class Outbox:
         )
         if is_last or is_permanent:
             _log.error("action_given_up", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
-        elif self._log_throttle.worth_telling(task.host):
+        elif self._log_throttle.should_log(task.host):
             _log.warning("action_failed", **about, reason=reason[:MAX_LOGGED_CHARACTERS])
         failure = FailTask(task.id, task.token, reason, retry_after_ms(task))
         if is_last or not is_permanent:

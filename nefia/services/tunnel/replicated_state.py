@@ -44,7 +44,7 @@ class ReplicaTunnelStore:
     """Returns this node's services as they are configured now."""
 
     def remembered(self) -> Mapping[str, str]:
-        return self.replica.applier.machine.succession.remembered(self.service)
+        return self.replica.applier.machine.service_lease.remembered(self.service)
 
     async def remember(self, key: str, value: str) -> None:
         await self._change(Remember(self.service, key, value))

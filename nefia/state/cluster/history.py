@@ -87,7 +87,7 @@ class History:
         self.failed_index = index
 
     @property
-    def is_of_one_member(self) -> bool:
+    def never_had_peers(self) -> bool:
         """True if the cluster never had a second member. False once its first event is dropped."""
         kinds = {event.kind for event in self.table.records.values()}
         return BOOTSTRAPPED in kinds and ADDED not in kinds

@@ -70,7 +70,7 @@ class Faults:
     def counted(self, now_ms: int) -> int:
         return self.count if now_ms < self.at_ms + FAULT_EXPIRY_MS else 0
 
-    def patience_ms(self, now_ms: int) -> int:
+    def failback_delay_ms(self, now_ms: int) -> int:
         """Return how long the node must be eligible and caught up before its priority counts."""
         again = self.counted(now_ms) - 1
         return SECOND_FAILBACK_MS << (again - 1) if again > 0 else FIRST_FAILBACK_MS

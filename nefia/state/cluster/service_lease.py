@@ -48,7 +48,7 @@ class ServiceLease:
         """Return True if the leader of `term` need not wait. Call it as `commitment_for` says."""
         return not self.held and epoch_of(term) == epoch_of(self.term)
 
-    def pledge_for(self, term: int) -> str:
+    def commitment_for(self, term: int) -> str:
         """Return the commitment whose proof tells the leader of `term` that earlier tenures ended.
 
         Call it only after an entry of that term is applied, because only then is the newest tenure

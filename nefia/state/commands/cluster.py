@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nefia.base.commitment import PLEDGE_CHARACTERS
+from nefia.base.commitment import COMMITMENT_CHARACTERS
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
@@ -227,4 +227,4 @@ class PledgeTenure(Command, frozen=True, tag=22):
 
     def check(self) -> None:
         between("term", self.term, 1, limits.MAX_COUNTED)
-        text_bytes("pledge", self.pledge, PLEDGE_CHARACTERS)
+        text_bytes("pledge", self.pledge, COMMITMENT_CHARACTERS)
