@@ -93,6 +93,8 @@ def _json_hint(error: json.JSONDecodeError) -> str:
         return 'use plain double quotes (") for strings'
     if error.msg == "Extra data" and before.endswith("\n"):
         return "it has several values; to put them into one list, use jq --slurp ."
+    if error.doc.startswith("@"):
+        return "to read a file, pass - and redirect stdin: - < FILE"
     if "\n" in error.doc.strip():
         return ""
     return "a string needs its own quotes inside the shell's: '\"text\"'"
@@ -142,7 +144,8 @@ def changing(function: F) -> F:
     request_id = click.option(
         "--request-id",
         metavar="ID",
-        help="Retry a change whose outcome is unknown, without applying it twice.",
+        help="The id of an earlier attempt whose outcome is unknown. The change is then "
+        "applied only once.",
     )
     return forward_option(request_id(timeout_option(function)))
 

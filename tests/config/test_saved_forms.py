@@ -98,6 +98,13 @@ def test_what_cannot_be_meant_is_named(tmp_path, text, cause):
         loaded(tmp_path, f"# one\n{text}\n")
 
 
+def test_an_invisible_character_in_a_key_gives_one_error(tmp_path):
+    with pytest.raises(InvalidConfiguration) as raised:
+        loaded(tmp_path, CLEAN.replace("name: one", "name\u200b: one"))
+    [message] = raised.value.details["mistakes"]
+    assert "services[0].name: has the invisible character U+200B" in message
+
+
 def test_a_message_may_be_in_typographic_quotes(tmp_path):
     rule = RULE % ("{}", "{action: alert, payload: {text: \u201cfull\u201d}}")
     [(_, text)] = loaded(tmp_path, rule).services[0].rules[0].do[0].payload
@@ -245,9 +252,10 @@ def test_a_payload_is_read(tmp_path, encode):
         ("-", '{"a":\u00a01}'.encode(), "Remove a non-breaking space"),
         ("-", "{\u201ca\u201d: 1}".encode(), "Use plain double quotes"),
         ("-", b'{"a": 1}\n{"a": 2}\n', "several values"),
+        ("@task.json", b"", "- < FILE"),
         ("-", b"[" + b"1," * MAX_LINE_BYTES + b"1]", f"more than {MAX_LINE_BYTES} bytes"),
     ],
-    ids=["piped", "argument", "space", "quotes", "lines", "long"],
+    ids=["piped", "argument", "space", "quotes", "lines", "file", "long"],
 )
 def test_a_payload_that_would_be_garbled_is_refused(tmp_path, argument, stdin, cause):
     with FakeDaemon(tmp_path, queue_push=PUSHED) as fake:

@@ -77,7 +77,8 @@ def recover(
     """Recover from a lost quorum, on the survivor with the newest log.
 
     Its daemon must be stopped. Account for every other voter with --data-dir, --summary or --lost.
-    Acknowledged changes can be lost: read docs/lost-quorum.md first.
+    Acknowledged changes can be lost: first read the page "lost-quorum" of the manual in
+    /usr/share/doc/nefia.
     """
     if export and follow:
         raise click.UsageError("--export and --follow cannot be used together.")

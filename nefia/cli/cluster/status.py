@@ -107,7 +107,11 @@ def _flattened(fields: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, 
         if isinstance(value, dict) and value:
             yield from _flattened(value, f"{prefix}{key}_")
         else:
-            yield prefix + key, None if value == {} else joined(value)
+            yield prefix + key, None if value in ({}, "") else _rounded(joined(value))
+
+
+def _rounded(value: object) -> object:
+    return round(value, 4) if isinstance(value, float) else value
 
 
 def _member_cell(member: dict[str, Any], key: str) -> object:

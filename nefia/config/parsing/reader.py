@@ -107,6 +107,10 @@ def _compose(text: str, report: Report) -> Node | None:
     try:
         root: Node | None = yaml.compose(text)
     except MarkedYAMLError as error:
+        if (mark := error.problem_mark) and re.fullmatch(
+            r" *\t", text[mark.index - mark.column : mark.index + 1]
+        ):
+            report.fail("is indented with a tab; use spaces", mark.line + 1)
         why = printable(error.problem or "it cannot be understood")
         if error.context and error.context_mark:
             why += f", {printable(error.context)} that begins in line {error.context_mark.line + 1}"
@@ -173,6 +177,9 @@ def _pairs(
         name = printable(name_node.value) if isinstance(name_node, ScalarNode) else "?"
         inner = _joined(key, name)
         if stray := invisible_character(name_node.value if name != "?" else ""):
+            # Report it under the intended key, which is then not also reported as missing.
+            inner = _joined(key, printable("".join(filter(str.isprintable, name_node.value))))
+            report.lines.setdefault(inner, line)
             report.add(inner, f"has {stray} in its name; retype the key", line)
         elif name not in settings:
             report.add(inner, f"unknown key; {_suggest_key(name, settings)}", line)
