@@ -78,7 +78,6 @@ PURE_IMPORTS = {
             "json.encoder",
             "itertools",
             "math",
-            "msgpack",
             "msgspec",
             "msgspec.structs",
             "operator",
