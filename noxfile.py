@@ -43,9 +43,9 @@ PYPROJECT = nox.project.load_toml("pyproject.toml")
 
 @nox.session(python=PYTHONS)
 def tests(session: nox.Session) -> None:
-    """The suite, as in README.md, on each Python that is there; on one: `nox -s tests-3.13`."""
+    """The whole suite on each Python that is there; on one: `nox -s tests-3.13`."""
     install(session, "test")
-    session.run("pytest", *(session.posargs or ["-n", "2", "--dist", "worksteal"]))
+    session.run("pytest", *(session.posargs or ["-n", "4", "--dist", "worksteal"]))
 
 
 @nox.session(python=PYTHONS, venv_backend="uv")

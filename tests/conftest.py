@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -15,6 +16,22 @@ from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
 
 SCHEDULING_SEED = 0
+SLOW = (
+    "end_to_end/",
+    "fuzz/",
+    "guard/test_address",
+    "guard/test_wireguard",
+    "node/test_node_placement",
+    "node/test_node_random",
+    "node/test_node_snapshots",
+    "node/test_node_state_limit",
+    "node/test_node_time",
+    "node/test_node_workers",
+    "releases/test_clusters",
+    "simulation/",
+    "storage/test_store_twins",
+)
+"""The quick suite leaves out the files below tests/ whose paths begin like this."""
 
 # How long an example takes is no verdict: the machine may be busy.
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -22,6 +39,20 @@ settings.load_profile("patient")
 
 # A shell's background jobs ignore SIGINT, and so would all that the tests start and interrupt.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        path = item.nodeid.removeprefix("tests/")
+        is_slow = path.startswith(SLOW) or item.get_closest_marker("end_to_end")
+        if is_slow and not item.get_closest_marker("quick"):
+            item.add_marker(pytest.mark.slow)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and items of thousands of tests."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -39,7 +70,7 @@ def deterministic_scheduling(monkeypatch: pytest.MonkeyPatch) -> Callable[[], No
     """Within the test, trio runs ready tasks in the same order each time.
 
     It shuffles them otherwise, on purpose. To be repeatable takes both: the switch that sorts them
-    first, and the seed of what is left to chance. The function given seeds anew.
+    first, and the seed of what is left to chance. The function given resets that seed.
     """
 
     def seed() -> None:

@@ -158,7 +158,7 @@ class Cluster(Opened):
                 print(f"=== {daemon.node_id}\n{daemon.log_text[-4000:]}")
 
     def form(self) -> Self:
-        """Exactly SPEC 2: init on the first, daemon on each, add-peer for the others."""
+        """As documented: init on the first, daemon on each, add-peer for the others."""
         first, *others = self.daemons
         initialized = first.cli("cluster", "init")
         assert initialized.returncode == 0, initialized.stderr

@@ -1,4 +1,4 @@
-"""Watches that a floating address is on one host at a time, by the tables of the kernel."""
+"""Watches that a virtual IP is on one host at a time, by the tables of the kernel."""
 
 from __future__ import annotations
 

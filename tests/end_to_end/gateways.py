@@ -117,7 +117,7 @@ class Gateways(Opened):
         return Traffic(self.client, self.server, TARGETS)
 
     def holds(self, number: int) -> bool:
-        """Whether it has both floating addresses. Without an exec, since it is asked often."""
+        """Whether it has both virtual IPes. Without an exec, since it is asked often."""
         local = Path(f"/proc/{self.hosts[number].pid}/net/fib_trie").read_text().split()
         return OUTSIDE in local and INSIDE in local
 

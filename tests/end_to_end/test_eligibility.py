@@ -1,4 +1,4 @@
-"""Who leads can serve: the trials of `fitness_trials`, once each (issue 21).
+"""The leader is eligible to lead: each trial of `tests.trials.eligibility`, run once.
 
 Each fails unless the right node serves the client; how soon, `fitness_trials` itself measures.
 What takes long by its nature, priorities and flapping interfaces, is in simulated time here:

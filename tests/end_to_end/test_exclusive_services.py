@@ -1,4 +1,4 @@
-"""The leader's services are exclusive: measured from outside, on real processes (issue 8).
+"""The leader's services are exclusive: measured from outside, on real processes.
 
 `nox -s handovers` does the same a hundred times.
 """

@@ -1,4 +1,4 @@
-"""Nobody who wants much, or reads little, keeps others from being served (issue 18)."""
+"""A client that asks for much or reads slowly does not starve the others."""
 
 from __future__ import annotations
 

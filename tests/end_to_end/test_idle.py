@@ -51,7 +51,7 @@ def test_an_idle_cluster_rests(place: Path) -> None:
 
 
 def test_a_question_needs_little_to_import(cluster: Cluster) -> None:
-    """The answer within 0.3 s rests on not importing the daemon's libraries (SPEC 3)."""
+    """The answer within 0.3 s rests on not importing the daemon's libraries."""
     daemon = cluster.daemons[0]
     command = daemon.argv("cluster", "status")
     command[1:1] = ["-X", "importtime"]

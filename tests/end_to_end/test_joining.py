@@ -1,4 +1,4 @@
-"""SPEC 2, "Invitation": one nefia.yaml and two bare directories become a cluster with TLS."""
+"""By invitation, one nefia.yaml and two bare directories become a cluster with TLS."""
 
 from __future__ import annotations
 

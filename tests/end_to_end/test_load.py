@@ -1,4 +1,4 @@
-"""As much as a cluster can take, and a follower that takes nothing (issue 4)."""
+"""As much as a cluster can take, and a follower that takes nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose files a daemon of root's runs by: each mode and owner, and what is said of it (SPEC 1)."""
+"""Whose files a daemon of root's runs by: each mode and owner, and what is said of it."""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""SPEC 2 and 3: the set-up as written, and what it prints, to the letter."""
+"""The documented set-up of a cluster, and its exact output."""
 
 from __future__ import annotations
 
 import json
 import os
 import signal
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,10 +16,13 @@ from tests.processes import free_ports
 from tests.waiting import until
 
 
-@pytest.fixture
-def cluster(place: Path) -> Iterator[Cluster]:
-    """In which the first node goes on leading."""
-    with new_cluster(place, raft=PATIENT) as three:
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """One cluster for the tests that change nothing. Its first node stays the leader."""
+    with (
+        tempfile.TemporaryDirectory(prefix="nefia-") as place,
+        new_cluster(Path(place), raft=PATIENT) as three,
+    ):
         yield three.form()
 
 
@@ -54,10 +58,6 @@ def test_a_second_init_is_refused_and_names_the_cluster(cluster: Cluster) -> Non
     assert cluster_id in again.stderr
     assert first.cli("cluster", "init", "--if-needed").returncode == 0
     assert second.cli("cluster", "init").returncode == 5, "it belongs to the cluster by now"
-    first.stop()
-    offline = first.cli("cluster", "init")
-    assert offline.returncode == 5
-    assert cluster_id in offline.stderr
 
 
 def test_init_while_the_daemon_runs(place: Path) -> None:
@@ -75,6 +75,11 @@ def test_init_while_the_daemon_runs(place: Path) -> None:
         assert initialised.returncode == 0, initialised.stderr
         assert cluster.wait_leader() is node
         assert node.cli("cluster", "init").returncode == 5
+        cluster_id = node.status()["cluster_id"]
+        node.stop()
+        offline = node.cli("cluster", "init")
+        assert offline.returncode == 5
+        assert cluster_id in offline.stderr
 
 
 def test_a_waiting_node_says_how_it_is_added(place: Path) -> None:

@@ -1,4 +1,4 @@
-"""A running cluster is upgraded node by node to a build with a newer feature level (SPEC 6)."""
+"""A running cluster is upgraded node by node to a build with a newer feature level."""
 
 from __future__ import annotations
 

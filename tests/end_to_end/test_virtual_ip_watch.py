@@ -1,4 +1,4 @@
-"""The watch that `machines` keeps on the floating address tells a move from an overlap."""
+"""The watch that `machines` keeps on the virtual IP tells a move from an overlap."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Workers that die, stall and come back late, while leaders die and freeze (issue 7).
+"""Workers that die, stall and come back late, while leaders die and freeze.
 
 Every task is done in the end; no token is given to two claims; an answer under a token that is not
 the task's newest, or after its lease, is refused.

@@ -1,4 +1,4 @@
-"""Who leads can serve, as a client sees it, on real daemons in network namespaces (issue 21).
+"""Services move to an eligible node, as a client sees it on real daemons in network namespaces.
 
     python -m tests.trials.eligibility [--count 20] [KIND ...]
 
@@ -58,7 +58,7 @@ class Answer:
 
 
 class Scene(Opened):
-    """A site whose leader has a floating address and a web server; a client asks it all the time.
+    """A site whose leader has a virtual IP and a web server; a client asks it all the time.
 
     A third service writes down its own life: see `lasting`.
     """

@@ -1,4 +1,4 @@
-"""Hand-overs of the leader's services between real daemons, as seen from outside (issue 8).
+"""Failovers and switchovers of the leader's services between real daemons, as seen from outside.
 
     python -m tests.trials.failovers [--trials 100] [--kinds kill freeze ...] [--fast]
     python -m tests.trials.failovers --mutants [NAME ...]

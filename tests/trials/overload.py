@@ -33,7 +33,7 @@ from nefia.raft.messages import PreVote
 from nefia.state.codec import MESSAGES
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.end_to_end.test_abuse import ENTRIES, admin, frame
-from tests.end_to_end.test_greed import UPGRADE, running_reactor
+from tests.end_to_end.test_fairness import UPGRADE, running_reactor
 from tests.processes import free_ports, memory_kib
 from tests.trials.reactor_load import with_reactors
 from tests.waiting import until
