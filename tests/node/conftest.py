@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 import structlog
 import trio
+from attrs import evolve
 
-from tests.node.cluster import Cluster
+from nefia.raft.timing import Options
+from tests.node.cluster import SETTINGS, Cluster
 from tests.node.simulated import run_simulated
 
 
@@ -44,5 +46,15 @@ async def nodes(nursery: trio.Nursery) -> Cluster:
 @pytest.fixture
 async def cluster(nodes: Cluster) -> Cluster:
     """n1, n2 and n3, voters of one cluster that n1 leads."""
+    await nodes.form("n1", "n2", "n3")
+    return nodes
+
+
+@pytest.fixture
+async def quiet_cluster(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Like `cluster`, with a tenth of the heartbeats and pings, for tests that wait for minutes."""
+    monkeypatch.setattr("nefia.net.interfaces.MAX_PING_SECONDS", 10.0)
+    options = Options(heartbeat_timeout=10.0, election_timeout=10.0, leader_lease=5.0)
+    nodes = Cluster(nursery, settings=evolve(SETTINGS, options=options, transport_timeout=100.0))
     await nodes.form("n1", "n2", "n3")
     return nodes

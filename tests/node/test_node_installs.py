@@ -69,6 +69,7 @@ async def test_a_new_node_gets_one(nursery: trio.Nursery) -> None:
     assert base_index(cluster, "n2") > 10
 
 
+@pytest.mark.slow
 async def test_it_catches_up_under_constant_load(nursery: trio.Nursery) -> None:
     """Snapshots are taken and the log compacted again and again while one is on its way."""
     cluster = with_snapshots(nursery, evolve(FEW, threshold=10, interval=0.5))

@@ -202,6 +202,7 @@ async def test_the_preferred_node_leads_again(services: ServiceCluster) -> None:
     assert not services.lives.overlaps()
 
 
+@pytest.mark.slow
 async def test_equal_nodes_take_nothing_from_each_other(services: ServiceCluster) -> None:
     services.cluster.crash("n1")
     await run_on(services, "n2")
@@ -211,6 +212,7 @@ async def test_equal_nodes_take_nothing_from_each_other(services: ServiceCluster
 
 
 @pytest.mark.parametrize("up_seconds", [16.0, 1.0])
+@pytest.mark.slow
 async def test_an_interface_that_flaps_moves_them_seldom(
     services: ServiceCluster, up_seconds: float
 ) -> None:

@@ -304,6 +304,7 @@ async def test_watchers_are_bounded(cluster: Cluster, monkeypatch: pytest.Monkey
 # How long things are kept.
 
 
+@pytest.mark.slow
 async def test_the_leaders_configuration_comes_into_force(nursery: trio.Nursery) -> None:
     kept = SetRetention(task_retention_ms=60_000, session_gc_ms=120_000)
     cluster = Cluster(nursery, settings=evolve(SETTINGS, retention=kept))

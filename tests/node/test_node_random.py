@@ -94,6 +94,7 @@ def _check(cluster: Cluster, acknowledged: list[str]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost_or_done_twice(seed: int) -> None:
     run_seed(_run, seed)
 

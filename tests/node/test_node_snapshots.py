@@ -33,6 +33,7 @@ from tests.node.snapshots import (
 # Taking them.
 
 
+@pytest.mark.slow
 async def test_one_is_taken_when_enough_was_applied(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
@@ -291,6 +292,7 @@ RARELY = SnapshotSettings(threshold=500, interval=120.0, trailing_logs=200)
 
 
 @pytest.mark.timeout(600)  # some seconds of processor time, of which a busy machine may give little
+@pytest.mark.slow
 async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -299,6 +301,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
         "cluster.member_reconciler.CHECK",
         "monitors.config_drift.CHECK",
         "monitors.health_events.CHECK",
+        "monitors.state_limit.RETRY",
         "cluster.duplicate_cluster.ASK",
         "placement.fence_proofs.GREETING",
     ):
@@ -323,6 +326,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
 
 
 @pytest.mark.parametrize("snapshots", [FEW, BY_HAND], ids=["by a snapshot", "by the log"])
+@pytest.mark.slow
 async def test_who_was_away_for_many_restores_comes_back(
     nursery: trio.Nursery, snapshots: SnapshotSettings
 ) -> None:

@@ -74,6 +74,7 @@ async def test_a_new_cluster_has_a_limit(nodes, configured, expected):
     assert [warning(nodes, name) for name in nodes.up] == ["", "", ""]
 
 
+@pytest.mark.slow
 async def test_an_upgraded_cluster_has_none_until_it_is_set(nodes):
     having(nodes, features=2)
     await nodes.form("n1", "n2", "n3")
@@ -88,6 +89,7 @@ async def test_an_upgraded_cluster_has_none_until_it_is_set(nodes):
     assert await limits(nodes) == {64}
 
 
+@pytest.mark.slow
 async def test_a_configured_limit_waits_for_the_last_upgrade(nodes):
     having(nodes, features=2)
     await nodes.form("n1", "n2", "n3")
@@ -126,6 +128,7 @@ async def test_a_reload_of_the_leader_sets_any_limit(nodes):
     assert history(nodes, "state_limit") == [("n1", "set to 128MiB"), ("n1", "set to 32MiB")]
 
 
+@pytest.mark.slow
 async def test_restarts_lower_the_limit_once_all_voters_ask_for_it(nodes):
     having(nodes)
     await nodes.form("n1", "n2", "n3")

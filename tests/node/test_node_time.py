@@ -52,14 +52,15 @@ def time_entries(cluster: Cluster) -> list[int]:
     return [change.time_ms for change in changes if isinstance(change.command, AdvanceTime)]
 
 
-async def test_a_session_expires_when_it_is_due(cluster: Cluster) -> None:
+async def test_a_session_expires_when_it_is_due(quiet_cluster: Cluster) -> None:
     began = trio.current_time()
-    session = (await cluster.ask("n1", "session_open", host="web"))["session"]
-    lived = await lifetime(cluster, session["id"], began)
+    session = (await quiet_cluster.ask("n1", "session_open", host="web"))["session"]
+    lived = await lifetime(quiet_cluster, session["id"], began)
     assert IDLE_TIMEOUT_SECONDS <= lived <= IDLE_TIMEOUT_SECONDS + TOLERANCE_SECONDS
 
 
 @pytest.mark.parametrize("how", ["crash", "isolate", "pause", "leave"])
+@pytest.mark.slow
 async def test_a_leader_change_neither_shortens_nor_prolongs(cluster: Cluster, how: str) -> None:
     began = trio.current_time()
     session = (await cluster.ask("n1", "session_open", host="web"))["session"]
@@ -73,6 +74,7 @@ async def test_a_leader_change_neither_shortens_nor_prolongs(cluster: Cluster, h
     assert lived <= IDLE_TIMEOUT_SECONDS + FAILOVER_SECONDS + TOLERANCE_SECONDS
 
 
+@pytest.mark.slow
 async def test_a_power_cut_of_all_costs_at_most_a_minute(cluster: Cluster) -> None:
     """All that is lost is the time since the last time entry, and for which nobody ran."""
     opened = (await cluster.ask("n1", "session_open", host="web"))["session"]
@@ -91,6 +93,7 @@ async def test_a_power_cut_of_all_costs_at_most_a_minute(cluster: Cluster) -> No
     assert await lifetime(cluster, opened["id"], trio.current_time()) <= IDLE_TIMEOUT_SECONDS
 
 
+@pytest.mark.slow
 async def test_time_that_a_later_leader_does_not_know_of_does_not_come_back(
     cluster: Cluster,
 ) -> None:
@@ -113,14 +116,14 @@ async def test_time_that_a_later_leader_does_not_know_of_does_not_come_back(
 
 
 async def test_time_entries_come_once_a_minute_while_something_can_expire(
-    cluster: Cluster,
+    quiet_cluster: Cluster,
 ) -> None:
     """Nothing but a task that is delayed by an hour."""
-    await cluster.push("n1", 1, delay="1h")
-    before = cluster.up["n1"].raft.log.last_index
+    await quiet_cluster.push("n1", 1, delay="1h")
+    before = quiet_cluster.up["n1"].raft.log.last_index
     await trio.sleep(190)
-    times = time_entries(cluster)
-    assert cluster.up["n1"].raft.log.last_index == before + len(times)
+    times = time_entries(quiet_cluster)
+    assert quiet_cluster.up["n1"].raft.log.last_index == before + len(times)
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert len(times) == 3
     assert all(gap <= TIME_ENTRY_SECONDS * 1000 + 10 for gap in gaps)
@@ -138,8 +141,8 @@ async def test_time_entries_are_a_second_apart_however_much_expires(cluster: Clu
     assert ready["pending"] == 40
 
 
-async def test_an_idle_cluster_writes_nothing(cluster: Cluster) -> None:
-    before = {name: p.raft.log.last_index for name, p in cluster.up.items()}
+async def test_an_idle_cluster_writes_nothing(quiet_cluster: Cluster) -> None:
+    before = {name: p.raft.log.last_index for name, p in quiet_cluster.up.items()}
     await trio.sleep(130)
-    assert {name: p.raft.log.last_index for name, p in cluster.up.items()} == before
-    assert cluster.leader == "n1"
+    assert {name: p.raft.log.last_index for name, p in quiet_cluster.up.items()} == before
+    assert quiet_cluster.leader == "n1"

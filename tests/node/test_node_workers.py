@@ -134,5 +134,6 @@ def judge(cluster: Cluster, ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_no_task_is_lost_and_no_token_has_two_holders(seed: int) -> None:
     run_seed(_run, seed)

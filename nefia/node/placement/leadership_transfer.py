@@ -80,7 +80,9 @@ class LeadershipTransfer:
         self.replica.require_leader()
         raft = self.replica.raft
         if to is not None and (to not in raft.log.configuration.voters or to == raft.node_id):
-            raise NotMember(f"{to} is not another voter of this cluster")
+            raise NotMember(
+                f"{to} is not another voter of this cluster", hint="see nefia cluster members"
+            )
         # A voter that reaches the current end of the log has a working disk.
         enough = raft.log.last_index
         with self.clock.deadline_scope(self.clock.now() + raft.options.heartbeat_timeout):
