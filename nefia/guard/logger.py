@@ -15,6 +15,7 @@ import time
 from collections.abc import Mapping
 
 from nefia.base.log_format import LogFormat, choose_log_format, journal_head, without_head
+from nefia.base.log_messages import message_field
 from nefia.base.text import without_controls
 
 MAX_LINE_BYTES = 2048
@@ -43,6 +44,7 @@ class GuardLog:
             "event": event,
             "process": "guard",
             **{name: _shown(value) for name, value in details.items()},
+            **message_field(event),
         }
         if self._dropped:
             fields["lines_lost_before"] = self._dropped

@@ -25,4 +25,5 @@ def test_nothing_that_a_command_prints_speaks_to_a_terminal(
         assert told.startswith("<6>output process=guard line=")
     if "NEFIA_LOG" in environ:
         fields = json.loads(told)
+        assert fields["message"] == "Output of a service."
         assert (fields["line"], fields["count"]) == ("\ufffd[2J\ufffd31mred\ufffd", 1)
