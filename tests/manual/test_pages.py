@@ -138,13 +138,10 @@ def test_examples_that_are_left_to_other_tests_are_run_there():
         assert any(command.startswith(start) for command in every_command), start
 
 
-@pytest.mark.parametrize("system", ["nefia", "keepalived"])
-def test_the_readme_repeats_the_medians_of_the_benchmark(system):
-    headline, measured = (
-        re.search(rf"(?m)^\| {system} \|(.*)", prose(page))[1]
-        for page in ("README.md", "docs/benchmarks.md")
-    )
-    assert re.findall(r"[\d.]+|never", headline) == re.findall(r"[\d.]+(?= /)|never", measured)
+def test_the_readme_repeats_only_figures_of_the_benchmarks():
+    rows = re.findall(r"(?m)^\|.*\d m?s \|$", prose("README.md"))
+    assert rows
+    assert set(rows) <= set(prose("docs/benchmarks.md").splitlines())
 
 
 class TestTheseTestsCanFail:
