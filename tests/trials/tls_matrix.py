@@ -171,7 +171,8 @@ def log_line(daemon: Daemon, pattern: str) -> str:
     """The first with `pattern`, from its event on; ports, which differ each time, left out."""
     for line in daemon.log_text.splitlines():
         if re.search(pattern, line):
-            return re.sub(r"127\.0\.0\.1:\d+", "HOST", line[line.index("event=") :])
+            fields = line[line.index("event=") :].partition(" message=")[0]
+            return re.sub(r"127\.0\.0\.1:\d+", "HOST", fields)
     return ""
 
 
