@@ -28,6 +28,8 @@ START_SECONDS = 30.0
 """The limit for each step of the start: the first election, adding nodes, the web service."""
 ADMIN_SECONDS = 8.0
 """`add_peer` first connects to the new node, which can take 5 s."""
+START_POLL_SECONDS = 0.05
+"""Polling faster would take CPU time from the daemons that are starting."""
 FAST_POLL_SECONDS = 0.01
 SLOW_POLL_SECONDS = 0.5
 FAILOVER_SECONDS = 10.0
@@ -96,7 +98,7 @@ class Supervisor:
         """Poll `done` for START_SECONDS. Raises NefiaError as soon as a daemon cannot start."""
         deadline = time.monotonic() + START_SECONDS
         while not done():
-            self._wait(FAST_POLL_SECONDS)
+            self._wait(START_POLL_SECONDS)
             for node in self.nodes:
                 if node.port_error is not None:  # On loopback, waiting would not help.
                     raise node.port_error
