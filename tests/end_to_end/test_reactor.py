@@ -192,7 +192,7 @@ def test_what_event_send_says(place: Path) -> None:
         wrong = send(daemon, "--id", "a\nb")
         assert wrong.returncode == 2
         assert "printable" in wrong.stderr
-        assert "add --id" in wrong.stderr
+        assert "add --id" not in wrong.stderr, "the same id would be refused again"
         refused = send(daemon, "--url", url)
         assert refused.returncode == 6
         assert "token" in refused.stderr

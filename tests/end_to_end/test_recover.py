@@ -60,7 +60,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         planned = recover(first, "--plan", *given)
         assert "Nothing was changed" in planned
         done = recover(winner, *given, "--reason", "flood in rack 7")
-        assert "acknowledged" in done
+        assert "Acknowledged" in done
         assert recover(winner, *given, code=5), "a second time: node-2 is of the lineage before"
         recover(other, *follow_command(done))
         winner.start()
