@@ -117,7 +117,7 @@ def test_a_cluster_of_one_with_a_damaged_log_goes_on_with_what_is_left(place: Pa
         assert "Too few other nodes exist to repair it." in why
         assert "nefia cluster recover" in why
         alone.kill()
-        assert "The log of node-1 is damaged" in recover(alone)
+        assert "The log of node-1 is corrupt" in recover(alone)
         alone.start()
         cluster.wait_healthy()
         assert len(all_tasks(alone)) == 3
