@@ -118,7 +118,7 @@ def ends_as_too_old(daemon: Daemon) -> None:
     assert daemon.process.wait(20) == EXIT_CODES[NewerFormat.code]
     told = daemon.log_text
     assert f"has the feature level {NEWER} and this version of nefia knows {FEATURES}" in told
-    assert "Run the version of nefia here that the other nodes run" in told
+    assert "Install the version of nefia that the other nodes run" in told
     assert "Traceback" not in told
 
 
