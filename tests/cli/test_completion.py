@@ -79,7 +79,7 @@ def test_fish_shows_whole_descriptions(tmp_path: Path) -> None:
         text=True,
         check=True,
     )
-    assert shown.stdout.startswith("history\tElections, transfers, changes of members")
+    assert shown.stdout.startswith("history\tShow failovers, switchovers and other events.")
 
 
 @pytest.mark.skipif(which("zsh") is None, reason="needs zsh")

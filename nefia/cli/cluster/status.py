@@ -144,9 +144,9 @@ def _remark(result: dict[str, Any]) -> None:
 def history(
     setup: Setup, limit: int | None, form: str, timeout: float | None, consistency: str | None
 ) -> None:
-    """Show past failovers, switchovers, membership changes and recoveries.
+    """Show failovers, switchovers and other events.
 
-    The oldest event comes first.
+    They include membership changes and recoveries. The oldest comes first.
     """
     result = setup.read("history", limit=limit, consistency=consistency, timeout=timeout)
     if form in STRUCTURED:
