@@ -180,7 +180,7 @@ def test_certificates_that_cannot_be_used(tmp_path: Path) -> None:
     server_context(good)
     with pytest.raises(TLSFailed, match="not a certificate and its key"):
         server_context(reactor_config(tls_cert_file=files.cert, tls_key_file=other.key))
-    with pytest.raises(TLSFailed, match="not a certificate and its key"):
+    with pytest.raises(TLSFailed, match="holds no certificate, only: PRIVATE KEY"):
         server_context(reactor_config(tls_cert_file=files.key, tls_key_file=files.key))
     with pytest.raises(TLSFailed, match="cannot be read"):
         server_context(reactor_config(tls_cert_file=files.cert, tls_key_file=tmp_path / "none"))
