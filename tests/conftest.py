@@ -17,19 +17,34 @@ from nefia.guard.linux.processes import recorded_cgroup
 
 SCHEDULING_SEED = 0
 SLOW = (
+    "cli/test_cli_bench",
+    "daemon/test_embedding",
+    "daemon/test_invitations",
     "end_to_end/",
     "fuzz/",
     "guard/test_address",
+    "guard/test_frozen_guard",
+    "guard/test_loop",
     "guard/test_wireguard",
+    "node/test_node_events",
+    "node/test_node_history",
+    "node/test_node_installs",
     "node/test_node_placement",
+    "node/test_node_queue",
     "node/test_node_random",
     "node/test_node_snapshots",
     "node/test_node_state_limit",
     "node/test_node_time",
     "node/test_node_workers",
     "releases/test_clusters",
+    "releases/test_migration",
+    "services/test_guard_",
     "simulation/",
-    "storage/test_store_twins",
+    "storage/recovery/test_execute",
+    "storage/test_corruption",
+    "storage/test_file_store",
+    "storage/test_store_equivalence",
+    "test_packaging",
 )
 """The quick suite leaves out the files below tests/ whose paths begin like this."""
 
