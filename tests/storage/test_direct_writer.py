@@ -365,7 +365,7 @@ async def test_writes_go_on_while_the_thread_sees_to_the_rest(
         go_on.wait(TIMEOUT_SECONDS)
         record_end(log)
 
-    monkeypatch.setattr(LogFiles, "note_end", wait)
+    monkeypatch.setattr(LogFiles, "record_end", wait)
     assert await extend(store, 1).wait(1) == [None]
     with trio.fail_after(TIMEOUT_SECONDS):
         while not begun.is_set():  # noqa: ASYNC110, a thread sets it

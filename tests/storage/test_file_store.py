@@ -34,7 +34,7 @@ from nefia.storage.wal.format import SegmentScan
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import STATE_MISSING, LogReader
 from nefia.storage.wal.stable_store import NAMES, StableState, StableStore
-from tests.storage.corruption import files_in, small_segments
+from tests.storage.corruption import small_segments
 from tests.storage.logs import (
     ALL_BYTES,
     CHILD_TIMEOUT_SECONDS,
@@ -165,7 +165,7 @@ async def test_what_is_no_file_is_as_good_as_a_missing_one(
     assert loaded(path).corruption is None
     assert place.is_file() or place.suffix == ".log"
     if make is directory:
-        assert any(name.endswith("/kept") for name in files_in(path)), "nobody's data are removed"
+        assert any(each.is_file() for each in tmp_path.rglob("kept")), "nobody's data are removed"
 
 
 async def test_a_log_that_is_no_directory_is_corruption(tmp_path: Path) -> None:
@@ -209,7 +209,7 @@ async def test_a_newer_format_is_refused(tmp_path: Path) -> None:
 
 
 async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_store, "ROOM_SECONDS", 0.01)
+    monkeypatch.setattr(file_store, "SPACE_CHECK_SECONDS", 0.01)
     store = await open_store(tmp_path, "node-1")
     found = os.statvfs(tmp_path)
     assert store.space.size_bytes == found.f_blocks * found.f_frsize

@@ -150,7 +150,7 @@ async def test_a_snapshot_with_a_large_unreadable_part_does_not_stop_the_node(
 ) -> None:
     store = await open_store(await node(tmp_path, 20), "node-1")
     monkeypatch.setattr(snapshot_files, "read_records", raising(OSError(errno.EIO, "no")))
-    monkeypatch.setattr(snapshot_files, "_is_whole", raising(files.Lost(errno.EIO, "no")))
+    monkeypatch.setattr(snapshot_files, "_matches_checksum", raising(files.Lost(errno.EIO, "no")))
     _, log, machine = await restore(store, Random(1))
     await store.close()
     assert (machine.applied_index, log.last_index) == (0, LAST)

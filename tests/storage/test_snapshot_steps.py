@@ -26,7 +26,7 @@ async def test_a_snapshot_that_is_cut_short_leaves_the_old_log(
     def cut_short(*_: object) -> None:
         raise OSError(5, "planted")
 
-    monkeypatch.setattr("nefia.storage.wal.stable_store.StateFiles.write", cut_short)
+    monkeypatch.setattr("nefia.storage.wal.stable_store.StableStore.write", cut_short)
     snapshot = SnapshotMeta(500, 3, Configuration(), 0)
     with pytest.raises(errors.DiskFailed):
         await store.write(Write(4, snapshot=snapshot, entries=entries))

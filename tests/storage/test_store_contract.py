@@ -475,8 +475,8 @@ def broken(place: Place, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
             raise OSError(number, "planted")
 
         writers = (
-            "direct_writer.File.write",
-            "direct_writer.DirectWriter._result",
+            "wal.direct_writer.File.write",
+            "wal.direct_writer.DirectWriter._result",
             "state_files.StateFiles.write",
         )
         for call in writers:

@@ -217,6 +217,7 @@ class LogFiles:
         size_bytes = SEGMENT_BYTES + needed_bytes + -needed_bytes % BLOCK_BYTES
         segment = Segment(number, size_bytes)
         path = self._path / name_of(number)
+        self._reader.forget()  # It may have cached a crash's leftover with the same number.
         fd = files.open_new(path)
         try:
             files.append(fd, self._segment_header(number))

@@ -99,7 +99,7 @@ class LogReader:
         """Raises DataDamaged if the entries can no longer be read."""
         number, sector = span.place
         found = self._cache.get(number, {}).get(sector)
-        if found is None:
+        if found is None or found.entries is None:  # It may have been cached during its write.
             there = self.scan(number).frames
             found = next((each for each in there if each.sector == sector), None)
         if found is None or found.entries is None:

@@ -111,7 +111,7 @@ def test_the_address_of_this_node_is_the_present_one() -> None:
         ([summary("b"), summary("b")], "cde", InvalidArgument, "the same node is given twice"),
         ([summary("a")], "bcde", InvalidArgument, "the same node is given twice"),
         ([summary("x")], "bcde", NotMember, "x is not a member"),
-        ([evolve(summary("b"), cluster_id="beef")], "cde", OtherCluster, "the cluster beef"),
+        ([evolve(summary("b"), cluster_id="beef")], "cde", OtherCluster, "cluster beef"),
         ([evolve(summary("b"), lineage="l1")], "cde", OtherCluster, "lineage l1"),
     ],
 )
