@@ -165,7 +165,9 @@ async def test_what_is_no_file_is_as_good_as_a_missing_one(
     assert loaded(path).corruption is None
     assert place.is_file() or place.suffix == ".log"
     if make is directory:
-        assert any(each.is_file() for each in tmp_path.rglob("kept")), "nobody's data are removed"
+        assert any("kept" in names for _, _, names in os.walk(tmp_path)), (
+            "nobody's data are removed"
+        )
 
 
 async def test_a_log_that_is_no_directory_is_corruption(tmp_path: Path) -> None:

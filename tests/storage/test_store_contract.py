@@ -477,7 +477,7 @@ def broken(place: Place, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
         writers = (
             "wal.direct_writer.File.write",
             "wal.direct_writer.DirectWriter._result",
-            "state_files.StateFiles.write",
+            "wal.stable_store.StableStore.write",
         )
         for call in writers:
             monkeypatch.setattr(f"nefia.storage.{call}", fail)
