@@ -59,7 +59,7 @@ class Truth:
     async def read(self) -> Machine:
         return self.state
 
-    async def whole(self) -> Machine:
+    async def consistent_machine(self) -> Machine:
         return self.state
 
     def wall_offset_ms(self) -> int:
