@@ -38,7 +38,7 @@ from nefia.cli.root import root
 
 PACKAGE = Path(nefia.__file__).parent
 PATIENCE_SECONDS = 60.0
-LOG_METHODS = {"info", "warning", "error", "critical", "exception", "note", "_report"}
+LOG_METHODS = {"info", "warning", "error", "critical", "exception", "log", "note", "_report"}
 """They take the name of a log event first."""
 TRANSIENT_FIELDS = {"warning", "hint", "note", "estimate_ms"}
 """They come and go with the cluster's condition."""
