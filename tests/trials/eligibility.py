@@ -241,10 +241,14 @@ def come_back(scene: Scene) -> float:
 
 
 def know_most(scene: Scene) -> float:
-    """Who alone has the newest entries leads though it is drained, until another has them too."""
+    """Only a drained node has the newest entries, and the service still moves to the other one.
+
+    That node copies the entries when it starts, unless the drained node is elected first.
+    """
     leader, _ = scene.settle()
     drained, late = scene.others(leader)
     led_before = drained.log_text.count("leadership_begins")
+    copied_before = late.log_text.count("entries_copied")
     leader.call("drain", id=drained.node_id)
     late.kill()
     newest = leader.call("queue_push", payload="newest")["task"]["id"]
@@ -252,7 +256,8 @@ def know_most(scene: Scene) -> float:
     at = boottime()
     late.start()
     seconds = scene.served_after(at, [late])
-    assert drained.log_text.count("leadership_begins") > led_before
+    led = drained.log_text.count("leadership_begins") > led_before
+    assert led or late.log_text.count("entries_copied") > copied_before
     assert late.call("queue_get", id=newest)["task"]["payload"] == "newest"
     runs = until(lambda: scene.runs(at), "the service has written that it lives")
     assert {run.node_id for run in runs} == {late.node_id}
