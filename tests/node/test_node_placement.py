@@ -345,7 +345,7 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     cluster.crash("n1")
     await trio.sleep(5)
     status = await cluster.ask(str(cluster.leader), "status")
-    assert not_serving(status) == ["its configuration lacks the services c"]
+    assert not_serving(status) == [f"service c is down: leader {cluster.leader} does not have it"]
 
 
 @pytest.mark.parametrize(
