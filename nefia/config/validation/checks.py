@@ -66,10 +66,10 @@ def check_ownership(config: Config) -> Iterator[Finding]:
 
     for key, path in trusted_paths(config):
         if why := why_not_root_only(path, is_made_by_us=key in CREATED_BY_DAEMON):
-            yield Finding((key,), f"{why}. Anyone who can change it can run commands as root")
+            yield Finding((key,), f"{why}: anyone who can change it can run commands as root")
     for place in os.get_exec_path() if config.services else ():
         if why := why_not_root_only(Path(place)):
-            message = f"{why}. It is in the PATH, where root's commands are looked up"
+            message = f"{why}: it is in the PATH, where root's commands are looked up"
             yield Finding(("services",), message)
 
 
