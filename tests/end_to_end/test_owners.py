@@ -56,13 +56,13 @@ def test_whatever_a_command_names_is_looked_at_and_where_it_is_looked_for(files:
     spoiled.mkdir()
     spoiled.chmod(0o777)
     missing = spoiled / "missing.sh"
-    mend = f"{spoiled} may be written by others (mode 0777); chmod go-w {spoiled}"
+    remedy = f"{spoiled} may be written by others (mode 0777); chmod go-w {spoiled}"
     config = json.loads(files.daemon.config.read_text())
     for line, says in (
-        (["env", "A=1", str(missing)], mend),
-        (["timeout", "5", "sh", "-ec", f"cd / && {missing}"], mend),
-        (["sh", "promoted.sh"], "promoted.sh is another file wherever the daemon is started"),
-        (["./promoted.sh"], "promoted.sh is another file wherever the daemon is started"),
+        (["env", "A=1", str(missing)], remedy),
+        (["timeout", "5", "sh", "-ec", f"cd / && {missing}"], remedy),
+        (["sh", "promoted.sh"], "promoted.sh depends on the daemon's working directory"),
+        (["./promoted.sh"], "promoted.sh depends on the daemon's working directory"),
     ):
         config["services"][0]["on_promote"] = line
         files.daemon.config.write_text(json.dumps(config))
@@ -76,14 +76,14 @@ def test_whatever_a_command_names_is_looked_at_and_where_it_is_looked_for(files:
     path = f"PATH={spoiled}:{os.environ['PATH']}"
     refused = files.daemon.run(["env", path, *files.daemon.argv("daemon")])
     assert refused.returncode == 2
-    assert f"services: {mend}. It is in the PATH" in refused.stderr
+    assert f"services: {remedy}: it is in the PATH" in refused.stderr
 
 
 @pytest.mark.parametrize("spoil", [writable, given_away])
 def test_whoever_else_can_change_a_file_that_decides_is_named_with_the_remedy(
     files: Files, spoil: Callable[[Path], str]
 ) -> None:
-    """All at once, and as said: what is told to be run mends it."""
+    """All at once, and as said: what is told to be run fixes it."""
     check = files.daemon.cli("config", "check")
     assert (check.returncode, check.stderr) == (0, "")
     keys = {
