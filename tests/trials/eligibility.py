@@ -241,23 +241,25 @@ def come_back(scene: Scene) -> float:
 
 
 def know_most(scene: Scene) -> float:
-    """Only a drained node has the newest entries, and the service still moves to the other one.
-
-    That node copies the entries when it starts, unless the drained node is elected first.
-    """
+    """Who alone has the newest entries leads though it is drained, until another has them too."""
     leader, _ = scene.settle()
     drained, late = scene.others(leader)
     led_before = drained.log_text.count("leadership_begins")
-    copied_before = late.log_text.count("entries_copied")
     leader.call("drain", id=drained.node_id)
     late.kill()
     newest = leader.call("queue_push", payload="newest")["task"]["id"]
     leader.kill()
-    at = boottime()
-    late.start()
+    # A starting node copies the newest entries from the voters that it reaches within a heartbeat
+    # timeout, and could then lead itself.
+    drained.pause()
+    try:
+        late.start()
+        until(lambda: (late.ask("status") or {}).get("state") == "Candidate", "it campaigns")
+    finally:
+        at = boottime()
+        drained.resume()
     seconds = scene.served_after(at, [late])
-    led = drained.log_text.count("leadership_begins") > led_before
-    assert led or late.log_text.count("entries_copied") > copied_before
+    assert drained.log_text.count("leadership_begins") > led_before
     assert late.call("queue_get", id=newest)["task"]["payload"] == "newest"
     runs = until(lambda: scene.runs(at), "the service has written that it lives")
     assert {run.node_id for run in runs} == {late.node_id}
