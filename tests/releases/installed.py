@@ -28,8 +28,11 @@ def install(commit: str) -> Path:
 
 
 def program_of(release, name):
-    """Return the command for a release's program, which must not import the checkout."""
-    return ["env", "-u", "PYTHONPATH", str(install(release) / name)]
+    """Return the command for a release's program, which must not import the checkout.
+
+    e82f0cb starts its guard with `python -m`, which would search the working directory first.
+    """
+    return ["env", "-u", "PYTHONPATH", "PYTHONSAFEPATH=1", str(install(release) / name)]
 
 
 class ReleaseDaemon(Daemon):
