@@ -35,7 +35,7 @@ def test_who_is_let_in(place: Path) -> None:
     }
     assert outcome == expected
     assert all(row.log for row in rows if not row.accepted)
-    # To be made anew with `python -m tests.trials.tls_matrix --rewrite`.
+    # Regenerate it with `python -m tests.trials.tls_matrix --rewrite`.
     assert tls_matrix.rendered(rows) in tls_matrix.DOCUMENT.read_text()
 
 

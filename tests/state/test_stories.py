@@ -1,6 +1,6 @@
 """A log gives the same state in every version, however its changes are split into entries.
 
-`python -m tests.state.test_stories` (from the project's root) records anew what is compared,
+`python -m tests.state.test_stories` (from the project's root) regenerates the expected values,
 which only a deliberate change of the state machine calls for: nodes of two versions would differ.
 """
 
