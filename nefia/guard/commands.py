@@ -1,9 +1,6 @@
 """What all of an operator's commands have in common: account, environment and error text.
 
-Three places start commands, because each has another constraint. The guard forks without ever
-blocking (`linux.processes`). Health checks may hang in the kernel, so they run below a helper
-process (`services.checks.helper`). The Reactor feeds its commands from the daemon's event loop
-(`services.reactor.actions`).
+The guard starts its commands by `linux.processes`, and the daemon by `services.command_runner`.
 """
 
 from __future__ import annotations

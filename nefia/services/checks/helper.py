@@ -14,8 +14,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
-import signal
 import subprocess
 import sys
 import threading
@@ -26,14 +24,13 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypedDict
 
-from nefia.base.linux import pidfd_open
-from nefia.guard.commands import MAX_OUTPUT_BYTES, describe_exit, environment_for, find_account
+from nefia.guard.commands import describe_exit, environment_for, find_account
+from nefia.services.command_runner import CommandRunner
 
 READY = 0
 """No request has this `seq`."""
 KILL_SECONDS, KILL_AGAIN_SECONDS = 0.5, 0.02
 """The time that the previous check of a key gets to die, and the pause between kills."""
-PIPE_BYTES = 64 * 1024
 
 
 class CheckRequest(TypedDict):
@@ -56,18 +53,15 @@ class _Slot:
 
     def __init__(self) -> None:
         self._taken = threading.Lock()
-        self._pid: int | None = None
-        """The PID of the running check. It is cleared before the check is reaped, so it is never
-        another process's."""
+        self._runner: CommandRunner | None = None
 
     def answer(self, request: CheckRequest) -> None:
         _reply(request["seq"], self._result(request))
 
     def kill(self) -> None:
         """Kill the running check with its process group."""
-        if pid := self._pid:
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(pid, signal.SIGKILL)
+        if self._runner is not None:
+            self._runner.kill()
 
     def _result(self, request: CheckRequest) -> str:
         deadline = time.monotonic() + KILL_SECONDS
@@ -93,23 +87,9 @@ class _Slot:
             self._taken.release()
 
     def _run(self, request: CheckRequest) -> str:
-        with subprocess.Popen(
-            request["argv"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            **_popen_options(request),
-        ) as process:
-            self._pid = process.pid
-            try:
-                assert process.stdout is not None
-                output_tail = _read_until_exit(process.pid, process.stdout.fileno())
-            finally:
-                self.kill()
-                self._pid = None
-        code = process.returncode
-        return f"{request['argv'][0]}: {describe_exit(code, output_tail)}" if code else ""
+        self._runner = runner = CommandRunner(request["argv"], **_popen_options(request))
+        code = runner.run()
+        return f"{request['argv'][0]}: {describe_exit(code, runner.output)}" if code else ""
 
 
 def _popen_options(request: CheckRequest) -> dict[str, Any]:
@@ -122,24 +102,6 @@ def _popen_options(request: CheckRequest) -> dict[str, Any]:
     if os.geteuid() == 0 and (request["user"] or request["group"]):
         options |= {"user": account.uid, "group": account.gid, "extra_groups": []}
     return options
-
-
-def _read_until_exit(pid: int, output: int) -> bytes:
-    """Return the end of the output at the exit. Background processes may keep the pipe open."""
-    output_tail, exited = b"", pidfd_open(pid)
-    awaited = [exited, output]
-    try:
-        while True:
-            ready, _, _ = select.select(awaited, [], [])
-            if output in ready:
-                chunk = os.read(output, PIPE_BYTES)
-                output_tail = (output_tail + chunk)[-MAX_OUTPUT_BYTES:]
-                if not chunk:
-                    awaited.remove(output)
-            if exited in ready:
-                return output_tail
-    finally:
-        os.close(exited)
 
 
 def _reply(seq: int, error: str) -> None:

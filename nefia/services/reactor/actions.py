@@ -7,12 +7,10 @@ task.
 from __future__ import annotations
 
 import hmac
-import os
-import signal
-import subprocess
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -20,6 +18,7 @@ import msgspec
 import structlog
 import trio
 from attrs import field, frozen
+from outcome import Outcome
 
 from nefia import __version__
 from nefia.base.clock import NodeClock
@@ -35,14 +34,14 @@ from nefia.config.schema.reactor import (
     ExecConfig,
     ReactorConfig,
 )
-from nefia.guard.commands import MAX_OUTPUT_BYTES, describe_exit, environment_for
+from nefia.guard.commands import describe_exit, environment_for
+from nefia.services.command_runner import CommandRunner
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 
 if TYPE_CHECKING:
     from httpx2 import AsyncClient
 
-OUTPUT_CHUNK_BYTES = 4096
 OUTPUT_SECONDS = 0.5
 """How long to keep reading after a command has exited, if a child still holds its output open."""
 REAP_SECONDS = 1.0
@@ -64,14 +63,14 @@ class Commands:
 
     def __init__(self, clock: NodeClock) -> None:
         self._clock = clock
-        self._groups: set[int] = set()
+        self._running: set[CommandRunner] = set()
         self._fenced = False
 
     def fence(self) -> None:
         """Kill all running commands, and each one that is still starting as soon as it runs."""
         self._fenced = True
-        for group in self._groups:
-            _kill(group)
+        for runner in self._running:
+            runner.kill()
 
     async def run(
         self, action: ExecConfig, event: HostEvent, text: bytes, environment: Mapping[str, str]
@@ -82,74 +81,47 @@ class Commands:
         for an argument.
         """
         argv = [rendered_argument(each, event) for each in action.run]
-        try:
-            process = await trio.lowlevel.open_process(
-                argv,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-                env={**environment_for(None), **environment},
-            )
-        except (OSError, ValueError) as error:
-            raise ActionFailed(f"{argv[0]} cannot be run: {error}") from error
-        self._groups.add(process.pid)
+        runner = CommandRunner(argv, text + b"\n", env={**environment_for(None), **environment})
+        self._running.add(runner)
         if self._fenced:
-            _kill(process.pid)
-        output = bytearray()
+            runner.kill()
         try:
             with self._until(action.timeout) as running:
-                await self._communicate(process, text, output)
+                code = await self._run_in_thread(runner)
+        except (OSError, ValueError) as error:
+            raise ActionFailed(f"{argv[0]} cannot be run: {error}") from error
         finally:
-            _kill(process.pid)
-            self._groups.discard(process.pid)
+            self._running.discard(runner)
+        if running.cancelled_caught:
+            lasted, cause = format_duration(action.timeout), cause_of_failure(runner.output)
+            raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
+        if code != 0:
+            raise ActionFailed(f"{argv[0]} failed: {describe_exit(code, runner.output)}")
+        return {"output": runner.output.decode(errors="replace")}
+
+    async def _run_in_thread(self, runner: CommandRunner) -> int:
+        """Return the exit code. If cancelled, kill the command and wait a while for its end."""
+        results: list[Outcome[int]] = []
+        ended, token = trio.Event(), trio.lowlevel.current_trio_token()
+
+        def deliver(result: Outcome[int]) -> None:
+            results.append(result)
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(ended.set)
+
+        # Unlike `to_thread.run_sync`, this takes no thread from the limit that the daemon shares.
+        trio.lowlevel.start_thread_soon(partial(runner.run, OUTPUT_SECONDS), deliver)
+        try:
+            await ended.wait()
+        finally:
+            runner.kill()
             with self._until(REAP_SECONDS) as reaping:
                 reaping.shield = True
-                await process.wait()
-        if running.cancelled_caught:
-            lasted, cause = format_duration(action.timeout), cause_of_failure(output)
-            raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
-        assert process.returncode is not None
-        if process.returncode != 0:
-            raise ActionFailed(f"{argv[0]} failed: {describe_exit(process.returncode, output)}")
-        return {"output": output.decode(errors="replace")}
-
-    async def _communicate(self, process: trio.Process, text: bytes, output: bytearray) -> None:
-        """Write the input and collect the output until the process exits."""
-        assert process.stdin is not None
-        assert process.stdout is not None
-        ended = trio.Event()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_feed, process.stdin, text)
-            nursery.start_soon(_drain, process.stdout, output, ended)
-            await process.wait()
-            with self._until(OUTPUT_SECONDS):
                 await ended.wait()
-            nursery.cancel_scope.cancel()
+        return results[0].unwrap()
 
     def _until(self, seconds: float) -> trio.CancelScope:
         return self._clock.deadline_scope(self._clock.now() + seconds)
-
-
-def _kill(group: int) -> None:
-    # The group may be empty, or its remaining processes may belong to another user.
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(group, signal.SIGKILL)
-
-
-async def _feed(stdin: trio.abc.SendStream, text: bytes) -> None:
-    # Not every command reads its input.
-    async with stdin:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            await stdin.send_all(text + b"\n")
-
-
-async def _drain(stdout: trio.abc.ReceiveStream, output: bytearray, ended: trio.Event) -> None:
-    async with stdout:
-        while chunk := await stdout.receive_some(OUTPUT_CHUNK_BYTES):
-            output += chunk
-            del output[:-MAX_OUTPUT_BYTES]
-    ended.set()
 
 
 @frozen

@@ -19,6 +19,7 @@ import trio
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidArgument
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, parse_template
+from nefia.guard.commands import MAX_OUTPUT_BYTES
 from nefia.services.reactor import actions
 from nefia.services.reactor.actions import ActionFailed, AlertSender, Commands, Secrets
 from nefia.services.reactor.events import parse_event
@@ -78,7 +79,7 @@ class TestCommands:
 
     async def test_only_the_end_of_its_output_is_kept(self) -> None:
         said = await run(shell("yes | head -c 1000000; echo end"))
-        assert len(said) == actions.MAX_OUTPUT_BYTES
+        assert len(said) == MAX_OUTPUT_BYTES
         assert said.endswith("y\nend\n")
 
     async def test_its_time_is_limited_and_nothing_is_left(self, tmp_path: Path) -> None:
@@ -136,6 +137,17 @@ class TestCommands:
         commands.fence()
         with pytest.raises(ActionFailed, match="SIGKILL"):
             await commands.run(shell("sleep 60"), EVENT_VALUE, EVENT_TEXT, {})
+
+    async def test_input_larger_than_a_pipe_is_written_while_the_output_is_read(self) -> None:
+        text = b"y" * 1_000_000
+        result = await Commands(TrioNodeClock()).run(
+            shell("tee /dev/stderr | wc -c"), EVENT_VALUE, text, {}
+        )
+        assert result["output"].endswith("y\n1000001\n")
+
+    async def test_a_child_may_finish_its_output_after_the_exit(self, monkeypatch) -> None:
+        monkeypatch.setattr(actions, "OUTPUT_SECONDS", 30)
+        assert await run(shell("(sleep 0.1; echo late) & echo early")) == "early\nlate\n"
 
     async def test_a_command_that_reads_nothing(self) -> None:
         event, text = parse_event(json.dumps(EVENT | {"data": {"x": "y" * 60_000}}))
