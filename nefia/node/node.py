@@ -152,6 +152,8 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
+        self.responders: dict[bytes, Callable[[str, bytes], Awaitable[bytes]]] = {}
+        """The daemon's own protocols between members, by the first byte of their requests."""
         self._settings = settings
         self._store = store
         self._raft = raft
@@ -192,6 +194,8 @@ class Node:
             random=random,
             trust=self._trust,
         )
+        self.ask = self._mesh.ask
+        """Sends a request to one of a member's `responders`."""
         self._addresses = AddressBook(self._raft.node_id, self._mesh.set_peers)
 
     def _wire_replication(self, machine: Machine) -> None:
@@ -561,6 +565,8 @@ class Node:
             return self._snapshot_repair.answer(peer, request)
         if MemberHealth.handles(request):
             return self.member_health.answer(peer, request)
+        if respond := self.responders.get(request[:1]):
+            return await respond(peer, request)
         return await self._answer(received_from(peer, request))
 
     def on_other_cluster(self, peer: str, address: str) -> None:
