@@ -26,6 +26,7 @@ def has_address(host: Host, address: str) -> bool:
 
 def holders(hosts: Mapping[str, Host], address: str) -> tuple[str, ...]:
     """Who has it at one moment. One round could see it both before and after a move."""
+    hosts = dict(hosts)  # Another thread may add a host.
     first = [name for name, host in hosts.items() if has_address(host, address)]
     return tuple(name for name in first if has_address(hosts[name], address))
 

@@ -1,0 +1,5 @@
+"""Scenarios for `nox -s machines -- NAME`, where NAME is `MODULE`, `MODULE.FUNCTION` or `all`.
+
+Each module lists its functions in `SCENARIOS`. Each function gets a `hub.Hub` of its own, without
+machines. The machines that it adds have this checkout installed.
+"""
