@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -10,12 +11,22 @@ from typing import TYPE_CHECKING
 
 import click
 
-from nefia.base.errors import InvalidArgument, NotFound, TLSFailed
+from nefia.base.errors import Conflict, InvalidArgument, NotFound, TLSFailed
 from nefia.base.text import format_second, parse_node_id
-from nefia.cli.framework import Group
+from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import output_option
 from nefia.cli.output import STRUCTURED, line, note, show_fields
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, why_not_pem, write_files
+from nefia.tls.keystore import (
+    CA,
+    CA_KEY,
+    CERT,
+    KEY,
+    OPERATOR_KEY,
+    OPERATOR_PIN,
+    read_file,
+    why_not_pem,
+    write_files,
+)
 
 if TYPE_CHECKING:
     from nefia.tls.certificates import Description
@@ -98,6 +109,50 @@ def issue(node_id: str, directory: str, out: str | None, days: int, replace: boo
     note(
         f"Copy the three files to {node_id}, for example into /etc/nefia, as its tls_cert_file, "
         "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
+    )
+
+
+@cert.command("operator-key")
+@click.option("--pin", metavar="PUBLIC-KEY", help="Trust this key, which another member printed.")
+@click.option("--replace", is_flag=True, help="Replace the key that this node has or trusts.")
+@pass_setup
+def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
+    """Create, show or trust the key that signs pushes and CA rotations.
+
+    `cluster init --tls` and `cluster join` do this by themselves. In any other cluster, run it on
+    one member, and the line that it prints on all others.
+    """
+    from nefia.config import require_config
+    from nefia.tls import operator_key as keys
+
+    directory = require_config(setup.config, os.environ).absolute().parent
+    has_pin, has_key = ((directory / name).exists() for name in (OPERATOR_PIN, OPERATOR_KEY))
+    if pin is not None:
+        given = keys.parse_public_key(pin)
+        if has_pin and not replace and keys.require_pin(directory) != given:
+            raise Conflict(
+                f"{directory / OPERATOR_PIN} pins another operator key", hint="add --replace"
+            )
+        is_stale = has_key and keys.require_key(directory).public_key() != given
+        if is_stale and not replace:
+            raise Conflict(f"{directory / OPERATOR_KEY} is another key", hint="add --replace")
+        write_files(directory, {OPERATOR_PIN: keys.pin_of(given)}, replace=True)
+        line(f"This node trusts the operator key {keys.format_public_key(given)}.")
+        if is_stale:
+            (directory / OPERATOR_KEY).unlink()
+            line(f"Removed {directory / OPERATOR_KEY}, which was the previous key.")
+        return
+    if replace or not (has_pin or has_key):
+        write_files(directory, keys.new_files(), replace=True)
+        note(f"Wrote {OPERATOR_KEY} and {OPERATOR_PIN} to {directory}. Back up {OPERATOR_KEY}.")
+    elif not has_pin:
+        own = keys.require_key(directory).public_key()
+        write_files(directory, {OPERATOR_PIN: keys.pin_of(own)})
+    public_key = keys.format_public_key(keys.require_pin(directory))
+    line(f"nefia cert operator-key --pin {public_key}{' --replace' if replace else ''}")
+    note(
+        "Run that line as root on every other member. It holds no secret. To let a member sign "
+        f"too, copy {OPERATOR_KEY} beside its nefia.yaml, with the mode 0600."
     )
 
 

@@ -462,6 +462,7 @@ RECORDS: Codec[Record] = Codec(
         10: records.DisabledKey,
         11: records.PeerSighting,
         12: records.StateLimit,
+        13: records.Statement,
     }
 )
 """The codec of the records in snapshots."""

@@ -20,6 +20,7 @@ from nefia.state.records import (
     Request,
     Session,
     StateLimit,
+    Statement,
     Task,
     TaskState,
     TunnelPeer,
@@ -116,18 +117,19 @@ def _checked(
                 _check_keyed(record, names)
             case TunnelPeer():
                 check_new_peer(record, peers)
-            case Counters() | StateLimit():
+            case Counters() | StateLimit() | Statement():
                 _check_single(kind, record, names)
         yield kind, record
     _check_peer_conflicts(peers.values(), counters.time_ms)
 
 
-def _check_single(kind: str, record: Counters | StateLimit, seen: set[object]) -> None:
-    """A state has at most one record of this class."""
+def _check_single(kind: str, record: Counters | StateLimit | Statement, seen: set[object]) -> None:
+    """A state has at most one record of this class, or one statement of each kind."""
     record.check()
-    if type(record) in seen:
+    place = (Statement, record.kind) if isinstance(record, Statement) else type(record)
+    if place in seen:
         raise InvalidArgument(f'The record "{kind}" is there twice.')
-    seen.add(type(record))
+    seen.add(place)
 
 
 def _check_keyed(record: Memory | PeerSighting | DisabledKey, seen: set[object]) -> None:

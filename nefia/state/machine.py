@@ -25,6 +25,7 @@ from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
 from nefia.state.cluster.history import History
 from nefia.state.cluster.service_lease import ServiceLease
+from nefia.state.cluster.statements import StatementTable
 from nefia.state.commands import Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
@@ -48,6 +49,7 @@ from nefia.state.records import (
     Request,
     Session,
     StateLimit,
+    Statement,
     Task,
     TaskState,
     TimeOutcome,
@@ -95,6 +97,7 @@ class Machine:
         application: Application | None = None,
         peers: Iterable[TunnelRecord] = (),
         limit: StateLimit | None = None,
+        statements: Iterable[Statement] = (),
     ) -> None:
         self.application = application
         """The machine of the program that embeds this node; None in a daemon."""
@@ -108,6 +111,7 @@ class Machine:
         self._history = History(events)
         self.service_lease = ServiceLease(counters, memories)
         self.tunnels = Tunnels(peers)
+        self.statements = StatementTable(statements)
         self._pending_restore: PendingRestore | None = None
         self.replaced = 0
         """Counts completed restores. Watchers get no events for the records that a restore
@@ -169,6 +173,7 @@ class Machine:
             commands.RestoreTunnelPeersV3: self._restore_part,
             commands.SetKeyDisabled: self.tunnels.set_disabled,
             commands.RecordSightings: self.tunnels.record_sightings,
+            commands.PutStatement: self.statements.store,
             commands.ApplicationCommand: self._apply_to_application,
         }
 
@@ -392,6 +397,7 @@ class Machine:
             + self._history.table.digest()
             + self.tunnels.digest()
             + self.service_lease.table.digest()
+            + self.statements.digest()
             + (self.application.digest() if self.application else 0)
         )
         return f"{total % DIGEST_MODULUS:0{2 * DIGEST_BYTES}x}"
@@ -537,11 +543,14 @@ class Machine:
         memories, peers = self.service_lease.in_order(), self.tunnels.records()
         application = self.application.records() if self.application else ()
         counters, limit = self._counters(), self.budget.limit
+        statements = self.statements.in_order()
 
         def records() -> Iterator[tuple[str, Record]]:
             yield "counters", counters
             if limit is not None:
                 yield "state_limit", limit
+            for statement in statements:
+                yield "statement", statement
             for session_id in session_ids:
                 yield "session", sessions[session_id]
             for task in tasks:
@@ -567,7 +576,9 @@ class Machine:
         `host` creates the embedded machine, with the errors of `application.hosted`. No record is
         held twice, even briefly, because the allocator seldom returns freed memory to the system.
         """
-        counters: Counters | None = None
+        source = checked(records)
+        _, counters = next(source)
+        assert isinstance(counters, Counters)
         limit: StateLimit | None = None
         sessions: list[Session] = []
         tasks: dict[int, Task] = {}
@@ -578,16 +589,17 @@ class Machine:
         peers: list[TunnelRecord] = []
         state: ApplicationState | None = None
         parts: list[ApplicationPart] = []
-        for _, record in checked(records):
+        statements: list[Statement] = []
+        for _, record in source:
             match record:
                 case Task():
                     tasks[record.number] = interned(record)
                 case Request():
                     requests.append(with_texts(record, tasks, orphans))
-                case Counters():
-                    counters = record
                 case StateLimit():
                     limit = record
+                case Statement():
+                    statements.append(record)
                 case Session():
                     sessions.append(record)
                 case Event():
@@ -600,11 +612,19 @@ class Machine:
                     state = record
                 case ApplicationPart():
                     parts.append(record)
-        assert counters is not None
         application = hosted(host, state, parts)
         all_tasks = tuple(tasks.values())
         return cls(
-            counters, sessions, all_tasks, requests, events, memories, application, peers, limit
+            counters,
+            sessions,
+            all_tasks,
+            requests,
+            events,
+            memories,
+            application,
+            peers,
+            limit,
+            statements,
         )
 
     def _counters(self) -> Counters:

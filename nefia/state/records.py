@@ -525,6 +525,34 @@ class Event:
         return _answer_bytes(self.kind, self.node_id, self.detail, self.reason, self.asked_by)
 
 
+STATEMENT_KINDS = ("ca", "config")
+MAX_STATEMENT_BYTES = 256 * 1024
+SIGNATURE_BYTES = 64
+
+
+@frozen
+class Statement:
+    """An instruction to all nodes, signed with the operator key (`tls.operator_key`)."""
+
+    kind: str
+    """One of `STATEMENT_KINDS`."""
+    version: int
+    """Each statement has a higher one than the previous statement of its kind."""
+    signed_s: int
+    """When it was signed, in seconds of wall-clock time since 1970."""
+    body: bytes
+    """Its content, which the state does not interpret. It holds no secret."""
+    signature: bytes
+
+    def check(self) -> None:
+        if self.kind not in STATEMENT_KINDS:
+            raise InvalidArgument(f"The kind of a statement is one of {STATEMENT_KINDS}.")
+        between("version", self.version, 1, limits.MAX_COUNTED)
+        between("signed_s", self.signed_s, 0, limits.MAX_UTC_MS // 1000)
+        validation.at_most("statement", len(self.body), MAX_STATEMENT_BYTES)
+        validation.at_most("signature", len(self.signature), SIGNATURE_BYTES)
+
+
 @frozen
 class ApplicationState:
     """The record that nefia keeps about the embedding program's state machine."""
@@ -554,6 +582,7 @@ Record: TypeAlias = (
     | Request
     | Event
     | Memory
+    | Statement
     | TunnelRecord
     | ApplicationState
     | ApplicationPart
@@ -572,5 +601,6 @@ KINDS: dict[str, type[Record]] = {
     "application": ApplicationState,
     "application_part": ApplicationPart,
     "state_limit": StateLimit,
+    "statement": Statement,
 }
 """The name of each kind of record in a snapshot."""

@@ -4,6 +4,7 @@
 * `credentials` loads and validates a node's files, and `rotation` reloads them when they change.
 * `network` wraps connections in TLS.
 * `invitation` is the protocol by which a new machine gets its certificate.
+* `operator_key` signs and verifies pushes and CA rotations.
 * `tunnel_keys` handles the keys of WireGuard peers.
 * `openssl` is the only module that imports the cryptography libraries.
 """

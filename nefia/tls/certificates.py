@@ -15,7 +15,7 @@ from attrs import field, frozen
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import parse_node_id, printable
 from nefia.tls.keystore import clean_pem
-from nefia.tls.openssl import ExtendedKeyUsageOID, ec, hashes, serialization, x509
+from nefia.tls.openssl import ExtendedKeyUsageOID, ec, ed25519, hashes, serialization, x509
 
 T = TypeVar("T")
 E = TypeVar("E", bound=x509.ExtensionType)
@@ -260,7 +260,7 @@ def _key_usage(*usages: str) -> x509.KeyUsage:
     return x509.KeyUsage(**{usage: usage in usages for usage in _KEY_USAGES})
 
 
-def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def private_key_pem(key: ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey) -> bytes:
     """Return the key in PEM, without a passphrase, since a daemon cannot prompt for one."""
     return key.private_bytes(
         serialization.Encoding.PEM,

@@ -19,9 +19,21 @@ CERT = "cluster-cert.pem"
 KEY = "cluster-key.pem"
 CA = "cluster-ca.pem"
 CA_KEY = "cluster-ca-key.pem"
+OPERATOR_KEY = "operator-key.pem"
+OPERATOR_PIN = "operator-pub.pem"
 """The file names that nefia's commands write."""
+STATEMENTS = "statements.json"
+"""The signed statements that the daemon has accepted. The name is the format's version."""
 
-MODES = {CERT: 0o644, KEY: 0o600, CA: 0o644, CA_KEY: 0o600}
+MODES = {
+    CERT: 0o644,
+    KEY: 0o600,
+    CA: 0o644,
+    CA_KEY: 0o600,
+    OPERATOR_KEY: 0o600,
+    OPERATOR_PIN: 0o644,
+    STATEMENTS: 0o644,
+}
 MAX_FILE_BYTES = 1024 * 1024
 
 
@@ -129,3 +141,8 @@ def _write(path: Path, content: bytes, mode: int) -> None:
         file.flush()
         os.fsync(file.fileno())
     temporary.rename(path)
+    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

@@ -9,7 +9,7 @@ import pytest
 from nefia.base.errors import AlreadyInitialized, InvalidConfiguration, Permission
 from nefia.cli.cluster.bootstrap import certify, initialize_with_tls
 from nefia.cli.framework import Setup
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES
+from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN, MODES
 from tests.processes import free_ports
 
 
@@ -35,7 +35,15 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 def test_the_first_node_gets_an_authority_and_a_certificate(setup: Setup, tmp_path: Path) -> None:
     assert initialize_with_tls(setup, force=False)
-    assert contents(tmp_path).keys() == {"nefia.yaml", CA, CA_KEY, CERT, KEY}
+    assert contents(tmp_path).keys() == {
+        "nefia.yaml",
+        CA,
+        CA_KEY,
+        CERT,
+        KEY,
+        OPERATOR_KEY,
+        OPERATOR_PIN,
+    }
     for name, mode in MODES.items():
         assert (tmp_path / name).stat().st_mode & 0o777 == mode
     cluster = setup.load().cluster

@@ -118,6 +118,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.RestoreTunnelPeersV3("r-1", 1, (wire_records.PEER,), (wire_records.DISABLED,)),
     c.SetKeyDisabled("k=", True),
     c.RecordSightings((wire_records.SIGHTING,)),
+    c.PutStatement.of(wire_records.STATEMENT),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -39,6 +39,7 @@ GOOD: list[Command] = [
     commands.RestorePart("restore", 0, b"\x90", b"\x90"),
     commands.EndRestore("restore", 0, 1),
     commands.SetStateLimit(limits.MIN_STATE_LIMIT_BYTES),
+    commands.PutStatement("ca", 1, 0, b"", b""),
     commands.AcquireTenure(1),
     commands.PledgeTenure(1, "f" * 64),
     commands.ReleaseTenure(1),

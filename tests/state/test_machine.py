@@ -137,6 +137,7 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 def test_kinds_name_the_classes_of_records() -> None:
     driver = busy()
     driver.do(commands.SetStateLimit(1 << 30))
+    driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     records = list(driver.machine.snapshot_records())
@@ -255,6 +256,7 @@ STRANGE: list[Command] = [
     commands.SetRetention(-HUGE, 0),
     commands.SetRetention(HUGE, HUGE),
     commands.SetStateLimit(HUGE),
+    commands.PutStatement(NO_TEXT, HUGE, -HUGE, b"", b""),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

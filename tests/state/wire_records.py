@@ -20,6 +20,7 @@ from nefia.state.records import (
     Session,
     SessionOutcome,
     StateLimit,
+    Statement,
     SweepOutcome,
     Task,
     TasksOutcome,
@@ -69,6 +70,7 @@ def task(number: int, state: TaskState, **other: Any) -> Task:
 PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",), bytes(48), "[::1]:7", 25, 9)
 DISABLED = DisabledKey(PEER.public_key)
 SIGHTING = PeerSighting("wg0", PEER.public_key, "192.0.2.7:4711", 1_790_000_000)
+STATEMENT = Statement("config", 3, 1_790_000_000, b"{}", b"\x03" * 64)
 
 OUTCOMES: tuple[Outcome, ...] = (
     SessionOutcome(SESSION),
@@ -95,4 +97,5 @@ RECORDS: tuple[Record, ...] = (
     StateLimit(64 << 20, 5),
     DISABLED,
     SIGHTING,
+    STATEMENT,
 )

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any
 
 from nefia.admin.actions import cluster, queue, service, session, tunnel
-from nefia.admin.actions.action import Access, View
+from nefia.admin.actions.action import Access, Action, View
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.table import ACTIONS
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, JsonObject, Reply, Stream
 from nefia.base.caller import caller_key
-from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown
+from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, TLSFailed
 from nefia.node.node import Node
 from nefia.state.records import Outcome, Refusal
 
@@ -29,7 +29,8 @@ class Dispatcher:
     """Performs the admin requests for one node.
 
     `invite` creates invitations, and is None without TLS. `requeue` is called with the request id
-    of a claim that may have leased tasks, if its client has gone before the answer.
+    of a claim that may have leased tasks, if its client has gone before the answer. `tls_subjects`
+    are the actions that only a daemon with TLS and a nefia.yaml performs, each with its handlers.
     """
 
     def __init__(
@@ -38,6 +39,7 @@ class Dispatcher:
         lifetimes: session.SessionLifetimes,
         invite: cluster.Invite | None = None,
         requeue: Callable[[str], None] = lambda claim: None,
+        tls_subjects: Iterable[tuple[Iterable[Action], object]] = (),
     ) -> None:
         self._node = node
         self._context = context = Context(node)
@@ -50,6 +52,7 @@ class Dispatcher:
             (session.ACTIONS, self.sessions),
             (queue.ACTIONS, self._queue),
             (tunnel.ACTIONS, tunnel.TunnelActions(context)),
+            *tls_subjects,
         )
         self._handlers: dict[str, object] = {
             action.name: handlers for actions, handlers in subjects for action in actions
@@ -108,7 +111,12 @@ class Dispatcher:
         return await self._forward_change(request)
 
     async def _perform(self, request: AdminRequest) -> JsonObject:
-        action, handlers = ACTIONS[request.action], self._handlers[request.action]
+        action, handlers = ACTIONS[request.action], self._handlers.get(request.action)
+        if handlers is None:
+            raise TLSFailed(
+                f"{request.action} needs TLS, which is not enabled on this node",
+                hint="enable TLS as docs/certificates.md describes",
+            )
         if action.view is None:
             assert action.perform is not None, action.name
             return await action.perform(handlers, request)

@@ -5,12 +5,12 @@ The parser checks requests against it, and `tools/admin_api.py` writes docs/admi
 
 from __future__ import annotations
 
-from nefia.admin.actions import cluster, queue, service, session, tunnel
+from nefia.admin.actions import cluster, queue, service, session, statement, tunnel
 from nefia.admin.actions.action import Action
 
 ACTIONS: dict[str, Action] = {
     action.name: action
-    for subject in (cluster, service, session, queue, tunnel)
+    for subject in (cluster, service, session, queue, tunnel, statement)
     for action in subject.ACTIONS
 }
 

@@ -20,6 +20,8 @@ from nefia.tls.keystore import (
     CA_KEY,
     CERT,
     KEY,
+    OPERATOR_KEY,
+    OPERATOR_PIN,
     read_file,
     read_secret,
     tls_paths,
@@ -102,9 +104,12 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
 
         cluster_id = initialize(config, force=force, settle=settle)
     line(f"Wrote {CERT}, {KEY}, {CA} and {CA_KEY} to {path.parent}, and added them to {path}.")
+    line(f"Wrote {OPERATOR_KEY} and {OPERATOR_PIN} there too.")
     note(
-        f"Anyone with {CA_KEY} can add nodes. Next: systemctl enable --now nefia (or nefia "
-        "daemon) here, and nefia cluster invite ID for each further node."
+        f"Back up {CA_KEY} and {OPERATOR_KEY}, as `nefia backup FILE` does, and keep them secret. "
+        "Only this node has the CA key, which invites nodes and renews certificates. The operator "
+        "key decides what all nodes run.\nNext: systemctl enable --now nefia (or nefia daemon) "
+        "here, and nefia cluster invite ID for each further node."
     )
     return cluster_id
 
@@ -135,7 +140,11 @@ def _require_valid(setup: Setup, path: Path) -> None:
 
 
 def certify(directory: Path, node_id: str) -> list[Path]:
-    """Create the CA and the node's certificate unless they exist. Return the new files."""
+    """Create the CA, the node's certificate and the operator key unless they exist.
+
+    Return the new files.
+    """
+    from nefia.tls import operator_key
     from nefia.tls.certificates import (
         CA_LIFETIME,
         NODE_LIFETIME,
@@ -153,5 +162,7 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     if not (directory / CERT).exists():
         pair = make_node(ca, node_id, NODE_LIFETIME, now)
         new |= {KEY: pair.key, CERT: pair.certificate}
+    if not any((directory / name).exists() for name in (OPERATOR_KEY, OPERATOR_PIN)):
+        new |= operator_key.new_files()
     write_files(directory, new)
     return [directory / name for name in new]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import attrs
 import msgspec
 
 from nefia.base.commitment import COMMITMENT_CHARACTERS
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
-from nefia.state.records import Session, Task
+from nefia.state.records import Session, Statement, Task
 from nefia.state.validation import (
     at_most,
     between,
@@ -201,6 +202,30 @@ class Remember(Command, frozen=True, tag=20):
 
     def check(self) -> None:
         remembered_value(self.service, self.key, self.value)
+
+
+class PutStatement(Command, frozen=True, tag=50):
+    """Stores a signed statement, unless its version is stale. The fields are its record's."""
+
+    action = "put_statement"
+    level = 3
+
+    kind: str
+    version: int
+    signed_s: int
+    body: bytes
+    signature: bytes
+
+    @classmethod
+    def of(cls, statement: Statement) -> PutStatement:
+        return cls(*attrs.astuple(statement))
+
+    @property
+    def statement(self) -> Statement:
+        return Statement(*msgspec.structs.astuple(self))
+
+    def check(self) -> None:
+        self.statement.check()
 
 
 class ApplicationCommand(Command, frozen=True, tag=21):

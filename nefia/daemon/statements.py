@@ -1,0 +1,166 @@
+"""Decides which of the log's signed statements this node accepts, and remembers them.
+
+A node acts only on `accepted`: the newest statement of a kind that its pinned operator key has
+signed. Those are kept in a file beside nefia.yaml. So a node never returns to an earlier version,
+whether it replays the log with an empty data directory or a hostile member repeats an old
+statement. If `recover` has cut a statement from the log, a node that has it submits it again.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from nefia.base.errors import Conflict, NefiaError, NotLeader
+from nefia.node.node import Node
+from nefia.state.cluster.statements import decode_statement, encode_statement
+from nefia.state.commands import PutStatement
+from nefia.state.records import Refusal, Statement
+from nefia.tls.keystore import MODES, STATEMENTS, write_file
+from nefia.tls.operator_key import require_signed
+
+RETRY_SECONDS = 2.0
+"""How often a statement is verified or submitted again, since the operator may pin a key."""
+
+_log = structlog.get_logger("nefia.statements")
+_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+
+
+class Statements:
+    """The statements of a daemon with TLS. `node` raises NefiaError while none runs."""
+
+    def __init__(self, directory: Path, node: Callable[[], Node]) -> None:
+        self.directory = directory
+        """The directory of nefia.yaml and the operator key."""
+        self._node = node
+        self._cluster_id, self._accepted = read_statements(directory)
+        self._problems: dict[str, str] = {}
+        """For each kind, why the log's statement is not the accepted one."""
+        self._changed = trio.Event()
+
+    def accepted(self, kind: str) -> Statement | None:
+        """Return the newest statement that this node has verified. Raises like `node`."""
+        return self._accepted.get(kind) if self._cluster_id == self._node().cluster_id else None
+
+    def committed(self, kind: str) -> Statement | None:
+        """Return the log's statement, which is not verified. Raises like `node`."""
+        return self._node().replica.applier.machine.statements.records.get(kind)
+
+    def next_version(self, kind: str) -> int:
+        known = self.accepted(kind), self.committed(kind)
+        return 1 + max((each.version for each in known if each), default=0)
+
+    async def wait_newer(self, kind: str, version: int) -> Statement:
+        """Wait for an accepted statement with a version above `version`."""
+        while (statement := self.accepted(kind)) is None or statement.version <= version:
+            await self.wait_for_change()
+        return statement
+
+    async def wait_for_change(self) -> None:
+        """Wait until this node accepts another statement, of any kind."""
+        await self._changed.wait()
+
+    @property
+    def warning(self) -> str:
+        return "; ".join(self._problems.values())
+
+    async def submit(self, statement: Statement) -> None:
+        """Commit `statement` through the leader. Raises like `commit` and `Node.forward`."""
+        try:
+            await self.commit(statement)
+        except NotLeader:
+            request = {"action": "put_statement", "statement": encode_statement(statement)}
+            await self._node().forward(request)
+
+    async def commit(self, statement: Statement) -> None:
+        """Commit `statement` on the leader, which verifies it so that no junk uses up versions.
+
+        Raises Conflict unless its version is new, and like `require_signed` and `Replica.change`.
+        """
+        node = self._node()
+        node.replica.require_leader()
+        await _in_thread(require_signed, self.directory, node.cluster_id, statement)
+        outcome = await node.replica.change(PutStatement.of(statement))
+        if isinstance(outcome, Refusal):
+            raise outcome.to_error()
+
+    async def run(self) -> None:
+        """Follow the log until cancelled. It must run in the nursery of the node."""
+        replica = self._node().replica
+        seen, woken = replica.applier.machine.statements.records, trio.Event()
+
+        def observe() -> None:
+            if replica.applier.machine.statements.records is not seen:
+                woken.set()
+
+        replica.observers.append(observe)
+        while True:
+            seen, woken = replica.applier.machine.statements.records, trio.Event()
+            is_settled = await self._reconcile(seen)
+            with trio.move_on_after(math.inf if is_settled else RETRY_SECONDS):
+                await woken.wait()
+
+    async def _reconcile(self, committed: Mapping[str, Statement]) -> bool:
+        """Accept or submit what is newer, and return whether the log and this node agreed."""
+        problems, is_settled = {}, True
+        for kind in sorted({*committed, *self._accepted}):
+            try:
+                theirs, ours = committed.get(kind), self.accepted(kind)
+                is_settled = is_settled and theirs == ours
+                if theirs and theirs != ours and (not ours or theirs.version >= ours.version):
+                    await self._accept(theirs)
+                elif ours and theirs != ours:
+                    await self._submit_again(ours, theirs)
+            except NefiaError as error:
+                problems[kind] = f'the cluster\'s "{kind}" is not accepted here: {error.message}'
+                if problems[kind] != self._problems.get(kind):
+                    _log.warning("statement_refused", kind=kind, reason=error.message)
+        self._problems = problems
+        return is_settled
+
+    async def _accept(self, statement: Statement) -> None:
+        cluster_id = self._node().cluster_id
+        await _in_thread(require_signed, self.directory, cluster_id, statement)
+        earlier = self._accepted if cluster_id == self._cluster_id else {}
+        accepted = earlier | {statement.kind: statement}
+        await _in_thread(_write, self.directory, cluster_id, accepted)
+        self._cluster_id, self._accepted = cluster_id, accepted
+        _log.info("statement_accepted", kind=statement.kind, version=statement.version)
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _submit_again(self, ours: Statement, theirs: Statement | None) -> None:
+        """Put back a statement that the log lacks. That is harmless if the log only lags."""
+        if theirs is not None and theirs.signed_s > ours.signed_s:
+            # A node that `recover` left out must not undo what the operator has signed since.
+            raise Conflict(
+                f"this node has version {ours.version} from before a recovery; delete "
+                f"{self.directory / STATEMENTS} and restart nefia"
+            )
+        with suppress(NefiaError):
+            await self.submit(ours)
+
+
+def read_statements(directory: Path) -> tuple[str, dict[str, Statement]]:
+    """Return the cluster's id and the accepted statements. An invalid file counts as empty."""
+    path = directory / STATEMENTS
+    try:
+        saved = json.loads(path.read_bytes())
+        statements = map(decode_statement, saved["statements"])
+        return str(saved["cluster_id"]), {each.kind: each for each in statements}
+    except (OSError, ValueError, TypeError, KeyError, NefiaError) as error:
+        if not isinstance(error, FileNotFoundError):
+            _log.warning("statements_forgotten", path=str(path), reason=str(error))
+        return "", {}
+
+
+def _write(directory: Path, cluster_id: str, accepted: Mapping[str, Statement]) -> None:
+    saved = {"cluster_id": cluster_id, "statements": [*map(encode_statement, accepted.values())]}
+    write_file(directory / STATEMENTS, json.dumps(saved).encode(), MODES[STATEMENTS])

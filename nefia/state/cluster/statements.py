@@ -1,0 +1,53 @@
+"""The newest signed statement of each kind: the pushed configuration, and the cluster's CA.
+
+The state only orders them. Each node verifies the signature before it acts (`daemon.statements`),
+because the trusted key is in its own files. Restoring a snapshot leaves them as they are.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+
+import msgspec
+
+from nefia.base.errors import InvalidArgument
+from nefia.state.commands import PutStatement
+from nefia.state.records import Outcome, Refusal, Statement, TimeOutcome
+from nefia.state.tables import Table
+
+
+class StatementTable(Table[str, Statement]):
+    """The statements by kind."""
+
+    def __init__(self, statements: Iterable[Statement]) -> None:
+        super().__init__((each.kind, each) for each in statements)
+
+    def store(self, command: PutStatement, _: int) -> Outcome:
+        """Replace a statement by a higher version. Repeating the stored one changes nothing."""
+        new = command.statement
+        old = self.records.get(new.kind)
+        if old is not None and old != new and old.version >= new.version:
+            return Refusal(
+                "conflict", f'The cluster has version {old.version} of "{old.kind}" already.'
+            )
+        self.put(new.kind, new)
+        return TimeOutcome()
+
+    def in_order(self) -> list[Statement]:
+        return [self.records[kind] for kind in sorted(self.records)]
+
+
+def encode_statement(statement: Statement) -> str:
+    """Return a statement as text, for an admin request or a file."""
+    return b64encode(msgspec.msgpack.encode(PutStatement.of(statement))).decode()
+
+
+def decode_statement(text: str) -> Statement:
+    """Undo `encode_statement`. Raises InvalidArgument and TooLarge."""
+    try:
+        command = msgspec.msgpack.decode(b64decode(text, validate=True), type=PutStatement)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise InvalidArgument(f"this is not a signed statement: {error}") from None
+    command.check()
+    return command.statement
