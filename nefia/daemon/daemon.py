@@ -25,6 +25,8 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
+from nefia.admin.actions import statement
+from nefia.admin.actions.action import Action
 from nefia.admin.actions.cluster import overrides_checks
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.requeue import ClaimRequeuer
@@ -79,6 +81,7 @@ from nefia.storage.file_store import FileStore, open_store
 if TYPE_CHECKING:
     from nefia.daemon.http.server import HttpListener
     from nefia.daemon.invitations import Inviter
+    from nefia.daemon.statements import Statements
     from nefia.services.interface import Guard
     from nefia.state.application import Host
     from nefia.tls.rotation import Rotation
@@ -186,6 +189,7 @@ class Daemon:
         self._one_reload = trio.Lock()
         self._rotation = self._set_up_tls(config.cluster)
         self._inviter = self._make_inviter() if self._rotation and config.path else None
+        self._statements = self._make_statements()
         self._http = self._make_http_listener(config.http.listen)
         self._dispatcher: Dispatcher | None = None
         self._requeuer = ClaimRequeuer(self.answer)
@@ -226,6 +230,18 @@ class Daemon:
         from nefia.daemon.invitations import Inviter
 
         return Inviter(self._config, lambda: self.node)
+
+    def _make_statements(self) -> Statements | None:
+        if self._rotation is None or self._config.path is None:
+            return None
+        from nefia.daemon.statements import Statements
+
+        return Statements(self._config.path.absolute().parent, lambda: self.node)
+
+    def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
+        if self._statements is None:
+            return []
+        return [(statement.ACTIONS, statement.StatementActions(self._statements.commit))]
 
     def _make_http_listener(self, address: str | None) -> HttpListener | None:
         if address is None:
@@ -420,6 +436,7 @@ class Daemon:
                 self._lifetimes,
                 self._inviter.invite if self._inviter else None,
                 self._requeuer.add,
+                self._tls_subjects(),
             )
             async with trio.open_nursery() as nursery:
                 self._service_factory = ServiceFactory(
@@ -433,6 +450,8 @@ class Daemon:
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
+                if self._statements is not None:
+                    nursery.start_soon(self._statements.run)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
                     nursery.start_soon(node.fence_proofs.listen, cluster.bind_addr)
@@ -533,6 +552,8 @@ class Daemon:
         if self._rotation is not None:
             self._rotation.annotate(status)
         warnings = [status.get("warning"), self._reloader.warning]
+        if self._statements is not None:
+            warnings.append(self._statements.warning)
         if self._service_factory is not None and (flows := self._service_factory.flows.status()):
             status["flows"] = flows
             warnings.append(self._service_factory.flows.warning)
