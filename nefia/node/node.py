@@ -19,7 +19,7 @@ from nefia.base.build import build_id
 from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
-from nefia.base.streams import Network
+from nefia.base.streams import Network, PeerCertificate
 from nefia.net.handshake import (
     FIRST_RELEASE_FEATURES,
     ClusterView,
@@ -53,7 +53,14 @@ from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
 from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.applier import Applier
-from nefia.node.replication.forwarding import forward, part_of, received_from, refusal_to
+from nefia.node.replication.forwarding import (
+    encode_request,
+    forward,
+    part_of,
+    received_from,
+    refusal_to,
+    result_of,
+)
 from nefia.node.replication.log_repair import LogRepair
 from nefia.node.replication.replica import Replica
 from nefia.node.replication.state_rebuild import StateRebuilder
@@ -488,6 +495,19 @@ class Node:
         timeout = timeout_seconds or self._settings.apply_timeout + RELAY_SECONDS
         ask = partial(self._mesh.ask, waits=waits)
         return await forward(self.replica, self._clock, ask, request, timeout)
+
+    async def ask_member(
+        self, node_id: str, request: dict[str, Any], timeout_seconds: float
+    ) -> dict[str, Any]:
+        """Send one of `admin.actions.table.PEER_ACTIONS` to another member, and return its result.
+
+        Raises that member's error, and like `Mesh.ask`.
+        """
+        return result_of(await self._mesh.ask(node_id, encode_request(request), timeout_seconds))
+
+    def certificate_of(self, node_id: str) -> PeerCertificate | None:
+        """Return the certificate that a connected member has presented (`Mesh.shown_by`)."""
+        return self._mesh.shown_by(node_id)
 
     # What the mesh reads from this node.
 
