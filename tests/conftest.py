@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.linux import cgroups
 from nefia.guard.linux.processes import recorded_cgroup
+from tests import fork_server
 
 SCHEDULING_SEED = 0
 SLOW = (
@@ -78,6 +79,17 @@ def _remove_cgroups_of_killed_guards(tmp_path_factory: pytest.TempPathFactory) -
         with suppress(OSError):
             if group := recorded_cgroup(lock.parent):
                 cgroups.remove(group)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_server() -> Iterator[None]:
+    with fork_server.serving():
+        yield
+
+
+@pytest.hookimpl(tryfirst=True)  # before any fixture
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    fork_server.Process.may_fork = not item.get_closest_marker("executes")
 
 
 @pytest.fixture

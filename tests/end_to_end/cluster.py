@@ -15,6 +15,7 @@ from typing import Any, Self
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.tls.keystore import TlsFiles
+from tests import fork_server
 from tests.opened import Opened
 from tests.processes import free_ports
 from tests.tls.certificates import Recipe, bake, write
@@ -85,11 +86,11 @@ class Daemon:
 
     @staticmethod
     def run(command: list[str], timeout: float = 60.0) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
+        return fork_server.run(command, timeout)
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
+            self.process = fork_server.Process(
                 [*self.prefix, *self.program()],
                 stdin=subprocess.DEVNULL,
                 stdout=log,

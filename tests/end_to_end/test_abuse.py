@@ -31,6 +31,8 @@ ENTRIES = b"\xdd" + (900_000).to_bytes(4, "big") + b"\x93\x01\x01\xc0" * 900_000
 MAX_GROWTH_KIB = 48 * 1024
 """What abuse may cost in memory: buffers in flight, not what was sent."""
 
+pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:

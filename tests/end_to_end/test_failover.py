@@ -102,6 +102,7 @@ def test_all_killed_at_once_and_started_again(cluster: Cluster) -> None:
 
 
 @pytest.mark.quick
+@pytest.mark.executes
 def test_a_killed_leader_is_replaced(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     leader.kill()

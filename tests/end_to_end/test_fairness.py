@@ -42,6 +42,8 @@ UPGRADE = (
 TEXT, CONTINUATION = b"\x01\x80mask", b"\x00\x80mask"
 """Frames with nothing in them."""
 
+pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
 from attrs import frozen
 
 from nefia.cli.processes import cpu_seconds
@@ -35,6 +36,7 @@ def spent(daemon: Daemon) -> Spent:
     return Spent(time.monotonic(), worked, int(wakings), memory_kib(daemon.pid))
 
 
+@pytest.mark.executes
 def test_an_idle_cluster_rests(place: Path) -> None:
     with new_cluster(place, raft=PATIENT) as cluster:
         leader = cluster.form().wait_healthy()

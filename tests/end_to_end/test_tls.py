@@ -228,6 +228,7 @@ def impatient(place: Path) -> Iterator[Cluster]:
         yield cluster.form()
 
 
+@pytest.mark.executes
 def test_half_open_slow_and_broken_handshakes_disturb_nobody(
     impatient: Cluster, place: Path
 ) -> None:
