@@ -236,7 +236,8 @@ class TestQueue:
         task = TASK | {"payload": ["\ud800", 2**70, "\u4e16\u754c", "\x1b[31m"]}
         result, _ = ask(tmp_path, "queue_get", {"task": task}, "queue", "show", "12", "-o", form)
         assert result.exit_code == 0, result.stderr
-        read = json.loads if form == "json" else YAML(typ="safe").load
+        # The C reader, which older versions of ruamel.yaml bring, refuses a lone surrogate.
+        read = json.loads if form == "json" else YAML(typ="safe", pure=True).load
         assert read(result.stdout) == {"task": task}
 
     def test_a_payload_cannot_play_with_the_terminal(self, tmp_path: Path) -> None:
