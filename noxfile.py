@@ -189,6 +189,14 @@ def deb(session: nox.Session) -> None:
     session.run("python", "-m", "tools.debian_package", *session.posargs)
 
 
+@nox.session(name="install")
+def install_by_the_manual(session: nox.Session) -> None:
+    """Install with pipx and with uv, as docs/install.md says. It needs root."""
+    install(session, "test")
+    session.install("pipx", "uv")
+    session.run("python", "-m", "tests.trials.install")
+
+
 @nox.session
 def machines(session: nox.Session) -> None:
     """Three Debian machines form a hub, are hurt and upgraded; about ten minutes. As root, with

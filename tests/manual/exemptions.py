@@ -29,7 +29,7 @@ SYSTEM_COMMANDS = (
     'cp -rsf "$(dirname',
 )
 """These need a package manager. `nox -s machines` installs the Debian package, and
-tests/test_packaging.py the wheel."""
+`nox -s install` runs the others."""
 
 
 def runnable(block: Block) -> list[tuple[str, str]]:
