@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.fairness_mutants import FAIRNESS_MUTANTS
+from tests.mutants.fencing_mutants import FENCING_MUTANTS
 from tests.mutants.hostile_mutants import HOSTILE_MUTANTS
 from tests.mutants.mistakes import Mutant
 from tests.mutants.placement_mutants import PLACEMENT_MUTANTS
@@ -477,6 +478,7 @@ MUTANTS = (
         simulated=False,
     ),
     *PROOF_MUTANTS,
+    *FENCING_MUTANTS,
     *PLACEMENT_MUTANTS,
     *CORRUPTION_MUTANTS,
     *REPAIR_MUTANTS,

@@ -1,0 +1,109 @@
+"""The mechanisms that fence and defend virtual IPs and units, each taken away. They need root."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+SERVICE = "nefia/guard/kinds/virtual_ip/service.py"
+NETLINK = "nefia/guard/linux/netlink.py"
+MONITOR = "nefia/services/virtual_ip/conflict_monitor.py"
+FENCING = "tests/guard/test_address_fencing.py::"
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return Mutant(19, f"fencing: {name}", file, old, new, (test,), simulated=False)
+
+
+FENCING_MUTANTS = (
+    _mutant(
+        "the nftables lease of an address drops nothing",
+        "nefia/guard/linux/nftables.py",
+        "number(1, _DROP)",
+        "number(1, _ACCEPT)",
+        FENCING + "test_the_lease_silences_the_addresses_and_without_it_they_answer",
+    ),
+    _mutant(
+        "an address has no short lifetime",
+        NETLINK,
+        "_LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime, 0)",
+        "_LIFETIME.pack(100 if is_v4 else 0, 100, 0)",
+        FENCING + "test_the_lifetime_ends_what_a_flushed_ruleset_revives",
+    ),
+    _mutant(
+        "an address on a renamed interface is not removed",
+        SERVICE,
+        "self._netlink.request_gone(delete_address(address, exact=True))",
+        "self._named_link() and self._netlink.request_gone(delete_address(address, exact=True))",
+        FENCING + "test_exactly_what_was_added_is_removed_from_a_renamed_interface[fence]",
+    ),
+    _mutant(
+        "an address is not announced periodically",
+        SERVICE,
+        "later or [now + self._config.announce_interval]",
+        "later",
+        "tests/guard/test_address.py::test_it_is_announced_often_at_first_and_then_periodically",
+    ),
+    _mutant(
+        "a foreign claim is not answered",
+        MONITOR,
+        "announce(link, [claim.ip], has_lease)",
+        "pass",
+        "tests/services/test_conflict_monitor.py",
+    ),
+    _mutant(
+        "an IPv6 virtual IP is a source address",
+        NETLINK,
+        "address.lifetime if is_v4 else 0",
+        "address.lifetime",
+        FENCING + "test_no_virtual_ip_is_the_source_of_the_nodes_own_connections",
+    ),
+    _mutant(
+        "advertisements clear the Router flag",
+        "nefia/guard/kinds/virtual_ip/announcements.py",
+        "(_ROUTER if is_router else 0)",
+        "0",
+        FENCING + "test_advertisements_have_the_router_flag_of_a_node_that_forwards[1]",
+    ),
+    _mutant(
+        "deleted routes are not put back",
+        SERVICE,
+        "if missing or self._failure or now >= self._routes_at + REFRESH_SECONDS:",
+        "if False:",
+        FENCING + "test_addresses_and_routes_come_back",
+    ),
+    _mutant(
+        "a link-local address is silenced on every interface",
+        "nefia/guard/kinds/virtual_ip/lease.py",
+        "if is_link_local(ip) else",
+        "if False else",
+        FENCING + "test_a_link_local_address_is_silenced_only_on_its_own_interface",
+    ),
+    _mutant(
+        "a second guard stops the first one's unit",
+        "nefia/guard/kinds/systemd.py",
+        "if not unit.has_guard():",
+        "if True:",
+        "tests/services/test_systemd_units.py::test_a_guard_leaves_alone_the_unit_that_another_runs",
+    ),
+    _mutant(
+        "one failure of can_run makes a node ineligible",
+        "nefia/services/checks/eligibility.py",
+        "< config.can_run_failures",
+        "< 0",
+        "tests/services/test_checks.py",
+    ),
+    _mutant(
+        "the guard does not test its timers",
+        "nefia/guard/__main__.py",
+        "        verify_timers()\n",
+        "",
+        "tests/guard/test_frozen_guard.py::test_a_guard_whose_timers_do_not_fire_does_not_start",
+    ),
+    _mutant(
+        "a standby keeps its copy of a virtual IP",
+        MONITOR,
+        "table.remove(netlink, strays)",
+        "pass",
+        "tests/end_to_end/test_virtual_ips.py::test_a_standby_loses_its_copies_and_a_renamed_interface_its_addresses",
+    ),
+)
