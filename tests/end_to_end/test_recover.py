@@ -123,6 +123,33 @@ def test_a_cluster_of_one_with_a_damaged_log_goes_on_with_what_is_left(place: Pa
         assert len(all_tasks(alone)) == 3
 
 
+async def overwrite(data_dir: Path, index: int) -> None:
+    """Replace the log from `index` on, as a later leader would that lacks those entries."""
+    store = await open_store(data_dir, None)
+    await store.write(Write(1, hard_state=HardState(9), entries=(Entry(index, 9),)))
+    await store.close()
+
+
+def test_overwritten_tasks_come_back_from_the_log_that_was_set_aside(place: Path) -> None:
+    with new_cluster(place, 1) as cluster:
+        (alone,) = cluster.form().daemons
+        alone.call("queue_push", payload="kept")
+        kept_index = alone.status()["commit_index"]
+        alone.call("queue_push", payload="overwritten")
+        alone.kill()
+        trio.run(overwrite, alone.state_dir / "cluster", kept_index + 1)
+        alone.start()
+        assert [task["payload"] for task in all_tasks(cluster.wait_healthy())] == ["kept"]
+        alone.kill()
+
+        assert "replaced-log-1" in recover(alone, "--from-log", "replaced-log-7", code=1)
+        assert "Nothing was changed" in recover(alone, "--from-log", "replaced-log-1", "--plan")
+        recover(alone, "--from-log", "replaced-log-1")
+        alone.start()
+        tasks = all_tasks(cluster.wait_healthy())
+        assert [task["payload"] for task in tasks] == ["kept", "overwritten"]
+
+
 ABSURD = 2**64 - 1
 
 
