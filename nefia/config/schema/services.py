@@ -136,7 +136,7 @@ _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
 _STOP = duration(SHORTEST, LONGEST)
 _ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
-RETRY, YIELD = "retry", "yield"
+AUTO, RETRY, YIELD = "auto", "retry", "yield"
 
 
 @frozen(kw_only=True)

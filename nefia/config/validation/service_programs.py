@@ -1,0 +1,135 @@
+"""Finds the programs and scripts without which a service cannot start.
+
+A node that lacks one is ineligible, so this search names only what is certain to be called.
+`programs` has the opposite bias: it finds everything that might run.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import dropwhile
+
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.schema.top_level import ServiceConfig
+from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.config.validation.programs import INTERPRETERS, QUOTED, SHELL, CommandLine
+
+NEEDED_TO_START = ("run", "on_promote", "ready", "check")
+"""The keys of the commands without which a service never becomes ready."""
+
+_TOKEN = re.compile(
+    rf"""
+    (?P<redirection>[0-9]*[<>]&[0-9-]+|(?:[0-9]*|&)(?:>>?|<(?:<<)?)\s*(?:{QUOTED}|[^\s;&|()<>'"])+)
+    |(?P<word>(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|[$<]\([^()]*\)|`[^`]*`|[^\s;&|()<>'"`\\])+)
+    |(?P<operator>&&|\|\||[;|])
+    |\S""",
+    re.VERBOSE,
+)
+_ASSIGNMENT = re.compile(r"[A-Za-z_]\w*\+?=")
+_PLAIN_WORD = re.compile(r"[\w./@%+-]+")
+_HARMLESS = frozenset(
+    re.findall(
+        r"\S+",
+        """
+        : [ bg bind builtin caller command compgen complete compopt dirs disown echo false fc fg
+        getopts help history jobs kill let mapfile printf pwd read readarray shift test time times
+        true type ulimit umask unalias wait
+        """,
+    )
+)
+"""The builtins of bash that do not affect which later commands run."""
+_DECISIVE = frozenset(
+    re.findall(
+        r"\S+",
+        """
+        ! . { [[ alias break case cd continue coproc declare die enable eval exec exit export for
+        function hash if local logout popd pushd readonly return select set shopt source suspend
+        trap typeset unset until while
+        """,
+    )
+)
+"""After one of these words, later commands may not run, or may be found elsewhere."""
+
+
+def missing_programs(services: Iterable[ServiceConfig]) -> list[str]:
+    """Return a clause for each needed program or script that this machine lacks. Blocks."""
+    found = []
+    for service in services:
+        for key, line in _needed_lines(service):
+            needs = f"which {key} of {service.name} needs"
+            if not shutil.which(line[0]):
+                found.append(f"{line[0]}, {needs}, cannot be run")
+            elif (script := _script_of(line)) and not os.path.exists(script):
+                found.append(f"{script}, {needs}, does not exist")
+    return list(dict.fromkeys(found))
+
+
+def _needed_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
+    for key in NEEDED_TO_START:
+        if line := getattr(service, key, ()):
+            yield key, line
+    if isinstance(service, WireguardConfig):
+        with suppress(OSError, ValueError):  # The tunnel's start reports this.
+            file = read_tunnel_file(service.config)
+            for key, hooks in (("PreUp", file.pre_up), ("PostUp", file.post_up)):
+                for hook in hooks:
+                    lines = unconditional_commands(hook.replace("%i", service.interface))
+                    yield from ((key, line) for line in lines)
+
+
+def _script_of(line: CommandLine) -> str | None:
+    """Return the file that an interpreter is to run. An option may change what follows it."""
+    program, *arguments = line
+    for interpreter in INTERPRETERS:
+        if interpreter.fullmatch(os.path.basename(program)):
+            flags = r"-[eux]+" if interpreter is SHELL else r"-[uBEI]+"
+            script = next(dropwhile(re.compile(flags).fullmatch, arguments), "")
+            if _PLAIN_WORD.fullmatch(script) and not script.startswith(("-", "+")):
+                return script
+    return None
+
+
+def unconditional_commands(script: str) -> Iterator[CommandLine]:
+    """Yield the commands that a line of bash always calls, and whose failure it does not expect.
+
+    The search ends at the first construct that it does not understand.
+    """
+    chains = _chains(script)
+    for number, (commands, operators) in enumerate(chains, 1):
+        # If a chain of && ends the line, its status is the line's, so all of it has to succeed.
+        is_needed = "||" not in operators
+        for words, operator in zip(commands, [*operators, ""], strict=True):
+            if any(word.startswith("PATH=") for word in words):
+                return
+            line = list(dropwhile(lambda w: w == "cmd" or _ASSIGNMENT.match(w), words))
+            name = line[0] if line else ":"
+            if name in _DECISIVE:
+                return
+            if is_needed and name not in _HARMLESS and _PLAIN_WORD.fullmatch(name):
+                yield line
+            is_needed &= operator != "&&" or number == len(chains)
+
+
+def _chains(script: str) -> list[tuple[list[list[str]], list[str]]]:
+    """Split at semicolons. Each chain has the words of its commands, and the operators between.
+
+    A chain with any other syntax is left empty, and is the last.
+    """
+    chains: list[tuple[list[list[str]], list[str]]] = [([[]], [])]
+    for token in _TOKEN.finditer(script.rstrip("; \t")):
+        commands, operators = chains[-1]
+        if token[0] == ";":
+            chains.append(([[]], []))
+        elif token.lastgroup == "operator":
+            operators.append(token[0])
+            commands.append([])
+        elif token.lastgroup == "word" and not token[0].startswith("#"):
+            commands[-1].append(re.sub(QUOTED, lambda quoted: quoted[0][1:-1], token[0]))
+        elif token.lastgroup != "redirection":
+            chains[-1] = ([[]], [])
+            break
+    return chains
