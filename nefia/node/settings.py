@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
@@ -13,9 +13,9 @@ from pathlib import Path
 from attrs import field, frozen
 
 from nefia.base.memory import usable_bytes
-from nefia.config import Config, PeerConfig, RaftConfig
+from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
 from nefia.config.schema.keys import values_of
-from nefia.config.schema.services import WireguardConfig
+from nefia.config.schema.services import AUTO, RETRY, WireguardConfig
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import programs_run_by
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
@@ -117,6 +117,10 @@ def config_digests(config: Config) -> dict[str, str]:
     for number, service in enumerate(config.services):
         found = values_of(service, f"services[{number}].")
         values |= {key: value for key, value in found if not key.endswith(_PER_NODE)}
+        # Earlier versions have the default `retry`, and a rolling upgrade must show no drift.
+        is_auto = values[f"services[{number}].on_failure is auto"] = service.on_failure == AUTO
+        if is_auto:
+            values[f"services[{number}].on_failure"] = RETRY
     return {key: digest_of(value) for key, value in values.items()} | file_digests(config)
 
 
@@ -128,11 +132,17 @@ def file_digests(config: Config) -> dict[str, str]:
     blocks for as long as the disk stalls.
     """
     paths = [os.path.abspath(s.config) for s in config.services if isinstance(s, WireguardConfig)]
+    digests = {path: digest_of(_content(Path(path))) for path in paths}
     for service in config.services:
-        found = (
-            word if "/" in word else shutil.which(word) for _, word in programs_run_by(service)
-        )
-        paths += [each for each in found if each and _OPERATORS.match(each)]
+        digests |= script_digests(service)
+    return digests
+
+
+def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -> dict[str, str]:
+    """Return the part of `file_digests` for the scripts that these keys of one service run."""
+    words = (word for key, word in programs_run_by(service) if keys is None or key in keys)
+    found = (word if "/" in word else shutil.which(word) for word in words)
+    paths = [each for each in found if each and _OPERATORS.match(each)]
     return {path: digest_of(_content(Path(path))) for path in paths}
 
 
