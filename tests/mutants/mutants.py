@@ -296,7 +296,7 @@ MUTANTS = (
         "self.raft.options.heartbeat_timeout\n",
         "        return math.inf\n",
         (
-            "tests/raft/test_raft_elections.py::test_a_leader_whose_write_hangs_hands_over",
+            "tests/raft/test_raft_elections.py::test_a_leader_whose_write_hangs_transfers_leadership",
             "tests/node/test_node_failover.py::test_a_leader_whose_disk_hangs_hands_over",
         ),
         simulated=False,

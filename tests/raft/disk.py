@@ -1,4 +1,4 @@
-"""The log, term and vote of one node in memory: what survives when its process ends."""
+"""An in-memory disk for one Raft node: the log, term and vote that survive a crash."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nefia.raft.log import Log
 
 @define
 class Disk:
-    """`entries` follow `base`."""
+    """The durable state. `entries` are those after the snapshot `base`."""
 
     hard_state: HardState = field(factory=HardState)
     base: SnapshotMeta | None = None

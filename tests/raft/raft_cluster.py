@@ -1,7 +1,7 @@
-"""A small cluster of `Raft` objects in lockstep, for tests that tell one short story each.
+"""A small cluster of `Raft` objects that a test drives step by step.
 
-Nothing happens by itself: a test ticks, proposes and cuts, and `deliver` runs until nobody has
-anything left to say. Writes are durable at once, but for nodes in `slow_disks`.
+Nothing happens by itself. A test ticks, proposes and partitions, and `deliver` runs until no
+message is left. Writes are durable at once, except on the nodes in `slow_disks`.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from nefia.raft.validation import ProtocolViolation
 from tests.raft.disk import Disk
 
 MAX_STEPS = 10_000
-"""Deliveries, timers or writes of one call."""
+"""The most deliveries, timers or writes that one call may process."""
 
-NOBODY = Configuration()
+NO_MEMBERS = Configuration()
 
 Kind = TypeVar("Kind")
 
@@ -42,7 +42,7 @@ def members(voters: str, learners: str = "") -> Configuration:
 
 
 def log_of(configuration: Configuration, *terms: int) -> Log:
-    """A log whose first entry, of term 1, is `configuration`; then one command of each term."""
+    """Return a log with `configuration` in term 1, followed by one command for each term."""
     log = Log()
     log.append([Entry(1, 1, configuration)])
     log.append([Entry(i, term, b"%d" % i) for i, term in enumerate(terms, 2)])
@@ -50,15 +50,19 @@ def log_of(configuration: Configuration, *terms: int) -> Log:
 
 
 class Cluster:
-    """`nodes`: those that run. `dropped`: (sender, recipient) pairs that lose everything.
+    """The nodes, their disks and the network between them.
 
-    `queue`: messages under way, oldest first. `sent`: all that was ever said. `writes`: what slow
-    disks have begun. `refused`: messages that no honest node can have sent.
+    * `nodes`: the running nodes.
+    * `dropped`: the (sender, recipient) pairs whose messages are lost.
+    * `queue`: the messages in flight, oldest first.
+    * `sent`: all messages ever sent.
+    * `writes`: the writes in progress on slow disks.
+    * `refused`: the protocol violations that recipients have raised.
     """
 
     def __init__(
         self,
-        configuration: Configuration = NOBODY,
+        configuration: Configuration = NO_MEMBERS,
         *,
         logs: dict[str, tuple[int, ...]] | None = None,
         terms: dict[str, int] | None = None,
@@ -94,7 +98,7 @@ class Cluster:
     # Processes.
 
     def add(self, node_id: str, disk: Disk) -> None:
-        """A node that finds this on its disk, in place of any other of that name."""
+        """Start a node from `disk`. It replaces any node with the same id."""
         self.disks[node_id] = disk
         self._incarnations[node_id] = 0
         self.start(node_id)
@@ -112,14 +116,14 @@ class Cluster:
         )
 
     def crash(self, node_id: str) -> None:
-        """What was not durable is lost; what it has sent is still under way."""
+        """Lose the node's pending write. Messages that it has sent stay in flight."""
         del self.nodes[self[node_id].node_id]
         self.writes.pop(node_id, None)
 
     # Driving.
 
     def perform(self, node_id: str) -> Effects:
-        """Do what the node asks for until it asks for no more; returns what it asked first."""
+        """Perform the node's effects until there are no more, and return the first batch."""
         first = None
         for _ in range(MAX_STEPS):
             raft = self[node_id]
@@ -140,14 +144,14 @@ class Cluster:
         raise AssertionError(f"{node_id} never falls silent")
 
     def note(self, node_id: str, effects: Effects) -> None:
-        """What the node has just asked for, before any of it is done."""
+        """Record a batch of effects before any of them is performed."""
         self.committed[node_id] += effects.committed
         self.reads[node_id] += effects.reads
         self.snapshots += effects.snapshots
         self.notices[node_id] += effects.notices
 
     def finish_write(self, node_id: str) -> None:
-        """The slow disk is done with what it was writing."""
+        """Complete the write in progress on the node's slow disk."""
         self._complete_write(node_id)
         self.perform(node_id)
 
@@ -165,7 +169,7 @@ class Cluster:
             self.queue.append(message)
 
     def arrive(self, message: Message) -> None:
-        """One that is under way; who is down misses it."""
+        """Deliver one message from the queue. It is lost if its recipient is down."""
         self.queue.remove(message)
         if message.recipient in self.nodes:
             try:
@@ -175,7 +179,7 @@ class Cluster:
             self.perform(message.recipient)
 
     def deliver(self) -> None:
-        """Until there is nothing left to deliver."""
+        """Deliver messages until the queue is empty."""
         for node_id in self.nodes:
             self.perform(node_id)
         for _ in range(MAX_STEPS):
@@ -185,7 +189,7 @@ class Cluster:
         raise AssertionError("the cluster never falls silent")
 
     def collect(self, node_id: str) -> list[Message]:
-        """What this node says now; nothing of it is delivered."""
+        """Return the messages that the node sends now, and empty the queue."""
         before = len(self.sent)
         self.perform(node_id)
         said = [m for m in self.sent[before:] if m.sender == node_id]
@@ -199,7 +203,7 @@ class Cluster:
             self.dropped |= {(other, one) for other in others}
 
     def wake(self, node_id: str) -> None:
-        """One of its timers may have run out."""
+        """Run the node's timers that are due."""
         self[node_id].tick(self.now)
         self.perform(node_id)
 
@@ -208,7 +212,7 @@ class Cluster:
         self.deliver()
 
     def pass_time(self, seconds: float) -> None:
-        """For everyone; messages arrive at once."""
+        """Advance the time on all nodes. Messages arrive without delay."""
         end = self.now + seconds
         for _ in range(MAX_STEPS):
             due = min((raft.deadline for raft in self.nodes.values()), default=math.inf)
@@ -222,7 +226,7 @@ class Cluster:
         raise AssertionError("time does not pass")
 
     def elect(self, node_id: str) -> Raft:
-        """Wait until nobody hears a leader any more, then let `node_id` campaign first."""
+        """Wait until all nodes have timed out on the leader, then let `node_id` campaign first."""
         raft = self.nodes[node_id]
         self.now += 1.2
         for other in self.nodes.values():
@@ -233,7 +237,7 @@ class Cluster:
         self.tick(node_id)
         return raft
 
-    # Asking.
+    # Queries.
 
     def said(self, node_id: str, kind: type[Kind]) -> list[Kind]:
         return [m for m in self.sent if m.sender == node_id and isinstance(m, kind)]

@@ -1,4 +1,4 @@
-"""Nothing leaves before what it rests on is durable (paper, figure 2)."""
+"""No message is sent before the state that it depends on is durable (Raft paper, figure 2)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def reply(match_index: int) -> AppendReply:
 
 @define
 class Disk:
-    """A log and its durability, in the hands of a test."""
+    """A log and its durability tracker, driven directly by a test."""
 
     log: Log = field(factory=Log)
     durability: Durability = field(factory=lambda: Durability(0))
@@ -49,7 +49,7 @@ class Disk:
         return self.durability.persisted(write.sequence, TERM)
 
 
-def test_a_vote_waits_for_the_term_and_vote_it_rests_on() -> None:
+def test_a_vote_waits_until_term_and_vote_are_durable() -> None:
     disk = Disk()
     disk.durability.hard_state_changed()
     assert disk.durability.send(vote()) == []
@@ -72,7 +72,7 @@ def test_an_acknowledgement_waits_for_its_entries_only() -> None:
     assert disk.finish(disk.write()) == [reply(3)]
 
 
-def test_what_comes_during_a_write_waits_for_the_next() -> None:
+def test_changes_during_a_write_wait_for_the_next_write() -> None:
     disk = Disk()
     disk.append(1)
     first = disk.write()
@@ -87,7 +87,7 @@ def test_what_comes_during_a_write_waits_for_the_next() -> None:
     assert disk.finish(second) == [reply(2)]
 
 
-def test_a_hard_state_during_a_write_is_not_taken_for_durable() -> None:
+def test_a_hard_state_changed_during_a_write_is_not_durable() -> None:
     disk = Disk()
     disk.append(1)
     first = disk.write()
@@ -113,7 +113,7 @@ def test_entries_replaced_during_their_write_are_not_durable() -> None:
     assert disk.durability.durable_index == 3
 
 
-def test_one_write_takes_all_that_changed() -> None:
+def test_one_write_takes_all_pending_changes() -> None:
     disk = Disk()
     disk.append(1)
     disk.append(2)
@@ -126,7 +126,7 @@ def test_one_write_takes_all_that_changed() -> None:
     assert disk.write() is None
 
 
-def test_a_snapshot_replaces_what_was_still_to_be_written() -> None:
+def test_a_snapshot_replaces_pending_entries() -> None:
     disk = Disk()
     disk.append(1, 1)
     first = disk.write()
@@ -143,7 +143,7 @@ def test_a_snapshot_replaces_what_was_still_to_be_written() -> None:
     assert disk.durability.durable_index == 10
 
 
-def test_what_an_old_term_said_is_dropped() -> None:
+def test_messages_of_an_old_term_are_dropped() -> None:
     disk = Disk()
     disk.durability.hard_state_changed()
     disk.durability.send(vote(term=TERM - 1))

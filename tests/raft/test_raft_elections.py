@@ -1,4 +1,4 @@
-"""Elections; each test cites the sentence that it proves."""
+"""Elections. Sections 5.x are those of the Raft paper, the others those of the dissertation."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def pre_vote(sender: str, recipient: str, term: int, last: tuple[int, int] = (1,
 
 
 def answer(cluster: Cluster, message: Message) -> list[Message]:
-    """What the recipient says to it."""
+    """Return the recipient's reply."""
     cluster[message.recipient].step(cluster.now, message)
     return cluster.collect(message.recipient)
 
@@ -168,7 +168,7 @@ def test_votes_are_counted_by_voter_and_of_this_term_only() -> None:
 # Pre-vote (9.6) and stickiness (4.2.3).
 
 
-def test_a_pre_vote_changes_nothing_in_whoever_is_asked() -> None:
+def test_a_pre_vote_does_not_change_its_recipient() -> None:
     """9.6: "a candidate only increments its term if it first learns that it could win"."""
     cluster = Cluster(members("abc"))
     voter = cluster["a"]
@@ -207,7 +207,7 @@ def test_only_answers_to_this_round_count() -> None:
     assert (candidate.role, candidate.term) == (Role.CANDIDATE, 2)
 
 
-def test_who_hears_a_leader_neither_votes_nor_takes_over_the_term() -> None:
+def test_a_follower_with_a_live_leader_neither_votes_nor_adopts_the_term() -> None:
     """4.2.3: "it does not update its term or grant its vote"."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
@@ -234,7 +234,7 @@ def test_the_leader_itself_is_not_disturbed() -> None:
     assert leader.leader
 
 
-def test_who_was_stranded_in_a_higher_term_costs_one_election() -> None:
+def test_a_node_stranded_in_a_higher_term_costs_one_election() -> None:
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     stranded = cluster["c"]
@@ -268,7 +268,7 @@ def test_a_late_vote_is_not_taken_for_a_pre_vote() -> None:
 # TimeoutNow (3.10).
 
 
-def test_timeout_now_begins_an_election_at_once_that_waives_stickiness() -> None:
+def test_timeout_now_starts_an_election_that_overrides_stickiness() -> None:
     """3.10: the target "starts a new election ... without waiting"; 4.2.3 has the flag."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
@@ -293,7 +293,7 @@ def test_timeout_now_counts_only_from_the_present_leader() -> None:
         assert target.role is Role.FOLLOWER
 
 
-def test_who_lags_is_brought_up_to_date_before_it_is_told() -> None:
+def test_a_lagging_target_is_caught_up_before_timeout_now() -> None:
     """3.10: the leader "fully updates the target server's log to match its own"."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
@@ -336,8 +336,8 @@ def test_a_crash_costs_far_less_than_the_timeout() -> None:
 
 
 def test_a_split_vote_costs_far_less_than_the_timeout() -> None:
-    """5.2: "each candidate will time out and start a new election"; but who was refused and hears
-    nothing from the others need not wait for them as long as if nobody had answered."""
+    """5.2: "each candidate will time out and start a new election". A candidate that was refused
+    need not wait as long as one that got no answer at all."""
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     cluster.cut("a", "bc")
@@ -352,8 +352,8 @@ def test_a_split_vote_costs_far_less_than_the_timeout() -> None:
         assert cluster.now < began + 0.5
 
 
-def test_who_has_not_lost_the_leader_does_not_help() -> None:
-    """The rule: "Others grant only if they too have lost the leader"."""
+def test_a_follower_that_still_has_the_leader_grants_no_pre_vote() -> None:
+    """Other voters grant a pre-vote only if they have lost the leader too."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster["b"].peer_lost(cluster.now, "a")
@@ -364,7 +364,7 @@ def test_who_has_not_lost_the_leader_does_not_help() -> None:
     assert cluster["b"].term == leader.term
 
 
-def test_the_end_of_a_follower_is_nobodys_election() -> None:
+def test_the_loss_of_a_follower_starts_no_election() -> None:
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     due = cluster["b"].election.due
@@ -372,7 +372,7 @@ def test_the_end_of_a_follower_is_nobodys_election() -> None:
     assert cluster["b"].election.due == due
 
 
-def test_who_granted_a_pre_vote_leaves_the_field_to_that_candidate() -> None:
+def test_a_voter_that_granted_a_pre_vote_defers_to_that_candidate() -> None:
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     for node_id in "bc":
@@ -383,7 +383,7 @@ def test_who_granted_a_pre_vote_leaves_the_field_to_that_candidate() -> None:
 
 
 def test_survivors_that_ask_at_the_same_moment_do_not_split_the_vote() -> None:
-    """On a busy machine the first is late by more than the stagger."""
+    """On a busy machine, the first node can be late by more than the stagger."""
     cluster = Cluster(members("abc"))
     term = cluster.elect("a").term
     cluster.cut("a", "bc")
@@ -411,7 +411,7 @@ def test_a_restarted_node_may_ask_once_it_has_tried_its_peers() -> None:
 # Disks.
 
 
-def test_a_leader_whose_write_hangs_hands_over() -> None:
+def test_a_leader_whose_write_hangs_transfers_leadership() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.slow_disks.add("a")
@@ -441,7 +441,7 @@ def test_a_leader_whose_write_fails_transfers_leadership_and_says_nothing_more()
     assert len(set(cluster.leaders()) & {"b", "c"}) == 1
 
 
-def test_who_cannot_write_does_not_campaign() -> None:
+def test_a_node_that_cannot_write_does_not_campaign() -> None:
     cluster = Cluster(members("abc"))
     cluster.slow_disks.add("b")
     cluster.elect("a")
@@ -450,9 +450,9 @@ def test_who_cannot_write_does_not_campaign() -> None:
     assert not cluster.said("b", PreVote)
 
 
-def test_who_can_store_nothing_does_not_keep_a_leader_in_power() -> None:
-    """Found by the daemon simulator (seed 3 of 40 s): a leader that needs it for its majority could
-    commit nothing, and would not step down for the others, who could."""
+def test_a_follower_that_cannot_write_does_not_keep_a_leader_in_power() -> None:
+    """A leader that needs this follower for its majority can commit nothing, so it must step down
+    for the nodes that can. The daemon simulator found this (seed 3, 40 s)."""
     raft = Raft(
         node_id="a",
         options=Options(),
@@ -463,7 +463,7 @@ def test_who_can_store_nothing_does_not_keep_a_leader_in_power() -> None:
     )
     entry = Entry(3, 1, b"x")
     raft.step(0.0, heartbeat(2, entries=(entry,)))
-    assert raft.take().write is not None  # and it never comes back
+    assert raft.take().write is not None  # The write never completes.
     raft.step(0.9, heartbeat(2))
     assert [type(message) for message in raft.take().send] == [AppendReply]
     raft.step(1.1, heartbeat(2))

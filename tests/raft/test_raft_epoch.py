@@ -1,4 +1,4 @@
-"""A leader goes on in a much later term, the first of a new epoch (`raft.timing`)."""
+"""A leader moves to the first term of a new epoch (`raft.timing`)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_without_a_majority_it_does_not_lead() -> None:
     assert leader.leader is None
 
 
-def test_alone_it_goes_on() -> None:
+def test_a_single_node_begins_an_epoch() -> None:
     cluster = Cluster(members("a"))
     leader = cluster.elect("a")
     leader.begin_epoch(cluster.now, FIRST)
@@ -63,7 +63,7 @@ def test_alone_it_goes_on() -> None:
     assert leader.term == FIRST
 
 
-def test_only_a_leader_may() -> None:
+def test_only_a_leader_may_begin_an_epoch() -> None:
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     with pytest.raises(NotLeader):
@@ -71,8 +71,8 @@ def test_only_a_leader_may() -> None:
 
 
 @pytest.mark.parametrize("down", [True, False])
-def test_who_was_away_for_many_epochs_comes_back(*, down: bool) -> None:
-    """It takes the others' term for a lie until it has long had no leader that it can follow."""
+def test_a_node_that_missed_many_epochs_rejoins(*, down: bool) -> None:
+    """It treats the others' term as forged until it has been without a leader for a long time."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.pass_time(0.2)

@@ -15,7 +15,7 @@ from nefia.raft.timing import Options
 from tests.raft.raft_cluster import Cluster, members
 
 
-def test_a_member_that_comes_back_is_not_believed_to_have_what_it_had() -> None:
+def test_a_readded_member_starts_with_match_index_zero() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     leader.propose(cluster.now, [b"one", b"two"])
@@ -33,8 +33,8 @@ def test_a_member_that_comes_back_is_not_believed_to_have_what_it_had() -> None:
     assert leader.leader.progress["c"].match_index == 0
 
 
-def test_a_wiped_node_is_not_what_an_old_configuration_calls_by_its_name() -> None:
-    """While it reads the log from the beginning, it passes configurations of its former self."""
+def test_a_wiped_node_is_not_the_voter_that_an_old_configuration_names() -> None:
+    """While it replays the log, it passes configurations that list its previous instance."""
     alone = Configuration([Member("a", "a:9700", voter=True, instance="a.0")])
     wiped = Raft(node_id="a", instance="a.1", options=Options(), random=Random(1), now=0.0)
     wiped.step(
@@ -58,7 +58,7 @@ def test_a_wiped_node_is_not_what_an_old_configuration_calls_by_its_name() -> No
     assert wiped.term == 5
 
 
-def test_refusals_of_what_was_acknowledged_raise_no_storm() -> None:
+def test_refusals_of_acknowledged_entries_cause_no_message_storm() -> None:
     cluster = Cluster(members("ab"))
     leader = cluster.elect("a")
     assert leader.leader
@@ -81,8 +81,8 @@ def test_refusals_of_what_was_acknowledged_raise_no_storm() -> None:
         assert not [m for m in cluster.collect("a") if isinstance(m, AppendEntries)]
 
 
-def test_an_old_removal_does_not_count_against_who_was_added_again_and_compacted_its_log() -> None:
-    """Found by the simulator, seed 100173 of 120 s."""
+def test_an_old_removal_does_not_affect_a_readded_node_with_a_compacted_log() -> None:
+    """The simulator found this (seed 100173, 120 s)."""
     before, again = members("b"), members("ab")
     entries = [Entry(1, 1, before), Entry(2, 3, again), Entry(3, 3), Entry(4, 3)]
     log = Log(last_index=0)

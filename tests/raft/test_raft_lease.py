@@ -1,4 +1,4 @@
-"""The right to act, counted from when a heartbeat was sent (6.4.1)."""
+"""The leader lease, which counts from when a heartbeat was sent (dissertation 6.4.1)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_a_round_is_found_by_the_newest_that_is_not_after_it() -> None:
     assert rounds.begun_at(7) == 3.0
 
 
-def test_what_is_over_is_forgotten() -> None:
+def test_old_rounds_are_forgotten() -> None:
     rounds = Rounds()
     for at in range(5):
         rounds.begin(float(at))
@@ -35,7 +35,7 @@ def test_no_lease_before_a_majority_has_answered() -> None:
     raft = cluster["a"]
     cluster.now = raft.election.due
     raft.tick(cluster.now)
-    for _ in range(3):  # the questions and the answers of both rounds, and no heartbeat's answer
+    for _ in range(3):  # Deliver the requests and replies of both rounds, but no heartbeat reply.
         said, cluster.queue = list(cluster.queue), type(cluster.queue)()
         for message in said:
             cluster[message.recipient].step(cluster.now, message)
@@ -56,7 +56,7 @@ def test_the_lease_runs_from_the_sending_not_from_the_answer() -> None:
     cluster.now = sent_at
     leader.tick(sent_at)
     cluster.perform("a")
-    cluster.now += 0.3  # both ways take a while
+    cluster.now += 0.3  # The round trip takes a while.
     cluster.deliver()
     assert leader.lease_end == sent_at + Options().leader_lease
 
@@ -107,7 +107,7 @@ def test_the_lease_ends_before_leadership_is_transferred() -> None:
 
 
 def test_a_transferred_lease_never_comes_back_in_that_term() -> None:
-    """The target may win at any moment, and without the others' stickiness."""
+    """The target may win at any moment, because it overrides the voters' stickiness."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     term = leader.term
@@ -121,7 +121,7 @@ def test_a_transferred_lease_never_comes_back_in_that_term() -> None:
     assert leader.leader is None or leader.term > term
 
 
-def test_one_node_alone_needs_nobodys_answer() -> None:
+def test_a_single_node_needs_no_replies() -> None:
     cluster = Cluster(members("a"))
     leader = cluster.nodes["a"]
     cluster.tick("a")
@@ -136,15 +136,15 @@ def test_a_lease_that_outlives_the_heartbeat_timeout_is_refused(lease: float) ->
         Options(heartbeat_timeout=1.0, leader_lease=lease)
 
 
-def test_voters_that_always_answer_late_are_told_of() -> None:
-    """Where a majority takes 0.8 of the lease, leaders change: status warns before that."""
+def test_voters_that_always_answer_late_are_reported() -> None:
+    """Leadership becomes unstable once a majority takes 0.8 of the lease. Status warns earlier."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     assert leader.leader
     progress = leader.leader.progress["b"]
     for round_ in range(100, 105):
         progress.asked(round_, 10.0)
-        progress.asked(round_ + 1, 10.1)  # begun while the first is under way
+        progress.asked(round_ + 1, 10.1)  # The first round is still in flight.
         progress.heard(round_, 10.3)
     assert leader.leader.slow_voters == {"b": pytest.approx(0.3)}
     (warning,) = slow_voters_warning(leader)

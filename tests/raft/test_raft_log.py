@@ -1,4 +1,4 @@
-"""The log against a naive list of all entries that keeps everything."""
+"""Compares the log with a naive list that keeps all entries."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def configuration(number: int) -> Configuration:
 
 
 class LogMachine(RuleBasedStateMachine):
-    """`entries` is the whole history of the present log; `base` and `evicted` are indexes."""
+    """`entries` is the log's whole history. `base` and `evicted` are indexes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -74,7 +74,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(gap=st.integers(1, 5), term=st.integers(0, 2))
     def reset(self, gap: int, term: int) -> None:
-        """A snapshot from the leader: a history that this log never saw."""
+        """Install a snapshot from the leader, whose history this log has never seen."""
         top = (self.entries[-1].term if self.entries else 1) + term
         index = len(self.entries) + gap
         self.entries = [

@@ -1,4 +1,4 @@
-"""Changes of the members (dissertation 4)."""
+"""Membership changes. Section numbers are those of the Raft dissertation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def learner(node_id: str, *, promote: bool = True) -> Member:
     return Member(node_id, f"{node_id}:9700", voter=False, promote=promote, instance=f"{node_id}.0")
 
 
-def test_a_configuration_is_sorted_and_has_no_twins() -> None:
+def test_a_configuration_is_sorted_and_has_no_duplicates() -> None:
     one = Configuration([learner("b"), learner("a")])
     assert [member.id for member in one.members] == ["a", "b"]
     with pytest.raises(AssertionError):
@@ -56,7 +56,7 @@ def test_one_change_at_a_time() -> None:
 
 
 def test_no_change_before_an_entry_of_the_own_term_is_committed() -> None:
-    """The correction of 2015 to 4.1: otherwise majorities might not overlap."""
+    """This is the 2015 correction to 4.1. Without it, majorities might not overlap."""
     cluster = Cluster(members("abc"))
     old = cluster.elect("a")
     cluster.pass_time(0.3)
@@ -125,7 +125,9 @@ def test_a_learner_that_has_caught_up_becomes_a_voter() -> None:
 
 
 @pytest.mark.parametrize(("promote", "instance"), [(False, "d.0"), (True, "")])
-def test_a_learner_that_nobody_wants_or_has_met_stays_one(promote: bool, instance: str) -> None:
+def test_a_learner_that_is_not_to_be_promoted_or_was_never_seen_stays_one(
+    promote: bool, instance: str
+) -> None:
     member = evolve(learner("d"), promote=promote, instance=instance)
     configuration = members("abc").with_member(member)
     cluster = Cluster(configuration)
@@ -167,8 +169,8 @@ def test_a_candidate_that_is_in_no_configuration_of_ours_is_heard() -> None:
     assert cluster.said("b", VoteReply)[-1].granted
 
 
-def test_a_leader_that_removes_itself_does_not_count_itself_and_then_hands_over() -> None:
-    """4.2.2: "the leader ... steps down once Cnew is committed"; till then it "does not include
+def test_a_leader_that_removes_itself_does_not_count_itself_and_then_transfers() -> None:
+    """4.2.2: "the leader ... steps down once Cnew is committed". Until then it "does not include
     itself in majorities"."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
@@ -187,7 +189,7 @@ def test_a_leader_that_removes_itself_does_not_count_itself_and_then_hands_over(
     assert cluster.leaders() != ["a"]
 
 
-def test_who_is_removed_by_what_is_not_committed_yet_may_still_be_needed() -> None:
+def test_a_node_whose_removal_is_uncommitted_may_still_be_needed() -> None:
     """4.2.2: it may campaign until the configuration without it is committed."""
     cluster = Cluster(members("ab"))
     raft = cluster["a"]
@@ -235,7 +237,7 @@ def test_the_removed_remember_it_however_much_is_compacted() -> None:
 
 
 def test_the_removed_get_nothing_of_the_change_before_it_is_committed() -> None:
-    """Or their logs would be newer than those of the nodes that decide."""
+    """Otherwise their logs would be newer than those of the remaining voters."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("a", "b")
@@ -245,8 +247,8 @@ def test_the_removed_get_nothing_of_the_change_before_it_is_committed() -> None:
     assert cluster["c"].log.last_index < index
 
 
-def test_who_was_away_learns_of_its_removal_from_a_refused_pre_vote() -> None:
-    """The rule: "it then learns it, stops campaigning and says so"."""
+def test_an_absent_node_learns_of_its_removal_from_a_refused_pre_vote() -> None:
+    """It then stops campaigning and reports its removal."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("c", "ab")
@@ -265,7 +267,7 @@ def test_who_was_away_learns_of_its_removal_from_a_refused_pre_vote() -> None:
     assert cluster.leaders() == ["a"]
 
 
-def test_what_a_removed_node_is_told_last_is_its_removal() -> None:
+def test_the_last_message_to_a_removed_node_is_its_removal() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     index = leader.change(cluster.now, members("ab"))
@@ -296,7 +298,7 @@ def test_a_change_is_noticed_when_it_takes_effect_and_when_it_is_committed() -> 
     assert seen == [(index, False), (index, True)]
 
 
-def test_who_cannot_take_over_is_not_chosen() -> None:
+def test_an_unsuitable_transfer_target_is_not_chosen() -> None:
     cluster = Cluster(members("ab", "c"))
     leader = cluster.elect("a")
     for target in ("a", "c", "z"):
@@ -304,7 +306,7 @@ def test_who_cannot_take_over_is_not_chosen() -> None:
             leader.transfer(cluster.now, target)
 
 
-def test_no_change_while_leadership_is_transferred_and_no_other_way_round() -> None:
+def test_changes_and_leadership_transfers_exclude_each_other() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("a", "bc")

@@ -21,14 +21,14 @@ ABILITIES = tuple(Ability)
 STEADY, PATIENCE = 20.0, 15.0
 
 
-def contenders(
-    leader: str, fitness: dict[str, Eligibility], level: set[str]
+def candidates(
+    leader: str, eligibility: dict[str, Eligibility], caught_up: set[str]
 ) -> list[TransferCandidate]:
     return [
         TransferCandidate(
             node_id=voter,
-            eligibility=fitness[voter],
-            is_caught_up=voter in level,
+            eligibility=eligibility[voter],
+            is_caught_up=voter in caught_up,
             steady_seconds=STEADY,
             patience_seconds=PATIENCE,
         )
@@ -38,35 +38,37 @@ def contenders(
 
 
 @pytest.mark.parametrize("abilities", [*product(ABILITIES, repeat=3)])
-def test_the_lead_comes_to_rest_with_the_best(abilities: tuple[Ability, ...]) -> None:
-    """Whoever leads first: after two hand-overs at most nobody hands over any more."""
+def test_leadership_settles_on_the_best_node(abilities: tuple[Ability, ...]) -> None:
+    """From any first leader, at most one transfer reaches a leader that stays."""
     for priorities in product((40, 50), repeat=3):
-        fitness = {
+        eligibility = {
             v: Eligibility(a, p) for v, a, p in zip(VOTERS, abilities, priorities, strict=True)
         }
-        best = max((f.ability, f.priority) for f in fitness.values())
+        best = max((f.ability, f.priority) for f in eligibility.values())
         for first in VOTERS:
             leader, moves = first, 0
-            while to := choose_successor(fitness[leader], contenders(leader, fitness, set(VOTERS))):
+            while to := choose_successor(
+                eligibility[leader], candidates(leader, eligibility, set(VOTERS))
+            ):
                 leader, moves = to.node_id, moves + 1
                 assert moves <= 1, "it knew better at once"
-            assert fitness[leader].ability is best[0]
+            assert eligibility[leader].ability is best[0]
             if best[0] is Ability.FIT:
-                assert fitness[leader].priority == best[1]
-            elif fitness[first].ability is best[0]:
+                assert eligibility[leader].priority == best[1]
+            elif eligibility[first].ability is best[0]:
                 assert leader == first, "no better than each other"
 
 
-def test_nobody_transfers_leadership_to_who_lags() -> None:
-    fitness = {
+def test_leadership_is_not_transferred_to_a_lagging_node() -> None:
+    eligibility = {
         "a": Eligibility(Ability.UNFIT),
         "b": Eligibility(),
         "c": Eligibility(Ability.SUSPECT),
     }
-    chosen = choose_successor(fitness["a"], contenders("a", fitness, {"c"}))
+    chosen = choose_successor(eligibility["a"], candidates("a", eligibility, {"c"}))
     assert chosen is not None
     assert chosen.node_id == "c"
-    assert choose_successor(fitness["a"], contenders("a", fitness, set())) is None
+    assert choose_successor(eligibility["a"], candidates("a", eligibility, set())) is None
 
 
 def test_a_priority_counts_only_after_a_while() -> None:
@@ -81,16 +83,20 @@ def test_a_priority_counts_only_after_a_while() -> None:
         assert (choose_successor(Eligibility(), [preferred]) is not None) == comes
 
 
-def test_the_best_ask_first_and_equal_ones_by_name() -> None:
-    fitness = {"a": Eligibility(Ability.WITNESS), "c": Eligibility(priority=60), "e": Eligibility()}
-    assert best_first({"e", "d", "c", "b", "a"}, fitness) == ["c", "b", "d", "e", "a"]
+def test_the_best_campaign_first_and_ties_go_by_name() -> None:
+    eligibility = {
+        "a": Eligibility(Ability.WITNESS),
+        "c": Eligibility(priority=60),
+        "e": Eligibility(),
+    }
+    assert best_first({"e", "d", "c", "b", "a"}, eligibility) == ["c", "b", "d", "e", "a"]
 
 
-def test_only_who_cannot_serve_waits_and_only_for_one_who_can() -> None:
+def test_only_an_ineligible_node_defers_and_only_to_a_better_one() -> None:
     random = Random(1)
     for _ in range(1000):
-        fitness = {voter: Eligibility(random.choice(ABILITIES)) for voter in VOTERS}
-        abler = any(fitness[other].ability > fitness["a"].ability for other in VOTERS)
-        waits = should_defer("a", VOTERS, fitness)
-        assert waits == (abler and fitness["a"].ability < Ability.SUSPECT)
-        assert not all(should_defer(voter, VOTERS, fitness) for voter in VOTERS)
+        eligibility = {voter: Eligibility(random.choice(ABILITIES)) for voter in VOTERS}
+        has_better = any(eligibility[other].ability > eligibility["a"].ability for other in VOTERS)
+        waits = should_defer("a", VOTERS, eligibility)
+        assert waits == (has_better and eligibility["a"].ability < Ability.SUSPECT)
+        assert not all(should_defer(voter, VOTERS, eligibility) for voter in VOTERS)

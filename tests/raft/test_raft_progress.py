@@ -1,4 +1,4 @@
-"""What the leader knows of a follower, and how much it sends ahead."""
+"""The leader's record of a follower's progress, and its flow control."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_snapshot_stops_everything_until_it_is_installed() -> None:
     assert (progress.mode, progress.next_index, progress.may_send) == (Mode.REPLICATE, 41, True)
 
 
-def test_a_failed_snapshot_is_tried_again() -> None:
+def test_a_failed_snapshot_is_retried() -> None:
     progress = replicating(10)
     progress.begin_snapshot()
     progress.snapshot_failed()

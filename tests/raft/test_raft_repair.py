@@ -22,28 +22,28 @@ from nefia.raft.repair import SUSPICION_TIMEOUTS, record_corruption
 from nefia.raft.timing import EPOCH_SHIFT
 from tests.raft.raft_cluster import Cluster, members
 
-FORGOTTEN = Amnesia("the state files are gone")
+AMNESIA = Amnesia("the state files are gone")
 
 
-def restarted(cluster: Cluster, node_id: str, keep: int, damage: Corruption | None) -> Raft:
-    """The node's process begins anew, with the log up to `keep` and what is noted of `damage`."""
+def restarted(cluster: Cluster, node_id: str, keep: int, corruption: Corruption | None) -> Raft:
+    """Restart the node with its log cut to `keep` entries and `corruption` recorded."""
     cluster.crash(node_id)
     disk = cluster.disks[node_id]
     del disk.entries[keep:]
-    if isinstance(damage, Amnesia):
+    if isinstance(corruption, Amnesia):
         disk.hard_state = HardState()
-    if damage:
+    if corruption:
         last_term = disk.entries[-1].term if disk.entries else 0
-        generation = 1 + len(cluster.sent)  # another one each time
-        disk.hard_state = record_corruption(disk.hard_state, damage, last_term, generation)
+        generation = 1 + len(cluster.sent)  # The generation differs each time.
+        disk.hard_state = record_corruption(disk.hard_state, corruption, last_term, generation)
     cluster.start(node_id)
     cluster.committed[node_id].clear()
     return cluster[node_id]
 
 
 def gap_behind(raft: Raft, keep: int) -> Gap:
-    place = (raft.log.last_index, raft.log.last_term)
-    return Gap(keep + 1, place, place)
+    position = (raft.log.last_index, raft.log.last_term)
+    return Gap(keep + 1, position, position)
 
 
 def leading(cluster: Cluster, node_id: str, commands: int = 3) -> Raft:
@@ -53,28 +53,28 @@ def leading(cluster: Cluster, node_id: str, commands: int = 3) -> Raft:
     return raft
 
 
-# What is noted.
+# Recording a corruption.
 
 
-def test_a_gap_is_noted_with_the_place_and_keeps_term_and_vote() -> None:
+def test_a_gap_records_the_last_position_and_keeps_term_and_vote() -> None:
     state = record_corruption(HardState(5, "b", 1000), Gap(3, (9, 4), (7, 4)), 2, 1)
     assert state == HardState(5, "b", 1000, RepairState(1, term=4, index=9))
 
 
-def test_a_second_gap_does_not_lower_the_place() -> None:
+def test_a_second_gap_does_not_lower_the_position() -> None:
     state = HardState(5, repair=RepairState(1, term=4, index=9))
     assert record_corruption(state, Gap(3, (11, 3), (11, 3)), 2, 2).repair == RepairState(
         2, term=4, index=9
     )
 
 
-def test_who_has_forgotten_is_not_helped_by_a_gap() -> None:
+def test_a_gap_does_not_end_amnesia() -> None:
     state = HardState(5, repair=RepairState(1))
     assert record_corruption(state, Gap(3, (9, 4), (9, 4)), 2, 2).repair == RepairState(2)
 
 
 def test_a_forgotten_term_is_no_older_than_the_log() -> None:
-    assert record_corruption(HardState(1, "b"), FORGOTTEN, 4, 1) == HardState(
+    assert record_corruption(HardState(1, "b"), AMNESIA, 4, 1) == HardState(
         4, None, repair=RepairState(1)
     )
 
@@ -97,7 +97,7 @@ def ask(raft: Raft, now: float, last_index: int, last_term: int) -> None:
 
 
 @pytest.mark.parametrize(("last_index", "granted"), [(4, False), (5, True), (6, True)])
-def test_with_a_gap_a_node_votes_by_what_it_had(last_index: int, granted: bool) -> None:
+def test_with_a_gap_a_node_votes_by_its_former_last_entry(last_index: int, granted: bool) -> None:
     cluster = Cluster(members("abc"), logs={"a": (1, 1, 1, 1)})
     raft = restarted(cluster, "a", 2, gap_behind(cluster["a"], 2))
     ask(raft, cluster.now, last_index, 1)
@@ -113,7 +113,7 @@ def test_with_a_gap_a_node_does_not_stand_for_election() -> None:
     assert not cluster.said("a", PreVote)
 
 
-def test_a_leader_fills_the_gap_of_whom_it_knew_to_be_caught_up() -> None:
+def test_a_leader_fills_the_gap_of_a_follower_that_was_caught_up() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     last = leader.log.last_index
@@ -126,7 +126,7 @@ def test_a_leader_fills_the_gap_of_whom_it_knew_to_be_caught_up() -> None:
     assert {RepairStarted("b"), RepairFinished("b")} <= {*cluster.notices["a"]}
 
 
-def test_with_a_gap_a_node_makes_a_majority_with_who_has_the_entries() -> None:
+def test_with_a_gap_a_node_forms_a_majority_with_one_that_has_the_entries() -> None:
     cluster = Cluster(members("abc"))
     leading(cluster, "a")
     cluster.cut("a", "bc")
@@ -154,12 +154,12 @@ def test_with_a_gap_a_node_lets_nobody_lead_without_the_entries() -> None:
     assert cluster["b"].hard_state.repair is None
 
 
-# Forgotten.
+# Amnesia.
 
 
-def test_who_has_forgotten_neither_votes_nor_stands() -> None:
+def test_a_node_with_amnesia_neither_votes_nor_campaigns() -> None:
     cluster = Cluster(members("abc"), logs=dict.fromkeys("abc", (1, 1)))
-    raft = restarted(cluster, "a", 2, FORGOTTEN)
+    raft = restarted(cluster, "a", 2, AMNESIA)
     ask(raft, cluster.now, 9, raft.term)
     question = PreVote(
         sender="b", recipient="a", term=9, round=1, last_log_index=9, last_log_term=9
@@ -170,12 +170,12 @@ def test_who_has_forgotten_neither_votes_nor_stands() -> None:
     assert not [m for m in cluster.sent if isinstance(m, VoteReply | PreVoteReply | PreVote)]
 
 
-def test_an_entry_proposed_since_and_committed_without_it_repairs() -> None:
+def test_a_new_entry_committed_without_the_node_completes_its_repair() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
-    cluster.pass_time(1.5)  # no earlier leader's tenure is left
+    cluster.pass_time(1.5)  # The tenures of earlier leaders are over.
     last = leader.log.last_index
-    raft = restarted(cluster, "b", 0, FORGOTTEN)
+    raft = restarted(cluster, "b", 0, AMNESIA)
     cluster.cut("c", "ab")
     cluster.pass_time(0.3)
     assert raft.log.last_index == leader.log.last_index == last + 1
@@ -197,7 +197,7 @@ def test_nobody_repairs_before_the_tenures_of_earlier_leaders_are_over() -> None
     assert new
     new.predecessors_end_at = cluster.now + 0.5
     cluster.dropped.clear()
-    raft = restarted(cluster, "c", 2, FORGOTTEN)
+    raft = restarted(cluster, "c", 2, AMNESIA)
     cluster.pass_time(0.4)
     assert raft.repair.has_amnesia
     cluster.pass_time(0.4)
@@ -205,7 +205,7 @@ def test_nobody_repairs_before_the_tenures_of_earlier_leaders_are_over() -> None
 
 
 def test_a_deposed_leader_repairs_nobody() -> None:
-    """`c` has acknowledged to `b` what `a`, which does not know of `b` yet, has not."""
+    """`c` acknowledged an entry to `b`. `a` lacks it, and does not know yet that `b` leads."""
     cluster = Cluster(members("abc"))
     old = leading(cluster, "a")
     cluster.cut("a", "bc")
@@ -220,7 +220,7 @@ def test_a_deposed_leader_repairs_nobody() -> None:
     cluster.dropped.clear()
     cluster.cut("b", "ac")
     old.leader.predecessors_end_at = cluster.now
-    raft = restarted(cluster, "c", 2, FORGOTTEN)
+    raft = restarted(cluster, "c", 2, AMNESIA)
     while "a" in cluster.leaders():
         cluster.pass_time(0.02)
         assert raft.repair.has_amnesia
@@ -233,9 +233,9 @@ def test_a_deposed_leader_repairs_nobody() -> None:
     assert raft.hard_state.repair is None
 
 
-def test_a_restart_goes_on_repair() -> None:
+def test_a_repair_continues_after_a_restart() -> None:
     cluster = Cluster(members("abc"), logs=dict.fromkeys("abc", (1, 1)))
-    restarted(cluster, "a", 2, FORGOTTEN)
+    restarted(cluster, "a", 2, AMNESIA)
     cluster.cut("a", "bc")
     leader = leading(cluster, "b")
     cluster.dropped.clear()
@@ -249,29 +249,29 @@ def test_a_new_corruption_needs_a_new_entry() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.cut("c", "ab")
-    first = restarted(cluster, "b", 2, FORGOTTEN)
+    first = restarted(cluster, "b", 2, AMNESIA)
     cluster.pass_time(0.1)
-    second = restarted(cluster, "b", 2, FORGOTTEN)
+    second = restarted(cluster, "b", 2, AMNESIA)
     last = leader.log.last_index
     cluster.pass_time(0.15)
     assert leader.log.last_index == last + 1
     assert first.hard_state.repair
-    healed = RepairComplete(
+    complete = RepairComplete(
         sender="a",
         recipient="b",
         term=second.term,
         generation=first.hard_state.repair.generation,
     )
-    second.step(cluster.now, healed)
+    second.step(cluster.now, complete)
     assert second.repair.has_amnesia
 
 
-def test_what_was_said_before_the_corruption_tells_of_no_repair() -> None:
+def test_a_reply_from_before_the_corruption_does_not_end_the_repair() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     before = cluster.said("b", AppendReply)[-1]
     cluster.cut("c", "ab")
-    restarted(cluster, "b", 2, FORGOTTEN)
+    restarted(cluster, "b", 2, AMNESIA)
     cluster.pass_time(0.15)
     committed = leader.commit_index
     leader.step(cluster.now, before)
@@ -280,19 +280,19 @@ def test_what_was_said_before_the_corruption_tells_of_no_repair() -> None:
     assert leader.commit_index == committed
 
 
-def test_who_repairs_is_not_handed_the_leadership() -> None:
+def test_a_node_under_repair_is_refused_as_transfer_target() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.cut("c", "ab")
-    restarted(cluster, "b", 2, FORGOTTEN)
+    restarted(cluster, "b", 2, AMNESIA)
     cluster.pass_time(0.15)
     with pytest.raises(PeerUnreachable, match="b is still repairing"):
         leader.transfer(cluster.now, "b")
     assert leader.transfer(cluster.now, None) == "c"
 
 
-def test_who_has_a_gap_is_not_taken_for_the_best_successor() -> None:
-    """It could not stand for election yet, and nobody would lead for a whole timeout."""
+def test_a_node_with_a_gap_is_not_chosen_as_successor() -> None:
+    """It cannot campaign yet, so the cluster would be leaderless for a whole timeout."""
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     reply = RepairReply(
@@ -308,14 +308,14 @@ def test_who_has_a_gap_is_not_taken_for_the_best_successor() -> None:
     assert leader.transfer(cluster.now, None) == "b"
 
 
-def test_no_member_is_removed_whom_those_that_repair_need() -> None:
+def test_a_member_that_a_repair_needs_cannot_be_removed() -> None:
     cluster = Cluster(members("abc"))
     leader = leading(cluster, "a")
     cluster.pass_time(0.1)
-    restarted(cluster, "b", 2, FORGOTTEN)
+    restarted(cluster, "b", 2, AMNESIA)
     cluster.cut("b", "c")
     assert leader.leader
-    leader.leader.predecessors_end_at = cluster.now + 10  # so that it does not heal
+    leader.leader.predecessors_end_at = cluster.now + 10  # This keeps the repair from completing.
     cluster.pass_time(0.15)
     with pytest.raises(WouldLoseQuorum):
         leader.change(cluster.now, members("ab"))
@@ -327,12 +327,12 @@ def test_no_member_is_removed_whom_those_that_repair_need() -> None:
 @pytest.mark.parametrize("voters", ["a", "ab"])
 def test_where_no_majority_remains_nobody_leads(voters: str) -> None:
     cluster = Cluster(members(voters), logs=dict.fromkeys(voters, (1, 1)))
-    restarted(cluster, "a", 2, FORGOTTEN)
+    restarted(cluster, "a", 2, AMNESIA)
     cluster.pass_time(5.0)
     assert cluster.leaders() == []
 
 
-def test_an_answer_to_an_old_term_is_none_to_a_round_of_the_new() -> None:
+def test_a_reply_to_an_old_term_acknowledges_no_round_of_the_new_one() -> None:
     cluster = Cluster(members("abc"), terms=dict.fromkeys("abc", 3))
     late = AppendEntries(
         sender="b",
@@ -348,13 +348,13 @@ def test_an_answer_to_an_old_term_is_none_to_a_round_of_the_new() -> None:
     assert [m.round for m in cluster.collect("a") if isinstance(m, AppendReply)] == [0]
 
 
-# Lies.
+# Forged messages.
 
 
-def lied_to(cluster: Cluster) -> Raft:
-    """b has committed an entry of c's, who said that it leads."""
+def commit_forged_entry(cluster: Cluster) -> Raft:
+    """Make b commit a forged entry from c, which claims to be the leader."""
     raft = cluster["b"]
-    lie = AppendEntries(
+    forged = AppendEntries(
         sender="c",
         recipient="b",
         term=raft.term + 1,
@@ -364,7 +364,7 @@ def lied_to(cluster: Cluster) -> Raft:
         commit_index=raft.log.last_index + 1,
         round=1,
     )
-    raft.step(cluster.now, lie)
+    raft.step(cluster.now, forged)
     cluster.perform("b")
     cluster.queue.clear()
     assert cluster.commands("b")[-1] == b"lie"
@@ -372,10 +372,10 @@ def lied_to(cluster: Cluster) -> Raft:
     return raft
 
 
-def test_who_has_believed_a_liar_restarts_when_no_leader_agrees_with_it() -> None:
+def test_a_node_that_committed_a_forged_entry_discards_its_log() -> None:
     cluster = Cluster(members("abcde"))
     cluster.elect("a")
-    lied_to(cluster)
+    commit_forged_entry(cluster)
     cluster.cut("b", "ade")
     cluster["a"].propose(cluster.now, [b"true"])
     cluster.pass_time(1.0)
@@ -388,10 +388,10 @@ def test_who_has_believed_a_liar_restarts_when_no_leader_agrees_with_it() -> Non
     assert cluster.commands("b")[-1] == b"true"
 
 
-def test_who_has_forgotten_does_not_count_again_for_a_contradiction() -> None:
+def test_discarding_a_contradicted_log_does_not_end_amnesia() -> None:
     cluster = Cluster(members("abc"))
     leading(cluster, "a")
-    raft = restarted(cluster, "b", 2, FORGOTTEN)
+    raft = restarted(cluster, "b", 2, AMNESIA)
     for _ in range(SUSPICION_TIMEOUTS + 2):
         raft.repair.leader_conflicts()
         raft.now += raft.options.heartbeat_timeout
@@ -399,7 +399,7 @@ def test_who_has_forgotten_does_not_count_again_for_a_contradiction() -> None:
     assert raft.repair.has_amnesia
 
 
-def test_who_was_lied_into_a_term_of_its_own_comes_back() -> None:
+def test_a_node_with_a_forged_term_rejoins() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.crash("b")

@@ -1,4 +1,8 @@
-"""Replication, commitment and reads; each test cites the sentence that it proves."""
+"""Replication, commitment and reads.
+
+Figures and sections 5.3 and 5.4 on replication are those of the Raft paper. The sections on reads,
+snapshots and parallel writes are those of the dissertation.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from tests.raft.raft_cluster import Cluster, members, snapshot_at
 def append(
     prev: tuple[int, int], *entries: tuple[int, int], commit: int = 0, term: int = 9
 ) -> AppendEntries:
-    """From b to a; positions and entries are (index, term)."""
+    """Return an AppendEntries from b to a. Positions and entries are (index, term)."""
     return AppendEntries(
         sender="b",
         recipient="a",
@@ -55,14 +59,14 @@ def test_an_append_of_an_older_term_is_refused() -> None:
 
 
 @pytest.mark.parametrize("prev", [(5, 2), (3, 3), (2, 1)])
-def test_an_append_whose_place_does_not_match_is_refused(prev: tuple[int, int]) -> None:
+def test_an_append_whose_previous_entry_does_not_match_is_refused(prev: tuple[int, int]) -> None:
     """Figure 2: "if log doesn't contain an entry at prevLogIndex whose term matches"."""
     cluster, raft = follower(2, 2)
     assert not answer(cluster, append(prev, (prev[0] + 1, 9))).success
     assert terms_of(raft) == [2, 2]
 
 
-def test_conflicting_entries_and_all_that_follow_are_cut_off() -> None:
+def test_conflicting_entries_and_all_that_follow_are_truncated() -> None:
     """Figure 2: "delete the existing entry and all that follow it"."""
     cluster, raft = follower(2, 2, 2, 2)
     reply = answer(cluster, append((2, 2), (3, 5)))
@@ -79,7 +83,7 @@ def test_a_stale_append_that_does_not_conflict_truncates_nothing() -> None:
     assert terms_of(raft) == [9, 9, 9]
 
 
-def test_only_what_the_message_has_verified_is_committed() -> None:
+def test_only_entries_that_the_message_has_verified_are_committed() -> None:
     """Figure 2: "min(leaderCommit, index of last new entry)"."""
     cluster, raft = follower(2, 2, 2)
     answer(cluster, append((2, 2), commit=4))
@@ -130,8 +134,8 @@ def test_a_refusal_hints_past_whole_terms(
     assert (reply.hint_index, reply.hint_term) == hint
 
 
-def test_logs_that_parted_long_ago_meet_in_few_messages() -> None:
-    """Figure 7: the leader finds where the logs part and brings them together."""
+def test_logs_that_diverged_long_ago_converge_in_few_messages() -> None:
+    """Figure 7: the leader finds where the logs diverge and makes them match."""
     ours = (*[2] * 40, *[4] * 40, *[6] * 5)
     theirs = (*[2] * 40, *[3] * 30, *[5] * 30)
     cluster = Cluster(members("abc"), logs={"a": ours, "b": ours, "c": theirs})
@@ -213,7 +217,7 @@ def test_old_terms_are_not_committed_by_counting() -> None:
     assert raft.commit_index == 3, "and committed with the first entry of the own term"
 
 
-def test_proposals_are_the_leaders_to_take() -> None:
+def test_only_the_leader_takes_proposals() -> None:
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     with pytest.raises(NotLeader) as refused:
@@ -304,7 +308,7 @@ def test_a_deposed_leader_answers_no_read() -> None:
 # Snapshots (5.1, 5.3).
 
 
-def test_who_needs_what_was_compacted_gets_a_snapshot() -> None:
+def test_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.cut("c", "ab")
@@ -327,7 +331,7 @@ def test_who_needs_what_was_compacted_gets_a_snapshot() -> None:
     assert cluster["c"].commit_index == leader.commit_index
 
 
-def test_a_snapshot_of_what_is_there_already_cuts_nothing_off() -> None:
+def test_a_snapshot_of_entries_already_held_truncates_nothing() -> None:
     """5.3: if the log has the snapshot's last entry, "retain log entries following it"."""
     cluster, raft = follower(2, 2, 2)
     meta = snapshot_at(raft, 3)
@@ -343,10 +347,10 @@ def test_a_snapshot_of_what_is_there_already_cuts_nothing_off() -> None:
 def test_entries_that_a_snapshot_holds_are_not_applied_as_well(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """5.3: "the snapshot will contain new information", and the state is replaced by it whole.
+    """5.3: "the snapshot will contain new information", and it replaces the whole state.
 
-    Entries up to 3 are committed and were no longer in memory; the driver brings them from storage,
-    and has not come for more when the snapshot comes.
+    Entries up to 3 are committed but were evicted from memory. The driver has fetched them from
+    storage, and has not taken the next effects when the snapshot arrives.
     """
     cluster, raft = follower(9, 9)
     stored = raft.log.from_index(1)

@@ -1,4 +1,4 @@
-"""How long a new leader has to wait before it may run services, by what the votes say."""
+"""How long a new leader must wait before it runs services, as derived from its votes."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from tests.raft.raft_cluster import Cluster, members
 TENURE = Options().leader_lease + Options().stop_budget
 LONGEST = TENURE * (1 + CLOCK_MARGIN)
 MILLISECOND = 0.001
-"""What is left is rounded up to whole milliseconds."""
+"""The remaining time is rounded up to whole milliseconds."""
 
 
-def test_what_is_left_never_goes_below_nothing() -> None:
+def test_the_remaining_time_is_never_negative() -> None:
     assert left_ms(1000, 0.0) == 1021
     assert left_ms(1000, 0.5) == 521
     assert left_ms(1000, 1.0205) == 1
@@ -42,14 +42,14 @@ def test_what_is_left_never_goes_below_nothing() -> None:
 def test_the_margin_covers_clocks_of_different_rates(
     old: float, voter: float, new: float, quiet_seconds: float
 ) -> None:
-    """All in real seconds: what the old leader's tenure takes by its clock is over by then."""
+    """In real time, the wait covers the old leader's tenure as measured by that leader's clock."""
     ends = TENURE / old
     waited = left_ms(round(TENURE * 1000), quiet_seconds * voter) / 1000 / new
     assert quiet_seconds + waited >= ends
 
 
 def test_a_new_leader_waits_for_the_tenure_of_the_last() -> None:
-    """Here there is no time in between, since leadership was handed over."""
+    """No time passes between the two leaders, because leadership was transferred."""
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     cluster.pass_time(0.3)
@@ -63,7 +63,7 @@ def test_a_new_leader_waits_for_the_tenure_of_the_last() -> None:
 
 
 def campaigning(cluster: Cluster, node_id: str, *supporters: str) -> Raft:
-    """A candidate whom nobody but itself has voted for yet."""
+    """Return a candidate that has only its own vote so far."""
     raft = cluster[node_id]
     cluster.cut(node_id, cluster.nodes)
     cluster.now = raft.election.due
@@ -83,7 +83,7 @@ def campaigning(cluster: Cluster, node_id: str, *supporters: str) -> Raft:
     return raft
 
 
-def test_the_latest_of_what_the_votes_say_decides() -> None:
+def test_the_latest_end_that_a_vote_reports_decides() -> None:
     cluster = Cluster(members("abcde"))
     raft = campaigning(cluster, "a", "b", "c")
     for voter, left in (("b", 700), ("c", 300)):
@@ -136,7 +136,7 @@ def test_a_voter_that_was_restarted_counts_from_its_start() -> None:
     )
 
 
-def test_who_led_counts_from_when_it_ceased_to() -> None:
+def test_a_former_leader_counts_from_when_it_stepped_down() -> None:
     cluster = Cluster(members("abc"))
     old = cluster.elect("a")
     cluster.cut("a", "bc")
@@ -173,7 +173,7 @@ def test_a_shorter_tenure_changes_nothing_until_those_before_it_are_over() -> No
 
 
 def test_the_longest_tenure_is_forgotten_once_it_is_over() -> None:
-    """A cluster that ever ran with long timeouts does not wait so long for ever."""
+    """A cluster that once ran with long timeouts does not keep waiting that long."""
     cluster = Cluster(members("abc"))
     for raft in cluster.nodes.values():
         raft.update_hard_state(tenure_ms=10_000)
@@ -186,6 +186,6 @@ def test_the_longest_tenure_is_forgotten_once_it_is_over() -> None:
 
 
 def test_a_leader_counts_its_own_tenure_too() -> None:
-    """Should it vote after a restart, the others' tenures are not all that there was."""
+    """If it votes after a restart, it must report its own tenure as well as those of others."""
     cluster = Cluster(members("abc"), options=Options(heartbeat_timeout=3.0, election_timeout=3.0))
     assert cluster.elect("a").hard_state.tenure_ms == 3000

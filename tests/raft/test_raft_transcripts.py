@@ -1,4 +1,4 @@
-"""The transcripts of fixtures/transcripts/, replayed; and the language that they are written in."""
+"""Replays the transcripts in fixtures/transcripts/, and tests their language."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ elect a
 
 
 def output(commands: str) -> list[str]:
-    """What one block of commands says."""
+    """Return the output of one block of commands."""
     [block] = parse(run(f"{commands.strip()}\n{SEPARATOR}\n"))[0]
     return list(block.output)
 
 
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
 def test_transcript(path: Path) -> None:
-    """If the difference is right, by the paper: `python -m tests.raft.transcripts --rewrite`."""
+    """If the Raft paper supports a difference, run `python -m tests.raft.transcripts --rewrite`."""
     text = path.read_text(encoding="utf-8")
     assert run(text).splitlines() == text.splitlines()
 
@@ -42,7 +42,7 @@ def test_each_transcript_says_what_it_shows(path: Path) -> None:
 
 
 def test_every_command_is_used_and_explained() -> None:
-    """Used in a transcript, or in this file if there is no story to it."""
+    """A command is used in a transcript, or in this file if it needs no scenario of its own."""
     readme = (DIRECTORY / "README.md").read_text(encoding="utf-8")
     unexplained = [name for name in COMMANDS if f"`{name}" not in readme]
     assert not unexplained
@@ -81,7 +81,7 @@ def test_a_mistake_is_named_with_its_line(text: str, complaint: str) -> None:
     assert complaint in str(caught.value)
 
 
-def test_a_crash_loses_what_was_not_durable_and_only_that() -> None:
+def test_a_crash_loses_only_writes_that_were_not_durable() -> None:
     said = output(
         f"""
 {ELECTION}
@@ -129,10 +129,10 @@ def test_transcripts_are_the_same_under_every_hash_seed() -> None:
 
 
 def test_a_removed_node_learns_it_although_its_own_log_has_a_later_index() -> None:
-    """A node removed by a committed configuration "then learns it, stops campaigning".
+    """A node that a committed configuration has removed learns of it and stops campaigning.
 
-    a's own uncommitted configuration is at 6 of term 2, that which removed it at 4 of term 3: the
-    refusals say removed-by=4, and a must not take that for older than its 6.
+    a's own uncommitted configuration is at index 6 in term 2. The one that removed it is at index 4
+    in term 3. The refusals say removed-by=4, which a must not consider older than its 6.
     """
     said = output(
         """

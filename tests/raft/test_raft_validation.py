@@ -1,4 +1,4 @@
-"""What no honest node can say is refused, and changes nothing."""
+"""A message that no honest node can send is refused and changes nothing."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nefia.raft.validation import MAX_CLUSTER_MS, MAX_INDEX, ProtocolViolation
 from tests.raft.raft_cluster import Cluster, members
 
 TERM = 2
-"""In which `a` leads; the log has the entries 1 (the members), 2 (the no-op) and 3."""
+"""The term in which `a` leads. The log has entries 1 (the members), 2 (the no-op) and 3."""
 FROM: dict[str, Any] = {"sender": "x", "recipient": "b", "term": TERM}
 NEXT: dict[str, Any] = {"sender": "x", "recipient": "b", "term": TERM + 1}
 PLACE = SnapshotMeta(9, TERM, members("abc"), 1)
@@ -44,7 +44,7 @@ def entries(first: int, *terms: int) -> tuple[Entry, ...]:
 
 
 def why_unsupported(index: int, payload: Payload) -> str:
-    """As a driver says it that knows level 0, and no command of a later version."""
+    """Answer like a driver that knows feature level 0 and no command of a later version."""
     level = payload.features if isinstance(payload, Configuration) else 0
     return f"entry {index}, which is unknown" if payload == b"newer" or level else ""
 
@@ -101,7 +101,7 @@ TO_THE_LEADER: dict[str, Message] = {
     + [("a", message) for message in TO_THE_LEADER.values()],
     ids=[*TO_A_FOLLOWER, *(f"{name} to the leader" for name in TO_THE_LEADER)],
 )
-def test_a_lie_changes_nothing(node_id: str, message: Message) -> None:
+def test_a_forged_message_changes_nothing(node_id: str, message: Message) -> None:
     cluster = Cluster(members("abc"))
     leader = cluster.elect("a")
     leader.propose(cluster.now, [b"true"])
@@ -123,8 +123,8 @@ def test_a_lie_changes_nothing(node_id: str, message: Message) -> None:
     assert cluster.collect(node_id) == []
 
 
-def test_who_has_no_log_follows_a_cluster_of_many_epochs() -> None:
-    """It cannot know how often that was recovered or restored."""
+def test_a_node_without_a_log_follows_a_cluster_of_many_epochs() -> None:
+    """It cannot know how often the cluster was recovered or restored."""
     cluster = Cluster()
     cluster.add("b", cluster.disks["b"])
     raft = cluster["b"]
@@ -133,8 +133,10 @@ def test_who_has_no_log_follows_a_cluster_of_many_epochs() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "keeps_its_log"), [(1, True), (2 * SUSPICION_TIMEOUTS, False)])
-def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_log: bool) -> None:
-    """One old heartbeat once did it, and the last two of three were stuck (hostile seed 204)."""
+def test_a_log_is_discarded_only_for_a_leader_that_persists(
+    seconds: int, keeps_its_log: bool
+) -> None:
+    """One old heartbeat must not be enough, or two nodes of three get stuck (hostile seed 204)."""
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     cluster.cut("b", "ac")
@@ -149,8 +151,10 @@ def test_a_log_is_given_up_only_for_a_leader_that_lasts(seconds: int, keeps_its_
 
 
 @pytest.mark.parametrize(("node_id", "pause"), [("a", 1), ("b", SUSPICION_TIMEOUTS + 1)])
-def test_neither_a_leader_nor_who_is_seldom_contradicted_gives_up(node_id: str, pause: int) -> None:
-    """Two lies, ten timeouts apart, once did it, even to a leader (hostile seed 2113)."""
+def test_neither_a_leader_nor_a_rarely_contradicted_node_discards_its_log(
+    node_id: str, pause: int
+) -> None:
+    """Two forged messages, ten timeouts apart, must not be enough (hostile seed 2113)."""
     cluster = Cluster(members("abc"))
     cluster.elect("a")
     cluster.pass_time(0.2)

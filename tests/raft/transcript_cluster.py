@@ -1,6 +1,6 @@
-"""The cluster that transcripts drive: what happens is added to `lines`, one line an event.
+"""The cluster that transcripts drive. It appends one line to `lines` for each event.
 
-In the words that the README of fixtures/transcripts explains.
+The README in fixtures/transcripts explains the notation.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def show_write(write: Write) -> str:
 
 
 def show_notice(notice: Notice) -> str | None:
-    """None for what goes without saying."""
+    """Return None for a notice that is not worth a line."""
     match notice:
         case RoleChanged(old=old, new=new, term=term, reason=reason):
             return f"{old.value} -> {new.value}, term {term}: {reason}"
@@ -178,8 +178,8 @@ def show_status(raft: Raft, now: float) -> str:
 
 
 class TranscriptCluster(Cluster):
-    """`shows_sends`, `shows_writes`, `shows_arrivals`: whether those get a line too, or only what
-    comes of them. `shows_times`: whether a line begins with when it was."""
+    """`shows_sends`, `shows_writes` and `shows_arrivals` give those events a line of their own.
+    `shows_times` prefixes each line with the time."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -199,9 +199,9 @@ class TranscriptCluster(Cluster):
     def add_log(
         self, node_id: str, terms: Sequence[str], term: int = 0, vote: str | None = None
     ) -> None:
-        """A node whose log is the first configuration and a command of each other term.
+        """Add a node whose log has the first configuration and a command for each further term.
 
-        A term with an asterisk: the command is so large that it travels alone.
+        An asterisk after a term makes the command so large that it needs a message of its own.
         """
         entries = [Entry(1, 1, self.configuration)] if terms else []
         for index, word in enumerate(terms[1:], 2):
@@ -210,7 +210,8 @@ class TranscriptCluster(Cluster):
                 command = command.ljust(MAX_APPEND_BYTES + 1, b".")
             entries.append(Entry(index, int(word.rstrip("*")), command))
         last_term = entries[-1].term if entries else 0
-        heard_of = self.options.tenure_ms  # else each would write it down at its first heartbeat
+        # Otherwise each node would persist the tenure at its first heartbeat.
+        heard_of = self.options.tenure_ms
         self.add(node_id, Disk(HardState(max(term, last_term), vote, heard_of), None, entries))
 
     def start(self, node_id: str) -> None:

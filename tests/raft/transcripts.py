@@ -1,8 +1,8 @@
-"""Whole-cluster transcripts: what a cluster is told to do, and what it then did (fixtures/).
+"""Runs the transcripts in fixtures/transcripts: commands for a cluster, and their output.
 
-The manner is that of etcd-io/raft's datadriven tests. The language stands in the README of
-fixtures/transcripts. `python -m tests.raft.transcripts --rewrite` (from the project's root) records
-every output anew; the difference is then to be read against the paper.
+They follow the style of etcd-io/raft's datadriven tests, and the README beside them defines the
+language. `python -m tests.raft.transcripts --rewrite`, run from the project's root, regenerates all
+output. Check the resulting diff against the Raft paper.
 """
 
 from __future__ import annotations
@@ -29,21 +29,21 @@ from tests.raft.transcript_cluster import (
 DIRECTORY = ROOT / "fixtures" / "transcripts"
 SEPARATOR = "----"
 SILENCE = "ok"
-"""The output of commands that nothing came of."""
+"""The output of commands that had no visible effect."""
 
 ANYONE = "*"
 
 
 class TranscriptError(Exception):
-    """A transcript says something that the language does not have; names the line."""
+    """A transcript has a syntax error. The message names the line."""
 
 
 @frozen
 class Block:
-    """`preface`: comments and blank lines before `commands`, as they stand in the file.
+    """A group of commands and their recorded output.
 
-    There may be such lines between `commands` too. `output` is what was recorded for all of the
-    commands together. `line` counts from 1.
+    `preface` holds the comments and blank lines before `commands`, verbatim. Such lines may also
+    occur between commands. `line` counts from 1.
     """
 
     line: int
@@ -56,7 +56,7 @@ class Block:
 
 
 def parse(text: str) -> tuple[list[Block], tuple[str, ...]]:
-    """The blocks of a transcript, and the comments after the last one. Raises TranscriptError."""
+    """Return the blocks and the comments after the last one. Raises TranscriptError."""
     blocks: list[Block] = []
     preface: list[str] = []
     numbered = iter(enumerate(text.splitlines(), 1))
@@ -76,7 +76,7 @@ def _is_prose(line: str) -> bool:
 
 
 def _until(lines: Iterator[tuple[int, str]], end: str, begun: int | None) -> list[str]:
-    """The lines before `end`; with `begun`, the file must not end before it."""
+    """Return the lines before `end`. If `begun` is given, `end` must occur in the file."""
     found: list[str] = []
     for _, line in lines:
         if line == end:
@@ -95,7 +95,7 @@ def render(blocks: Iterable[Block], rest: Iterable[str]) -> str:
 
 
 def run(text: str) -> str:
-    """The same transcript with the outputs of now. Raises TranscriptError."""
+    """Run a transcript and return it with the current output. Raises TranscriptError."""
     blocks, rest = parse(text)
     cluster = TranscriptCluster()
     replayed = []
@@ -122,11 +122,11 @@ def _execute(cluster: TranscriptCluster, words: list[str]) -> None:
     COMMANDS[name](cluster, *arguments)
 
 
-# The commands. Each takes its words; what it changes, the cluster shows.
+# The commands. Each takes the words of its line, and the cluster prints the effects.
 
 
 def _cluster(cluster: TranscriptCluster, *words: str) -> None:
-    """`a b c +d`: voters, and learners with a plus; all have the first configuration."""
+    """`a b c +d`: start voters and learners (+), all with the first configuration."""
     cluster.configuration = Configuration(
         [member(word.lstrip("+"), voter=not word.startswith("+")) for word in words]
     )
@@ -135,7 +135,7 @@ def _cluster(cluster: TranscriptCluster, *words: str) -> None:
 
 
 def _log(cluster: TranscriptCluster, node_id: str, *words: str) -> None:
-    """`a 1 1 4 term=5 vote=b`: the node as if it had started with this log."""
+    """`a 1 1 4 term=5 vote=b`: replace the node by one that starts with this log."""
     facts = dict(word.split("=") for word in words if "=" in word)
     terms = [word for word in words if "=" not in word]
     cluster.add_log(node_id, terms, int(facts.get("term", 0)), facts.get("vote"))
@@ -161,7 +161,7 @@ def _tick(cluster: TranscriptCluster, node_id: str, seconds: str = "0") -> None:
 
 
 def _campaign(cluster: TranscriptCluster, node_id: str) -> None:
-    """Time passes, unnoticed by the others, until this node's timer runs out."""
+    """Advance the time until this node's timer expires, without ticking the others."""
     due = cluster[node_id].deadline
     cluster.say(f"after {max(0.0, due - cluster.now):.3f} s")
     cluster.now = max(cluster.now, due)
@@ -169,7 +169,7 @@ def _campaign(cluster: TranscriptCluster, node_id: str) -> None:
 
 
 def _elect(cluster: TranscriptCluster, node_id: str) -> None:
-    """An election that is not the subject: only its outcome is shown."""
+    """Run an election and show only its outcome."""
     cluster.shows_sends = cluster.shows_writes = False
     _campaign(cluster, node_id)
     cluster.deliver()
@@ -197,8 +197,10 @@ def _stabilize(cluster: TranscriptCluster) -> None:
 
 
 def _selected(cluster: TranscriptCluster, route: str, *which: str) -> list[Message]:
-    """Messages under way on `a->b`, either of which may be `*`; of these `first`, `last`, the
-    third by `3`, or those of a kind; or all."""
+    """Return the messages in flight on `a->b`, where either side may be `*`.
+
+    They can be narrowed to `first`, `last`, a position such as `3`, or a message type.
+    """
     sender, recipient = route.split("->")
     found = [
         message
@@ -237,14 +239,14 @@ def _drop(cluster: TranscriptCluster, route: str = "*->*", *which: str) -> None:
 
 
 def _repeat(cluster: TranscriptCluster, route: str, *which: str) -> None:
-    """The network doubles messages: a copy of each is now under way behind all others."""
+    """Duplicate messages. The copies go to the end of the queue."""
     for message in _selected(cluster, route, *which):
         cluster.say(f"+ {show_message(message)}")
         cluster.queue.append(message)
 
 
 def _cut(cluster: TranscriptCluster, *routes: str) -> None:
-    """`a->b` one way, `a` from everyone, both ways."""
+    """`a->b` blocks one direction. `a` isolates the node in both directions."""
     for route in routes:
         if "->" in route:
             sender, recipient = route.split("->")
@@ -295,13 +297,13 @@ def _read(cluster: TranscriptCluster, node_id: str, token: str) -> None:
 
 
 def _compact(cluster: TranscriptCluster, node_id: str, through: str) -> None:
-    """A durable snapshot covers the log up to `through`."""
+    """Tell the node that a durable snapshot covers its log up to `through`."""
     cluster[node_id].compact(cluster.now, int(through))
     cluster.perform(node_id)
 
 
 def _bring(cluster: TranscriptCluster, route: str, outcome: str = "whole") -> None:
-    """The data of the sender's newest snapshot has arrived `whole`; or it could not be brought."""
+    """End the transfer of the sender's newest snapshot, either `whole` or as a failure."""
     sender, recipient = route.split("->")
     raft = cluster[sender]
     snapshot: SnapshotMeta | None = {"whole": raft.log.base, "not": None}[outcome]
