@@ -1,9 +1,10 @@
-"""What must hold in every history of a cluster, checked at every step (paper, figure 3).
+"""Checks Raft's safety properties after every step of the core simulator (paper, figure 3).
 
-The ledger is what the cluster as a whole has decided: index to term, written down the first time
-that any node takes the entry for committed, and never changed. `committed_in`: leader's term to
-the newest index that was committed in it. `granted`: term and candidate to all who voted so.
-`voters`: name and data directory of all that any configuration ever let vote.
+* `ledger` maps each committed index to its term. An entry is recorded when the first node commits
+  it, and never changes.
+* `committed_in` maps a leader's term to the newest index committed in that term.
+* `granted` maps (term, candidate) to the nodes that voted for that candidate.
+* `voters` holds (node id, instance) of every voter in any configuration.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ ROUNDING_SECONDS = 1e-6
 
 
 class Violation(Exception):
-    """A promise was broken."""
+    """A safety or liveness property was violated."""
 
 
 def require(holds: bool, promise: str) -> None:
@@ -52,16 +53,16 @@ def require(holds: bool, promise: str) -> None:
 
 @define
 class _Seen:
-    """What one process showed at its last step; nothing of it may go back."""
+    """One process's state at its previous step, used to check that nothing goes backward."""
 
     hard_state: HardState
     commit_index: int
     leader_term: int = 0
     configuration_index: int = 0
-    handed_over_term: int = 0
+    transferred_term: int = 0
     matched: dict[str, tuple[Progress, int]] = field(factory=dict)
     sent_at: dict[int, float] = field(factory=dict)
-    """Of this term's rounds, by the node's clock."""
+    """When each round of this term was sent, on the node's clock."""
     answered_at: float = -inf
     voters: frozenset[str] | None = None
 
@@ -110,13 +111,14 @@ class Checkers:
         self._seen.pop(node.id, None)
 
     def forgot(self, node: SimulatedNode) -> None:
-        """It may vote anew in an old term, once it has healed. `leaders` sees to the rest."""
+        """Forget the node's votes. After its repair it may vote again in an old term, and `leaders`
+        still catches two leaders in one term."""
         for key in [key for key in self.votes if key[0] == node.instance]:
             del self.votes[key]
 
     @staticmethod
     def _legal(old: HardState, new: HardState, *, restarted: bool = False) -> None:
-        """A restart may forget what nobody was told of; `sending` sees to it that nobody was."""
+        """A restart may lose state that no message has revealed. `sending` checks the latter."""
         if restarted:
             return
         require(new.term >= old.term, f"the term went back: {old} to {new}")
@@ -139,7 +141,8 @@ class Checkers:
 
     @staticmethod
     def heard(raft: Raft, message: Message, before: HardState) -> None:
-        """Who hears of a newer term takes it over (5.1), unless asked for a vote (4.2.3, 9.6)."""
+        """A node adopts any newer term (paper 5.1), except from a vote request (dissertation 4.2.3,
+        9.6)."""
         if isinstance(message, PreVote):
             require(raft.hard_state == before, f"{raft.node_id} is changed by a pre-vote: {before}")
         if message.term > raft.term and not raft.halted:
@@ -149,7 +152,7 @@ class Checkers:
             )
 
     def _decided(self, raft: Raft, before: int) -> None:
-        """State machine safety: what anyone has committed is the same everywhere, for ever."""
+        """State machine safety: a committed entry is the same on all nodes and never changes."""
         log = raft.log
         for index in range(max(before + 1, log.base_index, 1), raft.commit_index + 1):
             term = log.term_at(index)
@@ -169,9 +172,10 @@ class Checkers:
         voters = raft.log.configuration.voters
         disks = {voter: self.world.nodes[voter].disk for voter in voters}
         stored = [v for v, disk in disks.items() if disk.term_at(index) == term]
-        # A follower may have compacted past the entry, which it could only once it was decided.
+        # A follower may have compacted past the entry, which requires it to be committed.
         stored += [v for v, disk in disks.items() if disk.base_index > index]
-        # What it lost since was counted before the leader heard of that.
+        # A follower that has since lost the entry was counted before the leader learned of the
+        # loss.
         stored += [v for v, disk in disks.items() if disk.had.get(index) == term]
         require(
             len(set(stored)) >= majority(voters),
@@ -185,8 +189,8 @@ class Checkers:
             seen.matched = {}
             seen.sent_at, seen.answered_at, seen.voters = {}, -inf, None
             self._elected(node, raft)
-        self._has_the_right_to_lead(node, raft, seen)
-        self._lease_is_of_the_sending(node, raft, seen)
+        self._check_right_to_lead(node, raft, seen)
+        self._check_lease_start(node, raft, seen)
         try:
             begun = self.tenures.begun
             self.tenures.observe(node, raft, self.world.now)
@@ -213,10 +217,12 @@ class Checkers:
                 earlier, _ = log.configuration_at(log.configuration_index - 1)
                 require(earlier <= raft.commit_index, "two configurations are undecided")
 
-    def _has_the_right_to_lead(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
-        """A majority has answered lately; and there is no lease after handing over (6.2, 3.10)."""
+    def _check_right_to_lead(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
+        """A majority has answered recently, and a transfer ends the lease (dissertation 6.2,
+        3.10).
+        """
         assert raft.leader
-        if seen.handed_over_term == raft.term:
+        if seen.transferred_term == raft.term:
             require(raft.lease_end == -inf, f"the lease of {node.id} survives handing over")
         else:
             patience_end = raft.leader.began_at + self.world.scenario.options.leader_lease
@@ -226,13 +232,14 @@ class Checkers:
                 f"{node.id} acts in term {raft.term} although no majority has answered for a lease",
             )
 
-    def _lease_is_of_the_sending(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
-        """It counts from when the newest round was sent that a majority has answered."""
+    def _check_lease_start(self, node: SimulatedNode, raft: Raft, seen: _Seen) -> None:
+        """The lease counts from the sending of the newest round that a majority has answered."""
         assert raft.leader
         now, voters = node.local(self.world.now), raft.log.configuration.voters
         acked = {peer: progress.acked_round for peer, progress in raft.leader.progress.items()}
         acked[node.id] = raft.leader.rounds.latest
-        for counted in {voters, seen.voters or voters}:  # the input may have changed them at last
+        # The input may have changed the voters at its end.
+        for counted in {voters, seen.voters or voters}:
             sent_at = seen.sent_at.get(agreed_value(counted, acked), -inf)
             seen.answered_at = max(seen.answered_at, now if counted <= {node.id} else sent_at)
         seen.voters = voters
@@ -244,7 +251,8 @@ class Checkers:
         )
 
     def _is_held(self, raft: Raft, peer: str, match_index: int) -> None:
-        """What a leader counts on is on that member's disk, unless a later leader took it away."""
+        """The entries up to the match index are on the member's disk, unless a later leader has
+        truncated them."""
         node, member = self.world.nodes[peer], raft.log.configuration.get(peer)
         same = member is not None and member.instance == node.instance
         if same and node.disk.hard_state.term <= raft.term:
@@ -265,13 +273,13 @@ class Checkers:
         voters = raft.log.configuration.voters
         votes = voters & (self.granted.get((raft.term, node.id), set()) | {node.id})
         require(len(votes) >= majority(voters), f"{node.id} leads by the votes of {sorted(votes)}")
-        # A leader that is elected late, in a term that is over already, need not have more.
+        # A leader that wins a term which is already over may lack entries of later terms.
         top = max((i for term, i in self.committed_in.items() if term < raft.term), default=0)
         if top:
             term = raft.log.term_at(top)
             lacks = term != self.ledger[top] and raft.log.base_index < top
             require(not lacks, f"{node.id} leads without the committed entry {top}")
-        # A restarted voter has forgotten whom it heard; nothing else may shorten a lease.
+        # A restarted voter has forgotten its leader. Nothing else may cut a lease short.
         forgetful = self.last_start + world.scenario.options.leader_lease * 1.05
         if self.lease_exclusivity and world.now > forgetful:
             self._elections.append(_Election(world.now, raft.term, node.id))
@@ -280,7 +288,7 @@ class Checkers:
                     self._lease_is_exclusive(peer, peer.raft)
 
     def _lease_is_exclusive(self, node: SimulatedNode, raft: Raft) -> None:
-        """Stickiness (4.2.3): nobody is elected while a lease of an older term runs."""
+        """Stickiness (dissertation 4.2.3): no node is elected while an older term's lease runs."""
         if raft.lease_end == -inf:
             return
         lease_end = node.real(raft.lease_end)
@@ -301,19 +309,19 @@ class Checkers:
             before = raft.log.term_at(write.entries[0].index - 1)
             assert before is not None
             self._log_matching(before, write.entries)
-            self._changes_in_time(raft, write.entries)
-        self._configuration_is_of_the_log(raft)
+            self._check_changes_wait_for_commit(raft, write.entries)
+        self._check_configuration_in_log(raft)
 
     @staticmethod
-    def _changes_in_time(raft: Raft, entries: Sequence[Entry]) -> None:
-        """A leader changes members once an entry of its term is committed (4.1, and the bug that
-        was found in 2015)."""
+    def _check_changes_wait_for_commit(raft: Raft, entries: Sequence[Entry]) -> None:
+        """A leader changes the membership only after it has committed an entry of its own term (the
+        2015 correction to dissertation 4.1)."""
         if raft.leader and raft.commit_index < raft.leader.term_start:
             early = [e for e in entries if e.term == raft.term and type(e.payload) is Configuration]
             require(not early, "members are changed before an entry of the own term is committed")
 
-    def _configuration_is_of_the_log(self, raft: Raft) -> None:
-        """What the core goes by is what the log has there, not what was truncated (4.1)."""
+    def _check_configuration_in_log(self, raft: Raft) -> None:
+        """The configuration in force is in the log, and was not truncated (dissertation 4.1)."""
         log = raft.log
         index, configuration = log.configuration_index, log.configuration
         known = (index, configuration) == log.configuration_at(log.last_index)
@@ -324,7 +332,7 @@ class Checkers:
             require(payload == configuration, f"a configuration at {index} that is not in the log")
 
     def _log_matching(self, before: int, entries: Sequence[Entry]) -> None:
-        """Two entries of one index and term are equal, and so is all before them (5.3)."""
+        """Entries with the same index and term are equal, as are all before them (paper 5.3)."""
         for entry in entries:
             known = self.entries.setdefault((entry.index, entry.term), (before, entry.payload))
             if isinstance(entry.payload, Configuration):
@@ -337,20 +345,20 @@ class Checkers:
             before = entry.term
 
     def sending(self, node: SimulatedNode, raft: Raft, message: Message) -> None:
-        """Nothing is said that rests on what is not yet durable."""
+        """No message depends on state that is not yet durable."""
         disk = node.disk
         require(disk.hard_state.term >= message.term, f"{message} says a term that is not durable")
-        healing = disk.hard_state.repair
-        silent = healing is not None and healing.has_amnesia
+        repair = disk.hard_state.repair
+        silent = repair is not None and repair.has_amnesia
         require(not silent or type(message) is RepairReply, f"{node.id} counts while it heals")
         match message:
             case PreVote():
-                self._may_stand(node)
+                self._check_candidate(node)
             case RequestVote():
-                self._may_stand(node)
+                self._check_candidate(node)
                 self._vote(node, message.term, node.id)
             case TimeoutNow():
-                self._seen[node.id].handed_over_term = message.term
+                self._seen[node.id].transferred_term = message.term
             case VoteReply(granted=True):
                 self._vote(node, message.term, message.recipient)
             case (
@@ -365,8 +373,8 @@ class Checkers:
             case _:
                 pass
 
-    def _may_stand(self, node: SimulatedNode) -> None:
-        """A node that was wiped is not who had its name before."""
+    def _check_candidate(self, node: SimulatedNode) -> None:
+        """A wiped node is not the voter that had its id before."""
         known = (node.id, node.instance) in self.voters
         require(known, f"{node.id} stands for election, but with this data it never was a voter")
 
@@ -385,7 +393,7 @@ class Checkers:
             return
         stored = index <= disk.base_index or disk.term_at(index) is not None
         require(stored, f"{node.id} says {message}, but its disk ends at {disk.last_index}")
-        # A newer term's leader may have replaced entries in the pass that the answer was given in.
+        # A newer leader may have replaced entries in the same pass that produced this reply.
         if message.term == raft.term and index > max(disk.base_index, log.base_index):
             require(
                 disk.term_at(index) == log.term_at(index),
@@ -409,7 +417,7 @@ class Checkers:
         )
         self.world.count("linearizability checks")
 
-    # The end.
+    # Final checks.
 
     def nothing_is_lost(self, raft: Raft) -> None:
         """Every entry that was ever committed is in the log of the last leader."""
@@ -418,7 +426,7 @@ class Checkers:
                 require(raft.log.term_at(index) == term, f"the committed entry {index} is lost")
 
     def undecided_configurations(self) -> list[Configuration]:
-        """The newest committed one, and those that were ever sent or written and may still be."""
+        """Return the newest committed configuration, and those that may still be committed."""
         decided = [key for key in self.configurations if self.ledger.get(key[0]) == key[1]]
         open_ = [key for key in self.configurations if key[0] > self.committed_index]
         return [self.configurations[key] for key in [max(decided), *open_]]

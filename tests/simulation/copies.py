@@ -1,7 +1,8 @@
-"""Where the copies of committed entries are, and the faults that threaten them.
+"""Tracks the copies of committed entries, and injects the faults that threaten them.
 
 The invariant is that nefia never deletes the last copy of a committed entry. A copy is the entry
-itself, readable in a log, or a sound snapshot that covers it. Only a fault may destroy one.
+itself, readable in a log, or a sound snapshot that covers it. Only a fault may destroy the last
+copy.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class Copies:
                     super().__delitem__(snapshot_id)
 
             def pop(self, snapshot_id, default=None):
-                """It is set aside."""
+                """The store calls this to set a corrupt snapshot aside."""
                 held = self.get(snapshot_id)
                 require(not (held and is_sound(*held)), f"{name} condemns a sound snapshot")
                 return super().pop(snapshot_id, default)
@@ -83,7 +84,7 @@ class Copies:
 
 
 def corrupt(disk: Disk, random: Random) -> str:
-    """Corrupt the snapshots of a stopped node, entries of its log, or both. Returns which."""
+    """Corrupt a stopped node's snapshots, log entries or both, and return a description."""
     kinds = random.choice(
         [("snapshots",), ("snapshots",), ("log",), ("log",), ("snapshots", "log")]
     )

@@ -1,4 +1,4 @@
-"""One node's disk in the core simulator: what survives when its process ends."""
+"""One node's disk in the core simulator, with the corruption that it can suffer."""
 
 from __future__ import annotations
 
@@ -25,10 +25,13 @@ class StateSnapshot:
 
 @define
 class SimulatedDisk(Disk):
-    """`snapshots`: newest last; `staged`: received, not yet installed.
+    """A disk with snapshots and faults.
 
-    `damage`: what the next start will find. `behind`: the entries that can still be read behind a
-    gap, until others are written. `had`: index to term of all that it held before its last damage.
+    * `snapshots`: the newest is last.
+    * `staged`: snapshots that were received but are not installed yet.
+    * `corruption`: the corruption that the next start will find.
+    * `behind`: the entries that are still readable after a gap, until others are written.
+    * `had`: index to term of all entries that the disk held before its last corruption.
     """
 
     snapshots: list[StateSnapshot] = field(factory=list)
@@ -37,12 +40,12 @@ class SimulatedDisk(Disk):
     hung_until: float = 0.0
     slow_until: float = 0.0
     fails_next: bool = False
-    damage: Corruption | None = None
+    corruption: Corruption | None = None
     behind: list[Entry] = field(factory=list)
     had: dict[int, int] = field(factory=dict)
 
     def apply(self, write: Write) -> None:
-        """The whole of `write` becomes durable at once."""
+        """Make all of `write` durable atomically."""
         if write.snapshot or write.entries:
             self.behind.clear()
         super().apply(write)
@@ -57,35 +60,35 @@ class SimulatedDisk(Disk):
         self.snapshots = sorted([*self.snapshots, snapshot], key=lambda s: s.meta.index)
         del self.snapshots[:-SNAPSHOTS_KEPT]
 
-    # Damage, and what a start makes of it.
+    # Corruption, and how a start handles it.
 
     @property
-    def is_whole(self) -> bool:
-        return self.damage is None and self.hard_state.repair is None
+    def is_intact(self) -> bool:
+        return self.corruption is None and self.hard_state.repair is None
 
     def lose_entries(self, random: Random) -> None:
-        """From somewhere on; term and vote stay certain, and how far the log went."""
-        place = (self.last_index, self.term_at(self.last_index) or 0)
+        """Lose a suffix of the log. The term, the vote and the log's former end stay known."""
+        position = (self.last_index, self.term_at(self.last_index) or 0)
         lost = self._cut(random)
         if lost and random.random() < 0.7:
             self.behind = lost[random.randrange(len(lost)) :]
-        behind = (self.behind[0].index, self.behind[0].term) if self.behind else place
-        if isinstance(self.damage, Amnesia):
+        behind = (self.behind[0].index, self.behind[0].term) if self.behind else position
+        if isinstance(self.corruption, Amnesia):
             return
-        if isinstance(self.damage, Gap):
-            place = max(place, self.damage.place, key=lambda p: (p[1], p[0]))
-        self.damage = Gap(self.last_index + 1, place, behind)
+        if isinstance(self.corruption, Gap):
+            position = max(position, self.corruption.place, key=lambda p: (p[1], p[0]))
+        self.corruption = Gap(self.last_index + 1, position, behind)
 
     def forget(self, random: Random) -> None:
-        """Term, vote and tenure go back, and the log to anywhere."""
+        """Cause amnesia: the term, vote and tenure go back, and the log is cut anywhere."""
         term = self.hard_state.term
         self._cut(random)
         term = random.randint(self.term_at(self.last_index) or 0, term)
         self.hard_state = HardState(term)
-        self.damage = Amnesia("simulated")
+        self.corruption = Amnesia("simulated")
 
     def _cut(self, random: Random) -> list[Entry]:
-        """What is lost of the log: some of its end, or all of it with the snapshots."""
+        """Remove a suffix of the log and return it, or remove the whole log and all snapshots."""
         self.had |= {entry.index: entry.term for entry in self.entries}
         if self.base:
             self.had[self.base.index] = self.base.term
@@ -101,7 +104,7 @@ class SimulatedDisk(Disk):
         return lost
 
     def fill(self, peer: SimulatedDisk) -> bool:
-        """Take what is missing from a peer with an equal entry behind the gap (log matching)."""
+        """Copy the missing entries from a peer that has a matching entry after the gap."""
         if not self.behind:
             return False
         for position, entry in reversed(list(enumerate(self.behind))):
@@ -114,21 +117,23 @@ class SimulatedDisk(Disk):
         return False
 
     def load(self, random: Random) -> tuple[Log, StateSnapshot | None]:
-        """The log as a store would give it, and the state to begin with.
+        """Return the log as a store would load it, and the initial state.
 
-        A state snapshot may be newer than the log: it was taken of entries that were committed but
-        not yet durable here. The log then begins anew behind it.
+        A snapshot may be newer than the log, if its entries were committed but not yet durable on
+        this node. The log then restarts after the snapshot.
         """
-        if self.damage:
+        if self.corruption:
             last_term = self.term_at(self.last_index) or 0
             generation = random.getrandbits(53) | 1
-            self.hard_state = record_corruption(self.hard_state, self.damage, last_term, generation)
-            self.damage = None
+            self.hard_state = record_corruption(
+                self.hard_state, self.corruption, last_term, generation
+            )
+            self.corruption = None
         newest = self.snapshots[-1] if self.snapshots else None
         if newest and newest.meta.index >= self.base_index:
             meta = newest.meta
             if self.term_at(meta.index) != meta.term:
-                # The term may not be durable yet either; no vote of it was given then.
+                # The term may not be durable yet either. In that case the node has not voted in it.
                 newer = meta.term > self.hard_state.term
                 hard_state = evolve(self.hard_state, term=meta.term, vote=None) if newer else None
                 self.apply(Write(sequence=0, hard_state=hard_state, snapshot=meta))

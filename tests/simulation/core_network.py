@@ -1,4 +1,5 @@
-"""The network of the core simulator: it loses, delays, reorders, repeats and cuts one way."""
+"""The core simulator's network. It loses, delays, reorders and duplicates messages, and can be
+partitioned in one direction."""
 
 from __future__ import annotations
 
@@ -22,17 +23,18 @@ REMEMBERED_MESSAGES = 500
 """How many messages are kept to be replayed later."""
 
 DOUBLE_LATE_TIMEOUTS = 2.0
-"""A message comes a second time up to so many heartbeat timeouts later. What a dead leader said
-keeps its followers waiting, even once the network is healed."""
+"""A duplicate arrives up to this many heartbeat timeouts late. A dead leader's messages thus keep
+its followers waiting even after the network has healed."""
 
 Pair = tuple[str, str]
-Parcel = tuple[Message, str, str]  # with the instances of sender and recipient when it was sent
+# A message, with the instances of its sender and recipient at the time of sending.
+Envelope = tuple[Message, str, str]
 
 REPLIES = (PreVoteReply, VoteReply, AppendReply, InstallSnapshotReply)
 
 
 class Network:
-    """`cut` counts for each (sender, recipient) how many faults block that direction now."""
+    """`cut` counts the faults that currently block each (sender, recipient) pair."""
 
     def __init__(self, world: Simulator) -> None:
         self.world = world
@@ -41,7 +43,7 @@ class Network:
         self.duplication = world.scenario.duplication
         self.delay = world.scenario.delay
         self.slow_until = 0.0
-        self.old: deque[Parcel] = deque(maxlen=REMEMBERED_MESSAGES)
+        self.old: deque[Envelope] = deque(maxlen=REMEMBERED_MESSAGES)
 
     def is_open(self, sender: str, recipient: str) -> bool:
         return self.cut[sender, recipient] == 0
@@ -56,16 +58,16 @@ class Network:
         recipient = nodes.get(message.recipient)
         if recipient is None:
             return
-        parcel = (message, nodes[message.sender].instance, recipient.instance)
-        self.old.append(parcel)
+        envelope = (message, nodes[message.sender].instance, recipient.instance)
+        self.old.append(envelope)
         if not self.is_open(message.sender, message.recipient) or random.random() < self.loss:
             world.count("fault message lost")
             return
-        self.post(parcel, self._latency())
+        self.post(envelope, self._latency())
         if random.random() < self.duplication:
             world.count("fault message doubled")
             late = DOUBLE_LATE_TIMEOUTS * world.scenario.options.heartbeat_timeout
-            self.post(parcel, self._latency() + random.uniform(0, late))
+            self.post(envelope, self._latency() + random.uniform(0, late))
 
     def _latency(self) -> float:
         random = self.world.random
@@ -73,11 +75,11 @@ class Network:
         tail = 20 if random.random() < 0.01 else 1
         return random.expovariate(1 / mean) * tail
 
-    def post(self, parcel: Parcel, delay: float) -> None:
-        self.world.after(delay, lambda: self._deliver(parcel))
+    def post(self, envelope: Envelope, delay: float) -> None:
+        self.world.after(delay, lambda: self._deliver(envelope))
 
-    def _deliver(self, parcel: Parcel) -> None:
-        message, sender_instance, recipient_instance = parcel
+    def _deliver(self, envelope: Envelope) -> None:
+        message, sender_instance, recipient_instance = envelope
         nodes = self.world.nodes
         sender, recipient = nodes[message.sender], nodes[message.recipient]
         if not self.is_open(message.sender, message.recipient):
@@ -85,8 +87,8 @@ class Network:
             return
         if recipient.instance != recipient_instance or recipient.raft is None:
             return
-        # A wiped node answers for a log that it no longer has: who knows it by another instance
-        # must not count its answers. Its questions and its leadership harm nobody.
+        # A wiped node's replies concern a different log, so a node that knows it by another
+        # instance must not count them. Its requests and its leadership are harmless.
         if isinstance(message, REPLIES):
             member = recipient.raft.log.configuration.get(message.sender)
             if member and member.instance and member.instance != sender_instance:
@@ -97,25 +99,25 @@ class Network:
             snapshot = message.snapshot
             staged = (snapshot.index, snapshot.term) in recipient.disk.staged
             if not staged and snapshot.index > recipient.raft.commit_index:
-                return  # a driver drops what it has not the data for
+                return  # A driver drops the message if it lacks the snapshot's data.
         recipient.receive(message)
 
     def replay(self) -> None:
-        """Deliver a message of the past once more."""
+        """Deliver an old message again."""
         if self.old:
             self.post(self.world.random.choice(self.old), self._latency())
 
-    # Cuts.
+    # Partitions.
 
     def block(self, pairs: Iterable[Pair], seconds: float) -> None:
-        """Cut these directions; connections that live on them end, and open again afterwards."""
+        """Block these directions for `seconds`. Their connections break, and reconnect later."""
         blocked = sorted(set(pairs))
         self.cut.update(blocked)
         for pair in blocked:
             self._notice("unreachable", *pair, chance=0.5)
         self.world.after(seconds, lambda: self._unblock(blocked))
 
-    def block_for_ever(self, pairs: Iterable[Pair]) -> None:
+    def block_forever(self, pairs: Iterable[Pair]) -> None:
         self.cut.update(sorted(set(pairs)))
 
     def _unblock(self, pairs: list[Pair]) -> None:
@@ -126,7 +128,7 @@ class Network:
                 self._notice("connected", one, other, chance=0.8)
 
     def heal(self) -> None:
-        """Open every direction; what faults unblock later is open already."""
+        """Open all directions. The pending unblocking of a fault then has no effect."""
         self.cut.clear()
 
     def _notice(self, kind: str, one: str, other: str, chance: float) -> None:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 TIMER_SLACK_SECONDS = 1e-6
-"""Timers run out a little late, never early, whatever rounding does between clocks."""
+"""Timers expire slightly late, so that rounding between clocks never makes them early."""
 
 
 def next_digest(digest: int, entry: Entry) -> int:
@@ -94,8 +94,10 @@ class SimulatedNode:
             applied_index=self.applied_index,
         )
         self.raft.why_unsupported = world.why_unsupported
-        self._fitness_random = Random(f"fitness {self.id} {self.incarnation} {world.scenario.seed}")
-        self._judge()
+        self._eligibility_random = Random(
+            f"fitness {self.id} {self.incarnation} {world.scenario.seed}"
+        )
+        self._randomize_eligibility()
         world.record(self.id, f"starts: {self.disk.hard_state}, log to {log.last_index}")
         world.checkers.started(self)
         self._schedule_tick()
@@ -107,22 +109,22 @@ class SimulatedNode:
         if self.disk.behind:
             self.after(world.random.expovariate(1 / 0.5), self._fill)
 
-    def _judge(self) -> None:
-        """What this node believes of who could serve, right or wrong, changes: no vote does."""
-        random = self._fitness_random
+    def _randomize_eligibility(self) -> None:
+        """Randomly change this node's view of who is eligible, which must not affect any vote."""
+        random = self._eligibility_random
         if self.raft is not None:
             self.raft.eligibility = {
                 name: Eligibility(random.choice(list(Ability)), random.choice([40, 50]))
                 for name in self.world.nodes
                 if random.random() < 0.8
             }
-        self.after(random.expovariate(1 / 2.0), self._judge)
+        self.after(random.expovariate(1 / 2.0), self._randomize_eligibility)
 
     def _peers_tried(self) -> None:
         self.input(lambda raft, now: raft.peers_tried(now))
 
     def _fill(self) -> None:
-        """Fill a gap from any peer, and read the log anew."""
+        """Fill a gap from a random peer, and restart to reload the log."""
         peers = [self.world.nodes[peer] for peer in self.world.peers_of(self.id)]
         peer = self.world.random.choice(peers) if peers else None
         reached = peer and peer.raft and self.world.network.both_ways(self.id, peer.id)
@@ -133,8 +135,8 @@ class SimulatedNode:
         elif self.disk.behind:
             self.after(self.world.random.expovariate(1 / 0.5), self._fill)
 
-    def damage(self, *, forget: bool) -> None:
-        """Its disk loses entries, or more than that, which the next start finds."""
+    def corrupt(self, *, forget: bool) -> None:
+        """Stop the node and cause a gap or, with `forget`, amnesia. The next start finds it."""
         if self.raft:
             self.end()
         if forget:
@@ -144,11 +146,10 @@ class SimulatedNode:
         else:
             self.disk.lose_entries(self.world.random)
             self.world.count("logs with a gap")
-        self.world.record(self.id, f"is damaged: {self.disk.damage}")
+        self.world.record(self.id, f"is damaged: {self.disk.corruption}")
 
     def end(self) -> None:
-        """The process ends here and now; a write in flight is kept whole or lost whole, as a
-        transaction is."""
+        """Kill the process. A write in flight is kept or lost atomically."""
         assert self.raft is not None
         world = self.world
         if self.disk.writing and not self.disk.fails_next:
@@ -167,7 +168,7 @@ class SimulatedNode:
                     world.nodes[peer].notice("peer_lost", self.id, world.random.uniform(0, 0.03))
 
     def wipe(self) -> None:
-        """The data directory is gone, and the process begins anew with an empty one."""
+        """Stop the process and replace its data directory by an empty one."""
         if self.raft:
             self.end()
         self.wipes += 1
@@ -176,10 +177,10 @@ class SimulatedNode:
         self.world.checkers.wiped(self)
         self.world.record(self.id, "is wiped")
 
-    # Inputs: at once, or deferred while the process is paused.
+    # Inputs. They are deferred while the process is paused.
 
     def after(self, delay: float, action: Callable[[], None]) -> None:
-        """Do it in this process after `delay` seconds of real time, or not at all."""
+        """Run `action` after `delay` seconds of real time, unless the process has ended by then."""
         incarnation = self.incarnation
 
         def perform() -> None:
@@ -187,7 +188,7 @@ class SimulatedNode:
                 return
             if self.world.now < self.paused_until:
                 rest = self.paused_until - self.world.now
-                self._maybe_take_later(rest)  # what has piled up is of one pass
+                self._maybe_take_later(rest)  # Inputs that pile up during the pause share one pass.
                 self.world.after(rest, perform)
                 return
             action()
@@ -209,7 +210,7 @@ class SimulatedNode:
         self.after(0.0, step)
 
     def notice(self, kind: str, peer: str, delay: float) -> None:
-        """`connected`, `unreachable` or `peer_lost`."""
+        """Tell the core about a peer. `kind` is `connected`, `unreachable` or `peer_lost`."""
 
         def tell() -> None:
             self.world.record(self.id, f"{kind} {peer}")
@@ -219,7 +220,7 @@ class SimulatedNode:
         self.after(delay, tell)
 
     def input(self, call: Callable[[Raft, float], Result]) -> Result:
-        """One input, and what follows from it. Errors of the core's contract pass through."""
+        """Feed one input to the core and perform its effects. Documented errors propagate."""
         raft = self.raft
         assert raft is not None
         try:
@@ -237,7 +238,7 @@ class SimulatedNode:
             self.take()
 
     def _maybe_take_later(self, delay: float) -> None:
-        """Inputs that come before are of the same pass."""
+        """Sometimes delay taking the effects, so that several inputs share one pass."""
         random, chance = self.world.random, self.world.scenario.late_take_chance
         if not self._take_is_due and random.random() < chance:
             self._take_is_due = True
@@ -329,7 +330,7 @@ class SimulatedNode:
         world = self.world
         world.record(self.id, "write failed")
         self.input(lambda raft, now: raft.write_failed(now))
-        self.disk.fails_next = False  # it was lost or kept, as at a crash
+        self.disk.fails_next = False  # The write is lost or kept, as in a crash.
         self.take()
         self.after(world.random.uniform(0.01, 0.2), self.end)
         world.after(world.random.uniform(0.3, 2.0), self.revive)
@@ -340,7 +341,7 @@ class SimulatedNode:
 
     def _restore(self, meta: SnapshotMeta) -> None:
         if meta == EMPTY_BASE:
-            self.world.begins_anew(self)
+            self.world.discarded_log(self)
             self.disk.snapshots.clear()
             self.applied_index = self.digest = 0
             return
@@ -373,7 +374,7 @@ class SimulatedNode:
     # Snapshots.
 
     def take_snapshot(self) -> None:
-        """Write down the state, then let the log before it go, but for a few trailing entries."""
+        """Snapshot the state, then compact the log except for a few trailing entries."""
         raft, world = self.raft, self.world
         assert raft is not None
         if self._snapshotting or self.applied_index <= raft.log.base_index or raft.halted:

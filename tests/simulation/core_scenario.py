@@ -1,8 +1,8 @@
-"""What one seed simulates: sizes, rates and which faults, all drawn from the seed.
+"""Draws a core simulation's cluster size, rates and faults from its seed.
 
-Swarm testing: each seed has its own mix, since a run with every fault at once mostly shows
-clusters that do nothing. A share of the seeds has a profile besides: what chance seldom brings
-together.
+This is swarm testing: each seed has its own mix of faults, because with all of them at once a
+cluster mostly does nothing. Some seeds also have a profile, which combines events that rarely
+coincide by chance.
 """
 
 from __future__ import annotations
@@ -39,20 +39,21 @@ FAULT_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "slow_network": (4.0, 30.0),
     "false_lost": (4.0, 20.0),
 }
-"""Each kind of fault, and between which mean intervals it may come."""
+"""The bounds of the mean interval for each kind of fault."""
 
 Bounds = tuple[float, float]
 
 EPOCH_SHARE = 0.2
-"""Of the seeds; in the others no snapshot is restored, and terms count up by one."""
+"""The share of seeds that begin new epochs, as a restore does. In the others, terms grow by one."""
 EPOCH_RATES: Bounds = (0.02, 0.2)
 
 
 @frozen(kw_only=True)
 class Profile:
-    """`rates` (fields of `Scenario`) and `faults` replace what was drawn, `clusters` sizes.
+    """Overrides for a drawn scenario.
 
-    `clusters`: how many nodes, and how many of them vote at first.
+    `rates` (fields of `Scenario`) and `faults` replace the drawn values. `clusters` lists the
+    choices of (nodes, initial voters).
     """
 
     share: float
@@ -78,7 +79,7 @@ PROFILES: dict[str, Profile] = {
         rates={
             "transfer_rate": (0.5, 3.0),
             "read_rate": (20.0, 60.0),
-            "cut_on_hand_over": (0.3, 0.8),
+            "cut_on_transfer": (0.3, 0.8),
         },
         clusters=((3, 3), (5, 5), (4, 2)),
     ),
@@ -96,7 +97,7 @@ PROFILES: dict[str, Profile] = {
     ),
     "few clients": Profile(
         share=0.1,
-        # Who proposes all the time brings everyone's log level, and hides who may not vote.
+        # Constant proposals keep all logs caught up, which hides votes that should be refused.
         rates={"command_rate": (0.02, 0.3), "read_rate": (0.02, 0.5), "snapshot_rate": (0, 0)},
         faults={"lost_link": (1.5, 4.0)}
         | dict.fromkeys(("isolate_leader", "partition", "one_way", "partial"), (15.0, 60.0)),
@@ -119,17 +120,18 @@ PROFILES: dict[str, Profile] = {
         clusters=((3, 3), (4, 3), (5, 3)),
     ),
 }
-"""What a seed is made for, by name: reconfigurations that compete, leases and reads around a
-transfer, members that come back empty, logs that lose entries and votes, snapshots that arrive
-among other messages."""
+"""The profiles aim at competing membership changes, leases and reads around a transfer, members
+that return empty, logs that lose entries and votes, and snapshots that arrive among other messages.
+"""
 
 
 @frozen(kw_only=True)
 class Scenario:
-    """Times in seconds, rates per second, chances from 0 to 1.
+    """Times are in seconds, rates per second, and chances between 0 and 1.
 
-    `change_on_election`, `cut_on_election` and `cut_on_hand_over`: that what they say follows at
-    once. `lost_write_chance`: that a crash loses the write which is under way.
+    `change_on_election`, `cut_on_election` and `cut_on_transfer` are the chances that a membership
+    change or a partition immediately follows that event. `lost_write_chance` is the chance that a
+    crash loses the write in flight.
     """
 
     seed: int
@@ -157,7 +159,7 @@ class Scenario:
     epoch_rate: float = 0.0
     change_on_election: float = 0.0
     cut_on_election: float = 0.0
-    cut_on_hand_over: float = 0.0
+    cut_on_transfer: float = 0.0
 
 
 def draw(seed: int, seconds: float) -> Scenario:

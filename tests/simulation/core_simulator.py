@@ -1,10 +1,13 @@
-"""The core simulator: many `Raft` objects, a seeded heap of events, no trio and no real time.
+"""The core simulator: `Raft` objects driven by a seeded event heap, without Trio or real time.
 
-A run has three phases. In the first, faults and clients do their worst and only safety is asked
-for. In the second, a majority whose members all reach each other is healed and the rest stays
-broken: there must be a leader and a new committed command within `RECOVERY_TIMEOUTS` election
-timeouts. In the third all faults end, and all
-members must come to the same state. See `run.py` for the command line.
+A run has three phases:
+
+1. Faults and clients run freely, and only safety is checked.
+2. A fully connected majority is healed, and the other nodes stay broken. A leader must commit a new
+   command within `RECOVERY_TIMEOUTS` election timeouts.
+3. All faults end, and all members must reach the same state.
+
+`run.py` has the command line.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ ROUTING = ("sender", "recipient")
 
 
 class Simulator:
-    """`kept_down`: nodes that do not come back by themselves."""
+    """One simulated cluster. The nodes in `kept_down` are not restarted automatically."""
 
     make_checkers: type[Checkers] = Checkers
 
@@ -65,7 +68,7 @@ class Simulator:
         self._bootstrap()
 
     def _bootstrap(self) -> None:
-        """The first `voters` nodes begin with the same first entry, the others with nothing."""
+        """Give the first `voters` nodes the same first entry. The others start empty."""
         ids = list(self.nodes)[: self.scenario.voters]
         first = Configuration(
             [Member(i, f"{i}:9700", voter=True, instance=self.nodes[i].instance) for i in ids]
@@ -93,22 +96,22 @@ class Simulator:
         self.now = end
 
     def why_unsupported(self, index: int, payload: Payload) -> str:
-        """See `Raft`."""
+        """Implements `Raft.why_unsupported`."""
         return ""
 
     def refused(self, violation: ProtocolViolation) -> None:
         """A node has refused a message."""
         raise Violation(f"an honest node is taken for a liar: {violation}")
 
-    def begins_anew(self, node: SimulatedNode) -> None:
-        """A node takes its log for the work of a liar."""
+    def discarded_log(self, node: SimulatedNode) -> None:
+        """A node has discarded its log as forged."""
         raise Violation(f"{node.id} gives up its log")
 
     def elected(self, node: SimulatedNode) -> None:
         self.workload.elected(node)
         self.faults.elected()
 
-    # What others ask.
+    # Queries.
 
     def peers_of(self, node_id: str) -> list[str]:
         return [peer for peer in self.nodes if peer != node_id]
@@ -117,7 +120,7 @@ class Simulator:
         return [node for node in self.nodes.values() if node.raft]
 
     def leaders(self) -> list[SimulatedNode]:
-        """All that take themselves for the leader, newest term first."""
+        """Return all nodes that believe they lead, newest term first."""
         leading = [node for node in self.alive() if node.raft and node.raft.leader]
         return sorted(leading, key=lambda node: -node.raft.term if node.raft else 0)
 
@@ -142,12 +145,12 @@ class Simulator:
     # The phases.
 
     def run(self) -> float:
-        """Returns after how many election timeouts the healed majority served again."""
+        """Run all phases, and return the election timeouts that the majority took to recover."""
         self.run_until(self.scenario.seconds)
-        if not self.decides(self.nodes):
+        if not self.has_intact_quorum(self.nodes):
             self.faults.heal_all()
             self.run_until(self.now + CONVERGENCE_TIMEOUTS * self.scenario.options.election_timeout)
-        if not self.decides(self.nodes):
+        if not self.has_intact_quorum(self.nodes):
             self.count("clusters left with too few whole logs")
             return 0.0
         took = self._recovers()
@@ -174,36 +177,40 @@ class Simulator:
         )
 
     def _is_outgrown(self, quorum: set[str]) -> bool:
-        """Whether the healed are no majority any more: a learner whose acknowledgements were still
-        under way when it broke for good may have been made a voter since."""
+        """Return whether the healed nodes have ceased to be a majority.
+
+        A learner that broke for good while its acknowledgements were in flight may have been
+        promoted since.
+        """
         configurations = self.checkers.undecided_configurations()
         return any(len(quorum & c.voters) < majority(c.voters) for c in configurations)
 
     def outsiders(self) -> list[str]:
-        """Nodes whose removal is decided, if they ever were members: they may be wiped."""
+        """Return the nodes that no possible configuration names. They may be wiped."""
         named: set[str] = set()
         for configuration in self.checkers.undecided_configurations():
             named |= configuration.ids
-        for node in self.alive():  # a change may be decided yet that is on no disk so far
+        for node in self.alive():  # A change that is on no disk yet may still be committed.
             log = node.raft.log if node.raft else None
             if log and log.configuration_index > self.checkers.committed_index:
                 named |= log.configuration.ids
         return sorted(self.nodes.keys() - named)
 
-    def decides(self, node_ids: Collection[str]) -> bool:
-        """Whether those of them whose logs are whole are a majority of all that may be in force."""
-        whole = {node_id for node_id in node_ids if self.nodes[node_id].disk.is_whole}
+    def has_intact_quorum(self, node_ids: Collection[str]) -> bool:
+        """Return whether those nodes with intact logs are a majority of each possible
+        configuration."""
+        whole = {node_id for node_id in node_ids if self.nodes[node_id].disk.is_intact}
         configurations = self.checkers.undecided_configurations()
         return all(len(whole & c.voters) >= majority(c.voters) for c in configurations)
 
     def always_voters(self) -> frozenset[str]:
-        """Who votes by every configuration that may be in force."""
+        """Return the nodes that vote in every configuration that may be in force."""
         configurations = self.checkers.undecided_configurations()
         return frozenset.intersection(*(c.voters for c in configurations))
 
     def choose_quorum(self, configurations: list[Configuration]) -> set[str]:
-        """A random smallest set that holds a majority of each configuration, of whole logs."""
-        order = [node_id for node_id, node in self.nodes.items() if node.disk.is_whole]
+        """Return a random minimal set of intact nodes with a majority of each configuration."""
+        order = [node_id for node_id, node in self.nodes.items() if node.disk.is_intact]
         self.random.shuffle(order)
         chosen: set[str] = set()
         for node_id in order:
@@ -242,7 +249,7 @@ class Simulator:
         waiting = any(m.promote and m.instance for m in leader.log.configuration.members)
         return (
             not waiting
-            and all(m.disk.is_whole for m in members)
+            and all(m.disk.is_intact for m in members)
             and leader.log.configuration_index <= leader.commit_index
             and all(m.raft and m.applied_index == leader.log.last_index for m in members)
             and len({m.digest for m in members}) == 1
@@ -250,7 +257,7 @@ class Simulator:
 
 
 def describe(message: Message) -> str:
-    """One readable line, without what the line says already."""
+    """Format a message for the transcript, whose line already names the recipient."""
     said = asdict(message, recurse=False, filter=lambda a, _: a.name not in ROUTING)
     if isinstance(message, AppendEntries):
         said["entries"] = [
@@ -262,7 +269,7 @@ def describe(message: Message) -> str:
 
 
 def simulate(seed: int, seconds: float, *, transcript: bool = False) -> Report:
-    """Run one seed. Never raises for what the core does wrong: see `Report.violation`."""
+    """Run one seed. Faults of the core are reported in `Report.violation`, not raised."""
     cpu_began = time.process_time()
     scenario = draw(seed, seconds)
     report = Report(seed)

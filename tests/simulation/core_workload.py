@@ -20,7 +20,9 @@ CHANGES = ("add", "add", "add learner", "remove", "remove leader", "two learners
 
 
 class Workload:
-    """`proposed`: command to (index, term). `acknowledged`: those seen committed so."""
+    """`proposed` maps commands to (index, term). `acknowledged` holds those seen to be
+    committed.
+    """
 
     def __init__(self, world: Simulator) -> None:
         self.world = world
@@ -56,7 +58,7 @@ class Workload:
         self._stopped = True
 
     def _at_leader(self, action: Callable[[SimulatedNode], None]) -> None:
-        """In the process of someone that takes itself for leader, paused or not."""
+        """Run `action` on a node that believes it leads, even a paused one."""
         leaders = self.world.leaders()
         if leaders:
             node = self.world.random.choice(leaders)
@@ -92,14 +94,14 @@ class Workload:
         return commands
 
     def _look(self, node: SimulatedNode, commands: list[bytes]) -> None:
-        """What a waiting client does: is it committed, as what it was proposed?"""
+        """Acknowledge the commands that were committed in the term of their proposal."""
         for command in commands:
             index, term = self.proposed[command]
             if self.world.checkers.ledger.get(index) == term:
                 self.acknowledged[command] = index
 
     def probe(self) -> bool:
-        """Propose something new if there is a leader; whether one of these is committed."""
+        """Return whether a probe command is committed. If none is, sometimes propose another."""
         checkers = self.world.checkers
         for command in self._probes:
             index, term = self.proposed[command]
@@ -132,7 +134,7 @@ class Workload:
 
         self._at_leader(ask)
 
-    # Members, as the operator changes them through the leader.
+    # Membership changes, which the operator makes through the leader.
 
     def _change(self) -> None:
         self._at_leader(self._change_at)
@@ -144,7 +146,7 @@ class Workload:
             self._try_change(node, configuration)
 
     def elected(self, node: SimulatedNode) -> None:
-        """An operator who has waited for a leader asks at once, and may ask too early."""
+        """Act like an operator who has waited for a leader and asks at once, perhaps too early."""
         random, scenario = self.world.random, self.world.scenario
         if not self._stopped and random.random() < scenario.change_on_election:
             delay = random.choice([0.0, random.expovariate(1 / (4 * scenario.delay))])
@@ -235,7 +237,7 @@ class Workload:
         self._at_leader(transfer)
 
     def _begin_epoch(self) -> None:
-        """What follows the restoring of a snapshot, while the leader may be anything else too."""
+        """Begin an epoch as a restore does, whatever else the leader is doing."""
 
         def begin(node: SimulatedNode) -> None:
             assert node.raft
@@ -250,7 +252,7 @@ class Workload:
         self._at_leader(begin)
 
     def _snapshot(self) -> None:
-        """Half of them at leaders: only what those have compacted is brought to others whole."""
+        """Snapshot a node. Half of the time it is a leader, since only leaders send snapshots."""
         world = self.world
         nodes = world.random.choice([world.alive(), world.leaders()])
         if nodes:

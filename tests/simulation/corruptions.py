@@ -1,4 +1,4 @@
-"""Two nodes are corrupt at once, while the others may lag: does the cluster repair itself?
+"""Checks that the cluster repairs itself when two nodes are corrupt and the others may lag.
 
 Each seed builds a cluster with a random history of snapshots, leaders and absences, stops it,
 corrupts two disks, and starts it again, with crashes and allocation failures during the repair. No
@@ -40,7 +40,7 @@ class Corruptions:
         self.acknowledged: set[str] = set()
 
     async def run(self) -> str:
-        """Returns how it ended."""
+        """Run the scenario, and return how it ended."""
         world, random = self.world, self.random
         await self._make_history()
         victims = random.sample(world.names, 2)
@@ -49,10 +49,11 @@ class Corruptions:
                 world.bring_down(name)
         for name in victims:
             world.journal.record(name, f"is corrupt: {corrupt(world.disks[name], random)}")
-        # An uncommitted entry that both have lost counts too: no node can know that it was so.
-        spoilt = {*world.disks[victims[0]].lost} & {*world.disks[victims[1]].lost}
-        lost = world.copies.lost() or without_copy(world.disks.values(), spoilt)
-        await self._start_with_trouble()
+        # An uncommitted entry that both have lost counts too, as no node can know that it was
+        # uncommitted.
+        lost_by_both = {*world.disks[victims[0]].lost} & {*world.disks[victims[1]].lost}
+        lost = world.copies.lost() or without_copy(world.disks.values(), lost_by_both)
+        await self._start_with_faults()
         if await world.wait_for(
             lambda: _is_settled(world), STUCK_SECONDS if lost else REPAIR_SECONDS
         ):
@@ -63,7 +64,7 @@ class Corruptions:
         said = {name: " ".join(explain(p.node.status())) for name, p in sorted(world.up.items())}
         require(bool(lost), f"every entry survives, but there is no repair: {said}")
         for name in victims:
-            require(world.is_whole(name) or "cluster recover" in said[name], said[name])
+            require(world.is_intact(name) or "cluster recover" in said[name], said[name])
         return "left for recover"
 
     async def _make_history(self) -> None:
@@ -89,7 +90,7 @@ class Corruptions:
                 world.bring_down(random.choice(sorted(world.up)))
         await trio.sleep(random.choice([0.0, 0.5]))
 
-    async def _start_with_trouble(self) -> None:
+    async def _start_with_faults(self) -> None:
         world, random = self.world, self.random
         if random.random() < 0.3:
             world.starved |= set(random.sample(world.names, random.randint(1, len(world.names))))

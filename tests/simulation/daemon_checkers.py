@@ -1,7 +1,6 @@
-"""What must hold in every history of daemons, looked at after each pass of each node's core.
+"""Checks the daemon simulator's safety properties after each pass of each node's core.
 
-The ledger is what the cluster as a whole has applied: for each index the entry, and the digest of
-the state after it.
+The checker records the entry that was applied at each index, and the state's digest after it.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ if TYPE_CHECKING:
     from tests.node.cluster import Leadership
 
 LEASE_MARGIN = 1.03
-"""A lease on a clock of another rate."""
+"""Allows for a lease that is measured on a slower clock."""
 
 
 @define
 class _Seen:
-    """What one process showed at its last pass; nothing of it may go back."""
+    """One process's state at its previous pass, used to check that nothing goes backward."""
 
     term: int = 0
     commit_index: int = 0
@@ -51,7 +50,7 @@ class Checkers:
         return max(self.entries, default=0)
 
     def watch(self, process: Process, now: float) -> None:
-        """Look at `process` after each of its passes and each entry that it applies."""
+        """Check `process` after each of its passes and each entry that it applies."""
         self.starts.append(now)
         replica, seen = process.node.replica, _Seen()
         run_pass, apply, restore = replica._pass, replica.applier.apply, replica.applier.restore
@@ -67,10 +66,10 @@ class Checkers:
 
         def watched_restore(machine: Machine) -> None:
             restore(machine)
-            self._begun_with(process, "snapshots installed")
+            self._check_snapshot_state(process, "snapshots installed")
 
         if process.machine.applied_index:
-            self._begun_with(process, "starts with a snapshot")
+            self._check_snapshot_state(process, "starts with a snapshot")
         setattr(replica.applier, "restore", watched_restore)  # noqa: B010
         setattr(replica, "_pass", watched_pass)  # noqa: B010
         setattr(replica.applier, "apply", watched_apply)  # noqa: B010
@@ -107,18 +106,18 @@ class Checkers:
         require(same, f"{process.name} has another state at {entry.index}")
         self._journal.record(process.name, f"applied {entry.index}.{entry.term} {digest[:8]}")
 
-    def _begun_with(self, process: Process, how: str) -> None:
-        """The state of a snapshot is the one that whoever applied its entries had."""
+    def _check_snapshot_state(self, process: Process, how: str) -> None:
+        """A snapshot's state must equal that of the nodes that applied its entries."""
         index, digest = process.machine.applied_index, process.machine.digest()
         require(index in self.digests, f"{process.name} has a snapshot of {index}, which none had")
         require(digest == self.digests[index], f"{process.name} has another state at {index}")
         self._journal.count(how)
         self._journal.record(process.name, f"{how}: {index} {digest[:8]}")
 
-    # What may be undecided.
+    # Configurations that may be in force.
 
     def undecided_configurations(self) -> list[Configuration]:
-        """The newest that is decided, and those that were ever in a log and may still be."""
+        """Return the newest committed configuration, and those that may still be committed."""
         top = self.committed_index
         decided = [k for k in self.configurations if k[0] in self.entries and self._is_decided(k)]
         newest = [self.configurations[max(decided)]] if decided else []
@@ -127,7 +126,7 @@ class Checkers:
     def _is_decided(self, key: tuple[int, int]) -> bool:
         return self.entries[key[0]].term == key[1]
 
-    # The end.
+    # Final checks.
 
     def lives_never_overlap(self, lives: Lives) -> None:
         """Services ran on one node at a time, whatever happened to daemons, disks and network."""
@@ -136,9 +135,9 @@ class Checkers:
             require(False, f"{one} and {other} ran at once")
 
     def leases_never_overlap(self, leaderships: Sequence[Leadership]) -> None:
-        """Voters that restart forget whom they heard; nothing else may shorten a lease.
+        """Leases may overlap only after a voter has restarted and so forgotten its leader.
 
-        A new leader's services wait until such leases are over; its scope does not.
+        A new leader's services wait for such a lease to end, but its leadership scope does not.
         """
         forgetful = self._lease_seconds * LEASE_MARGIN
         for one, other in overlapping(leaderships):

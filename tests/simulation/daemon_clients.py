@@ -1,7 +1,7 @@
-"""Clients of the queue and of sessions, and the operator who changes the members.
+"""Simulated clients of the queue and sessions, and an operator who changes the membership.
 
-A client that does not learn an outcome repeats the same call under the same request id, on any
-node; a share of the clients uses no request ids and just goes on.
+A client that does not learn an outcome retries on any node, with the same request id. Some clients
+use no request ids, and go on without retrying.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from nefia.base.errors import NefiaError
 from tests.simulation.daemon_world import World
 from tests.simulation.history import Json
 
-PATIENCE_SECONDS = 4.0
+CALL_TIMEOUT_SECONDS = 4.0
 RETRY_SECONDS = (0.02, 0.3)
 MAX_RETRIES = 12
 QUEUES = ("default", "other")
 KNOWN = 12
-"""Of tasks and sessions, the newest so many are asked for."""
+"""Clients ask only for this many of the newest tasks and sessions."""
 
-SETTLED = ("not_found", "conflict", "lease_lost")
+FINAL_ERRORS = ("not_found", "conflict", "lease_lost")
 """Errors that another attempt would not change."""
 
 WEIGHTS = {
@@ -39,7 +39,7 @@ WEIGHTS = {
 
 
 class Client:
-    """`claimed`: the tasks it works on, with their tokens."""
+    """A client that sends random requests. `_claimed` holds its tasks and their tokens."""
 
     def __init__(self, world: World, number: int) -> None:
         self.name = f"c{number}"
@@ -52,7 +52,7 @@ class Client:
         self._claimed: list[tuple[str, int]] = []
 
     async def run(self, shared: dict[str, list[str]]) -> None:
-        """`shared`: what all clients know of, ids of "tasks" and "sessions"."""
+        """`shared` holds the ids of the "tasks" and "sessions" that any client has seen."""
         random, rate = self._random, self._world.scenario.client_rate
         while not self.done:
             await trio.sleep(random.expovariate(rate))
@@ -118,7 +118,7 @@ class Client:
             shared["sessions"].append(session["id"])
 
     async def _do(self, action: str, args: dict[str, Json]) -> Json | None:
-        """The answer that settles it; None if none came, or no attempt was worth another."""
+        """Return the final answer, or None if none came or a retry would be unsafe."""
         self._count += 1
         if not action.endswith("_get"):
             if self._with_ids:
@@ -128,8 +128,8 @@ class Client:
             up = sorted(self._world.up)
             if up:
                 name = self._random.choice(up)
-                said = await self._world.call(name, self.name, action, args, PATIENCE_SECONDS)
-                if said is not None and (said["ok"] or said["error"]["code"] in SETTLED):
+                said = await self._world.call(name, self.name, action, args, CALL_TIMEOUT_SECONDS)
+                if said is not None and (said["ok"] or said["error"]["code"] in FINAL_ERRORS):
                     return said
                 unknown = said is None or said["error"]["changed"] is not False
                 if unknown and not self._with_ids:
@@ -139,7 +139,7 @@ class Client:
 
 
 class Operator:
-    """Does one thing after the other; what it has asked for may be done later all the same."""
+    """Sends one request at a time. A request that timed out may still take effect later."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -164,13 +164,13 @@ class Operator:
             await self._kinds[self._random.choices(kinds, rates)[0]]()
 
     async def _order(self, action: str, **params: Any) -> bool:
-        """Whether it was done, as far as is known."""
+        """Return whether the action is known to have succeeded."""
         world = self._world
         if not world.up:
             return False
         name = self._random.choice(world.leaders() or sorted(world.up))
         outcome = "no answer"
-        with trio.move_on_after(2 * PATIENCE_SECONDS):
+        with trio.move_on_after(2 * CALL_TIMEOUT_SECONDS):
             try:
                 await world.order(name, action, forward=True, **params)
                 outcome = "done"
@@ -205,13 +205,13 @@ class Operator:
         await self._order("transfer_leader", **({"to": to} if to else {}))
 
     async def _move(self) -> None:
-        """A node gets another address; the leader is told before or after it has it.
+        """Give a node a new address, and tell the leader before or after the node has it.
 
-        Two that move before each knows where the other is do not reach each other any more; and a
-        paused process would go on where it was.
+        The move is skipped until all nodes know the current addresses, because two nodes that both
+        move lose each other. It is also skipped for a paused process, which would keep its address.
         """
         world, name = self._world, self._any_member()
-        if name in world.paused or not self._everybody_knows_where_the_others_are():
+        if name in world.paused or not self._all_addresses_are_known():
             return
         self._moves += 1
         world.addresses[name] = f"{name}:{9700 + self._moves}"
@@ -220,7 +220,7 @@ class Operator:
             world.revive_later(name, self._random.uniform(0.02, 0.5))
         await self._add(name)
 
-    def _everybody_knows_where_the_others_are(self) -> bool:
+    def _all_addresses_are_known(self) -> bool:
         world = self._world
         configurations = [process.raft.log.configuration for process in world.up.values()]
         return world.named() <= world.up.keys() and all(
@@ -241,5 +241,5 @@ class Operator:
         world.bring_down(name)
         world.new_disk(name)
         world.revive_later(name, 0.05)
-        await world.wait_for(lambda: name in world.up, PATIENCE_SECONDS)
+        await world.wait_for(lambda: name in world.up, CALL_TIMEOUT_SECONDS)
         await self._add(name)

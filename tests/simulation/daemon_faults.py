@@ -17,25 +17,26 @@ from tests.simulation.daemon_world import Pair, World
 from tests.storage.memory_store import Disk
 
 BUSY_STEPS = 30
-"""A crash comes up to so many scheduler rounds after something has begun to happen."""
+"""A fault strikes up to this many scheduler rounds after its time has come."""
 HOUR_MS = 3_600_000
 SLOW_FACTOR = 20.0
 CALM_DELAY = 0.005
-"""Of the heartbeat timeout: the longest that a message takes between healed nodes."""
+"""The longest message delay between healed nodes, as a fraction of the heartbeat timeout."""
 
 
 def _copy_of(disk: Disk) -> Disk:
-    """One that can be corrupted on trial."""
-    twin = copy.copy(disk)
-    twin.entries, twin.shelf = [*disk.entries], copy.copy(disk.shelf)
-    twin.shelf.snapshots = dict(disk.shelf.snapshots)
-    return twin
+    """Return a copy on which a corruption can be tried out."""
+    clone = copy.copy(disk)
+    clone.entries, clone.shelf = [*disk.entries], copy.copy(disk.shelf)
+    clone.shelf.snapshots = dict(disk.shelf.snapshots)
+    return clone
 
 
 class Faults:
-    """Each kind of the scenario comes again and again, after random times; `run` in a nursery.
+    """Repeats each of the scenario's faults at random intervals, in a nursery.
 
-    Cancelling that nursery ends what would end by itself, so `leave_a_quorum` heals all of it.
+    Cancelling the nursery also cancels the tasks that would end the faults, so `leave_a_quorum` has
+    to end them all.
     """
 
     def __init__(self, world: World, nursery: trio.Nursery) -> None:
@@ -47,7 +48,7 @@ class Faults:
             "crash_leader": lambda: self._crash(self._a_leader()),
             "crash_in_write": self._crash_in_write,
             "power_cut": self._power_cut,
-            "damage": self._damage,
+            "damage": self._corrupt_one,
             "pause": lambda: self._pause(self._anyone()),
             "pause_leader": lambda: self._pause(self._a_leader()),
             "stall": self._stall,
@@ -66,21 +67,21 @@ class Faults:
         }
 
     def start(self) -> None:
-        self.world.problems = self._nursery
+        self.world.fault_nursery = self._nursery
         for kind, interval in self.world.scenario.faults:
             self._nursery.start_soon(self._repeat, kind, interval)
         self._nursery.start_soon(self._links_fail, Random(f"links {self.world.scenario.seed}"))
         self._nursery.start_soon(self._threaten_data, Random(f"data {self.world.scenario.seed}"))
 
     async def _threaten_data(self, random: Random) -> None:
-        """Allocation failures and double corruptions, in half of the seeds."""
+        """Inject allocation failures and double corruptions, in half of the seeds."""
         interval = random.choice([math.inf, random.uniform(3.0, 15.0)])
         while interval < math.inf:
             await trio.sleep(random.expovariate(1 / interval))
             random.choice([self._starve, self._corrupt_two])(random)
 
     def _starve(self, random: Random) -> None:
-        """Some nodes are short of memory for a while, through their restarts too."""
+        """Make some nodes short of memory for a while, even across restarts."""
         world = self.world
         starved = set(random.sample(world.names, random.randint(1, len(world.names))))
         world.journal.record("-", f"short of memory: {sorted(starved)}")
@@ -88,10 +89,10 @@ class Faults:
         self._later(random.uniform(0.05, 3.0), lambda: world.starved.difference_update(starved))
 
     def _corrupt_two(self, random: Random) -> None:
-        """Two whole nodes at once, if all that they lose survives on some member."""
+        """Corrupt two intact nodes at once, provided that every entry survives on some member."""
         world = self.world
         members = sorted(world.named())
-        if len(members) < 2 or not all(map(world.is_whole, members)):
+        if len(members) < 2 or not all(map(world.is_intact, members)):
             return
         victims = random.sample(members, 2)
         for name in victims:
@@ -112,12 +113,13 @@ class Faults:
         while True:
             await trio.sleep(self.random.expovariate(1 / interval))
             for _ in range(self.random.randrange(BUSY_STEPS)):
-                await trio.lowlevel.checkpoint()  # into the middle of what happens at this moment
+                # Strike in the middle of the work that is due now.
+                await trio.lowlevel.checkpoint()
             self.world.journal.count(f"fault {kind}")
             self._kinds[kind]()
 
     async def _links_fail(self, random: Random) -> None:
-        """The interfaces on which clients are, of any nodes, in half of the seeds."""
+        """Toggle the client-facing interfaces of random nodes, in half of the seeds."""
         interval = random.choice([math.inf, random.uniform(0.5, 20.0)])
         while interval < math.inf:
             await trio.sleep(random.expovariate(1 / interval))
@@ -160,10 +162,10 @@ class Faults:
         for name in sorted(self.world.up.keys() | self.world.starting.keys()):
             self._crash(name)
 
-    def _damage(self) -> None:
-        """Its next start finds it. Never more than others make up for."""
+    def _corrupt_one(self) -> None:
+        """Crash a node and corrupt its log, provided that the others are an intact majority."""
         name = self._anyone()
-        if name is None or not self.world.decides(set(self.world.names) - {name}):
+        if name is None or not self.world.has_intact_quorum(set(self.world.names) - {name}):
             return
         self._crash(name)
         disk = self.world.disks[name]
@@ -189,7 +191,7 @@ class Faults:
             self.world.stalls.arm(name)
 
     def _leave(self) -> None:
-        """SIGTERM, and a new start."""
+        """Stop a node gracefully, as SIGTERM does, and restart it."""
         name = self._anyone()
         if name is not None and name not in self.world.paused:
             self._nursery.start_soon(self._leave_now, self.world.up[name])
@@ -226,7 +228,7 @@ class Faults:
     def _isolate_leader(self) -> None:
         leader = self._a_leader()
         pairs = [pair for pair in self.world.pairs() if leader in pair]
-        kept = self.random.choice([0, 1, 2])  # the leader may only speak, or only hear
+        kept = self.random.choice([0, 1, 2])  # The leader may still be able to send, or to receive.
         self._block([pair for pair in pairs if not kept or pair[kept - 1] == leader])
 
     def _partial(self) -> None:
@@ -274,11 +276,11 @@ class Faults:
         self.world.slow.add(name)
         self._later(self.random.uniform(1.0, 5.0), lambda: self.world.slow.discard(name))
 
-    # Healing. The nursery of `start` is cancelled by now.
+    # Ending the faults. Their nursery has been cancelled by now.
 
     def _calm(self) -> None:
         world = self.world
-        world.problems = None
+        world.fault_nursery = None
         world.blocks.clear()
         world.slow.clear()
         world.starved.clear()
@@ -288,7 +290,7 @@ class Faults:
         world.network.jitter_seconds = min(world.scenario.jitter, longest)
         world.apply_blocks()
 
-    def _mend(self, name: str) -> None:
+    def _end_faults_of(self, name: str) -> None:
         world = self.world
         world.kept_down.discard(name)
         if name in world.paused:
@@ -298,8 +300,8 @@ class Faults:
         world.services.links_down[name].set(False)
         world.revive_later(name, 0.0)
 
-    def leave_some_fit(self, quorum: set[str]) -> set[str]:
-        """Some of a healed majority are the only nodes that could serve."""
+    def leave_some_eligible(self, quorum: set[str]) -> set[str]:
+        """Make a random part of the healed majority the only eligible nodes, and return it."""
         count = self.random.randint(1, len(quorum))
         able = set(self.random.sample(sorted(quorum), count))
         for name in self.world.names:
@@ -308,9 +310,9 @@ class Faults:
         return able
 
     def choose_quorum(self) -> set[str]:
-        """A random smallest set with a majority of each configuration, of whole logs."""
+        """Return a random minimal set of intact nodes with a majority of each configuration."""
         world = self.world
-        order = [name for name in world.names if world.is_whole(name)]
+        order = [name for name in world.names if world.is_intact(name)]
         self.random.shuffle(order)
         configurations = world.checkers.undecided_configurations()
         chosen: set[str] = set()
@@ -321,14 +323,14 @@ class Faults:
         return chosen
 
     def leave_a_quorum(self) -> set[str]:
-        """Heal a majority among its members; the others are and remain broken, each its way."""
+        """Heal a majority and return it. Each other node stays broken in a random way."""
         self._calm()
         chosen = self.choose_quorum()
         for name in self.world.names:
             if name in chosen:
-                self._mend(name)
+                self._end_faults_of(name)
             else:
-                ways = [self._dead, self._cut_off, self._partly, self._hung, self._frozen]
+                ways = [self._dead, self._isolated, self._partly_isolated, self._hung, self._frozen]
                 self.random.choice(ways)(name)
         return chosen
 
@@ -336,14 +338,14 @@ class Faults:
         self.world.kept_down.add(name)
         self.world.bring_down(name)
 
-    def _cut_off(self, name: str) -> None:
-        """Both ways, or it only speaks, or only hears."""
+    def _isolated(self, name: str) -> None:
+        """Partition the node from all others, in one direction or both."""
         kept = self.random.choice([0, 1, 2])
         pairs = [pair for pair in self.world.pairs() if name in pair]
         self.world.block([pair for pair in pairs if not kept or pair[kept - 1] == name])
 
-    def _partly(self, name: str) -> None:
-        """It reaches some of the healed majority only."""
+    def _partly_isolated(self, name: str) -> None:
+        """Partition the node from some of the others."""
         some = [peer for peer in self.world.names if peer != name and self.random.random() < 0.5]
         self.world.block([pair for peer in some for pair in ((name, peer), (peer, name))])
 
@@ -357,4 +359,4 @@ class Faults:
     def heal_all(self) -> None:
         self._calm()
         for name in self.world.names:
-            self._mend(name)
+            self._end_faults_of(name)

@@ -1,7 +1,7 @@
-"""What happens in a simulated world of daemons: counted, hashed and, if wanted, written down.
+"""Counts, hashes and optionally records the events of a daemon simulation.
 
-Everything that nefia takes from outside besides clock, network and disk is replaced here: log,
-random ids and the wall clock.
+It also replaces nefia's remaining sources of nondeterminism besides the clock, network and disk:
+the logger, random ids and the wall clock.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ import structlog
 import trio
 
 NODE: ContextVar[str] = ContextVar("NODE", default="-")
-"""The node whose process the present task belongs to."""
+"""The node that the current task belongs to."""
 
 WALL_EPOCH_MS = 1_800_000_000_000
 
 
 class Journal:
-    """`wall_offsets_ms`: by how much each node's wall clock is wrong."""
+    """`wall_offsets_ms` holds the error of each node's wall clock."""
 
     def __init__(self, seed: int, *, transcript: bool) -> None:
         self.counts: Counter[str] = Counter()

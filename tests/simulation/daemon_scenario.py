@@ -1,4 +1,4 @@
-"""What one seed of the daemon simulator does, all drawn from the seed; see `core_scenario`."""
+"""Draws a daemon simulation's parameters from its seed. See `core_scenario`."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ MAX_SIZE = 7
 MAX_CLOCK_DRIFT = 0.01
 FAULT_CHANCE = 0.45
 CHANGE_CHANCE = 0.6
-"""That a seed has a kind of them."""
+"""The chance that a seed includes a given kind of fault or change."""
 PACES = (1.0, 2.0, 2.0, 4.0)
-"""By which the intervals between faults are stretched: a cluster has to work, too."""
+"""Factors that stretch the intervals between faults, so that the cluster gets work done."""
 
 FAULT_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "crash": (3.0, 20.0),
@@ -40,7 +40,7 @@ FAULT_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "wall_jump": (1.0, 10.0),
     "leave": (6.0, 30.0),
 }
-"""Each kind of fault, and between which mean intervals it may come."""
+"""The bounds of the mean interval for each kind of fault."""
 
 CHANGE_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "add": (1.0, 8.0),
@@ -50,16 +50,17 @@ CHANGE_INTERVALS_SECONDS: dict[str, tuple[float, float]] = {
     "move": (6.0, 30.0),
     "replace": (6.0, 30.0),
 }
-"""What the operator does, likewise."""
+"""The bounds of the mean interval for each action of the operator."""
 
 
 @frozen(kw_only=True)
 class Scenario:
-    """Times in seconds, rates per second. `rates`: of each node's clock.
+    """Times are in seconds, and rates per second.
 
-    `lost_write_chance`: that a crash loses a write which is under way. `block_bytes`: of a snapshot
-    that is brought to another node. `stall_chance`: that a node stands still while its services are
-    being stopped.
+    * `rates`: the speed of each node's clock.
+    * `lost_write_chance`: the chance that a crash loses a write in flight.
+    * `block_bytes`: the block size of snapshot transfers.
+    * `stall_chance`: the chance that a node freezes while its services are being stopped.
     """
 
     seed: int
@@ -97,7 +98,7 @@ def draw(seed: int, seconds: float) -> Scenario:
         ]
 
     changes = mix(CHANGE_INTERVALS_SECONDS, CHANGE_CHANCE, 1.0) if random.random() < 0.7 else []
-    if changes and "add" not in dict(changes):  # else the cluster would only shrink
+    if changes and "add" not in dict(changes):  # Otherwise the cluster would only shrink.
         changes.append(("add", 2.0))
     return Scenario(
         seed=seed,

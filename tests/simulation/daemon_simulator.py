@@ -1,8 +1,8 @@
-"""The daemon simulator: real nodes, mesh, store and admin actions in one trio loop without time.
+"""The daemon simulator: real nodes, mesh, store and admin actions on Trio's simulated time.
 
-Phases as in `core_simulator`: faults, clients and an operator do their worst; then a majority whose
-members all reach each other is healed and the rest stays broken; then all is healed. At the end
-the clients' history is judged. See `run.py` for the command line.
+The phases are those of `core_simulator`. Faults, clients and an operator run freely; then a fully
+connected majority is healed while the rest stays broken; then all faults end. Finally the clients'
+history is checked for linearizability. `run.py` has the command line.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.simulation import linearizability
 from tests.simulation.checkers import Violation, require
 from tests.simulation.copies import failing_allocations
 from tests.simulation.core_simulator import CONVERGENCE_TIMEOUTS, RECOVERY_TIMEOUTS
-from tests.simulation.daemon_clients import PATIENCE_SECONDS, Client, Operator
+from tests.simulation.daemon_clients import CALL_TIMEOUT_SECONDS, Client, Operator
 from tests.simulation.daemon_faults import Faults
 from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import MAX_CLOCK_DRIFT, Scenario, draw
@@ -34,14 +34,14 @@ from tests.simulation.report import Report
 
 FORMING_SECONDS = 30.0
 PROBE_SECONDS = 0.1
-PROBE_PATIENCE_SECONDS = 0.5
+PROBE_TIMEOUT_SECONDS = 0.5
 MAX_SEARCH_STEPS = 50_000
 SERVING_SECONDS = 15.0
-"""How long services may stay down, or on a node that cannot serve, once a majority is healed."""
-PEACE_SECONDS = 3.0
-"""For so long nobody else leads, once nothing is wrong."""
+"""How long services may stay down, or on an ineligible node, once a majority is healed."""
+STABLE_SECONDS = 3.0
+"""The leader must not change for this long once all faults have ended."""
 LIMIT_SECONDS = 600.0
-"""Of simulated time beyond the scenario's; only ends what would never end."""
+"""Simulated time allowed beyond the scenario's. It only stops runs that would never end."""
 
 
 S = TypeVar("S", bound=Hashable)
@@ -83,19 +83,19 @@ class Simulation:
             for client in clients:
                 calling.start_soon(client.run, shared)
             with trio.move_on_after(self.scenario.seconds):
-                async with trio.open_nursery() as troubling:
-                    faults = Faults(world, troubling)
+                async with trio.open_nursery() as fault_tasks:
+                    faults = Faults(world, fault_tasks)
                     faults.start()
-                    troubling.start_soon(Operator(world).run)
-                    troubling.start_soon(trio.sleep_forever)
-            if not world.decides(world.names):
+                    fault_tasks.start_soon(Operator(world).run)
+                    fault_tasks.start_soon(trio.sleep_forever)
+            if not world.has_intact_quorum(world.names):
                 self.journal.count("clusters left with too few whole logs")
                 calling.cancel_scope.cancel()
                 return
             quorum = faults.leave_a_quorum()
-            able = faults.leave_some_fit(quorum)
+            eligible = faults.leave_some_eligible(quorum)
             self.report.recovery_timeouts = await self._recovers(world, quorum)
-            await self._serves(world, quorum, able)
+            await self._serves(world, quorum, eligible)
             await self._converges(world, faults)
             for client in clients:
                 client.done = True
@@ -111,15 +111,15 @@ class Simulation:
             await world.order("n1", "add_peer", id=name, addr=world.addresses[name])
         self.journal.record("-", f"a cluster of {self.scenario.voters}")
 
-    async def _serves(self, world: World, quorum: set[str], able: set[str]) -> None:
-        """Services do not stay down while a voter that can serve stands by with a majority.
+    async def _serves(self, world: World, quorum: set[str], eligible: set[str]) -> None:
+        """Services must come up if the healed majority has an eligible voter.
 
-        A leader from outside that majority may hear none of these.
+        A leader outside that majority is excused, since it may not reach any eligible voter.
         """
 
         def serve() -> bool:
             running = {life.node for life in world.services.lives.running()}
-            return bool(running) and (running <= able or not running <= quorum)
+            return bool(running) and (running <= eligible or not running <= quorum)
 
         if self._is_outgrown(world, quorum) or not await world.wait_for(world.leaders, 1.0):
             return
@@ -127,14 +127,14 @@ class Simulation:
         serves = await world.wait_for(serve, SERVING_SECONDS)
         if not serves and not self._is_outgrown(world, quorum):
             lives = [str(life) for life in world.services.lives.running()]
-            fitness = {name: dict(world.up[name].raft.eligibility) for name in world.leaders()}
-            raise Violation(f"{sorted(able)} can serve, but {lives} run; {fitness}")
+            eligibility = {name: dict(world.up[name].raft.eligibility) for name in world.leaders()}
+            raise Violation(f"{sorted(eligible)} can serve, but {lives} run; {eligibility}")
         self.journal.count(
             "milliseconds until a fit node served", by=round(1000 * (trio.current_time() - began))
         )
 
     async def _recovers(self, world: World, quorum: set[str]) -> float:
-        """After how many election timeouts the healed majority served again."""
+        """Return the election timeouts that the healed majority took to commit again."""
         self.journal.record("-", f"healed: {sorted(quorum)}; blocked: {len(world.blocks)}")
         timeout = self.scenario.options.election_timeout
         begun, number = trio.current_time(), 0
@@ -142,7 +142,7 @@ class Simulation:
         while trio.current_time() < begun + limit:
             for name in world.leaders():
                 number += 1
-                # A node outside may lead as well: it may reach a majority of its own.
+                # A node outside the majority may lead too, if it reaches a majority of its own.
                 if await self._probe(world, name, number):
                     return (trio.current_time() - begun) / timeout
             await trio.sleep(PROBE_SECONDS)
@@ -156,13 +156,13 @@ class Simulation:
         )
 
     def _is_outgrown(self, world: World, quorum: set[str]) -> bool:
-        """As in `core_simulator`: a learner may still have been made a voter that is broken now."""
+        """As in `core_simulator`, a learner that is now broken may have been promoted."""
         configurations = world.checkers.undecided_configurations()
         return any(len(quorum & c.voters) < majority(c.voters) for c in configurations)
 
     async def _probe(self, world: World, name: str, number: int) -> bool:
         args = {"payload": f"probe {number}", "request_id": f"probe {number}"}
-        said = await world.call(name, "probe", "queue_push", args, PROBE_PATIENCE_SECONDS)
+        said = await world.call(name, "probe", "queue_push", args, PROBE_TIMEOUT_SECONDS)
         return said is not None and bool(said["ok"])
 
     async def _converges(self, world: World, faults: Faults) -> None:
@@ -176,15 +176,15 @@ class Simulation:
             }
             raise Violation(f"all is healed, but the members do not agree: {states}")
         leader = world.leader
-        await trio.sleep(PEACE_SECONDS)
+        await trio.sleep(STABLE_SECONDS)
         require(world.leader == leader, f"{leader} hands over to {world.leader} for no reason")
 
     async def _read_all(self, world: World, shared: dict[str, list[str]]) -> None:
-        """What was acknowledged is there."""
+        """Read all acknowledged tasks and sessions, so that the history shows any loss."""
         for kind, action in (("tasks", "queue_get"), ("sessions", "session_get")):
             for id_ in sorted(set(shared[kind])):
                 leader = await world.new_leader()
-                await world.call(leader, "reader", action, {"id": id_}, PATIENCE_SECONDS)
+                await world.call(leader, "reader", action, {"id": id_}, CALL_TIMEOUT_SECONDS)
 
     def _judge(self, world: World) -> None:
         world.checkers.leases_never_overlap(world.leaderships)
@@ -211,7 +211,7 @@ class Simulation:
 
 
 def _is_settled(world: World) -> bool:
-    """Everybody who is a member by the data directory it has now has the leader's state."""
+    """Return whether all members, by their current instance, have the leader's state."""
     leader = world.leader
     if leader is None or world.transfers or len(world.up) < len(world.names):
         return False
@@ -223,7 +223,7 @@ def _is_settled(world: World) -> bool:
     ]
     return (
         raft.leader is not None
-        and all(world.is_whole(p.name) for p in members)
+        and all(world.is_intact(p.name) for p in members)
         and raft.commit_index == raft.log.last_index
         and all(p.machine.applied_index == raft.log.last_index for p in members)
         and len({p.machine.digest() for p in members}) == 1
@@ -231,7 +231,7 @@ def _is_settled(world: World) -> bool:
 
 
 def _explain(error: BaseException) -> str:
-    """Of a group the first that tells what happened."""
+    """Describe the error. In a group, use the first that is not a cancellation."""
     while isinstance(error, BaseExceptionGroup):
         told = [e for e in error.exceptions if not isinstance(e, trio.Cancelled)]
         error = (told or error.exceptions)[0]
@@ -253,7 +253,7 @@ def simulate(
     wall_jumps: bool = True,
     of: type[Simulation] = Simulation,
 ) -> Report:
-    """Run one seed. Never raises for what nefia does wrong: see `Report.violation`."""
+    """Run one seed. Faults of nefia are reported in `Report.violation`, not raised."""
     cpu_began = time.process_time()
     scenario = evolve(draw(seed, seconds), wall_jumps=wall_jumps)
     report = Report(seed)

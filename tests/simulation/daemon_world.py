@@ -1,4 +1,4 @@
-"""A cluster of real nodes under faults: what `daemon_faults` and `daemon_clients` act upon."""
+"""A simulated cluster of real nodes, on which `daemon_faults` and `daemon_clients` act."""
 
 from __future__ import annotations
 
@@ -34,17 +34,17 @@ SERVICES = ("first", "second")
 APPLY_SECONDS = 2.0
 TRANSPORT_SECONDS = 4.0
 REVIVE_SECONDS = 0.1
-"""How long after a failed start the next is tried."""
+"""The delay before a failed start is retried."""
 DAY_MS = 86_400_000
 MAX_STALL_STEPS = 100
 MAX_STALL_SECONDS = 3.0
 ALLOCATION_FAILURE_CHANCE = 0.3
 CRASH_SHARE = 0.9
-"""Of a write's time: the latest that a crash in the middle of it comes."""
+"""A crash during a write comes within this fraction of the write's duration."""
 
 
 class RatedClock(PausableClock):
-    """Runs faster or slower than the others' clocks, and began at another moment."""
+    """A clock with its own rate and offset."""
 
     def __init__(self, rate: float, offset: float) -> None:
         super().__init__()
@@ -65,16 +65,18 @@ class RatedClock(PausableClock):
 
 
 class Stalls(trio.abc.Instrument):
-    """Has a node stand still just before any step of any of its tasks, as a busy machine may."""
+    """Freezes a node just before an arbitrary step of one of its tasks, as a busy machine may."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._random = Random(f"stalls {world.scenario.seed}")
         self._due: dict[str, int] = {}
-        """After how many steps more, by node."""
+        """The steps that each armed node has left before it freezes."""
 
-    def tempt(self, process: Process) -> None:
-        """A service of this process is about to stop: a good moment, now and then."""
+    def maybe_arm(self, process: Process) -> None:
+        """Sometimes freeze the process. This is called when one of its services is about to
+        stop.
+        """
         if self._random.random() < self._world.scenario.stall_chance:
             self.arm(process.name)
 
@@ -94,14 +96,15 @@ class Stalls(trio.abc.Instrument):
         if not self._due:
             trio.lowlevel.remove_instrument(self)
         world = self._world
-        if world.problems is not None and name in world.up and name not in world.paused:
-            world.stall(name, self._random.uniform(0.05, MAX_STALL_SECONDS), world.problems)
+        if world.fault_nursery is not None and name in world.up and name not in world.paused:
+            world.stall(name, self._random.uniform(0.05, MAX_STALL_SECONDS), world.fault_nursery)
 
 
 class World(Cluster):
-    """`kept_down`: nodes that do not come back by themselves.
+    """The cluster and its current faults.
 
-    `blocks`: what is cut at present, one set of directed pairs a fault.
+    The nodes in `kept_down` are not restarted automatically. `blocks` holds one set of blocked
+    (sender, recipient) pairs for each partition.
     """
 
     def __init__(self, nursery: trio.Nursery, scenario: Scenario, journal: Journal) -> None:
@@ -135,13 +138,13 @@ class World(Cluster):
         self.blocks: list[frozenset[Pair]] = []
         self.starting: dict[str, trio.CancelScope] = {}
         self.nursery = nursery
-        self.problems: trio.Nursery | None = None
-        """While there are faults: what ends them again."""
+        self.fault_nursery: trio.Nursery | None = None
+        """The nursery of the tasks that end faults, or None once faults have stopped."""
         self._clocks = dict(zip(self.names, scenario.rates, strict=True))
         for name in self.names:
             self.new_disk(name)
         self.stalls = Stalls(self)
-        self.services = ServiceCluster(self, nursery, SERVICES, self.stalls.tempt)
+        self.services = ServiceCluster(self, nursery, SERVICES, self.stalls.maybe_arm)
 
     # Machines.
 
@@ -153,7 +156,7 @@ class World(Cluster):
         self.copies.watch(name)
 
     def allocation_fails(self) -> bool:
-        """For `copies.failing_allocations`."""
+        """The predicate for `copies.failing_allocations`."""
         fails = NODE.get() in self.starved and self.random.random() < ALLOCATION_FAILURE_CHANCE
         if fails:
             self.journal.count("allocations failed")
@@ -179,7 +182,7 @@ class World(Cluster):
     # Processes.
 
     async def bring_up(self, name: str) -> None:
-        """Unless it runs, is being started, or shall not run."""
+        """Start the node, unless it is running, starting or kept down."""
         if name in self.up or name in self.starting or name in self.kept_down:
             return
         self.disks[name].release()
@@ -200,7 +203,7 @@ class World(Cluster):
             del self.starting[name]
 
     def bring_down(self, name: str) -> None:
-        """Dead at once, whatever it was doing, its start included."""
+        """Kill the node at once, even during its start."""
         if name in self.starting:
             self.starting[name].cancel()
             self.disks[name].crash(self.random)
@@ -208,8 +211,8 @@ class World(Cluster):
             self.crash(name)
 
     def switch_off(self) -> None:
-        """All is over, also for whoever stands still."""
-        self.problems = None
+        """Kill all nodes, including frozen ones."""
+        self.fault_nursery = None
         for name in sorted(self.up.keys() | self.starting.keys()):
             self.bring_down(name)
 
@@ -243,7 +246,7 @@ class World(Cluster):
         self.checkers.watch(process, trio.current_time())
 
     def counting_transfers(self) -> AbstractContextManager[object]:
-        """Within it, `transfers` is kept up to date."""
+        """Return a context in which `transfers` is kept up to date."""
         transfer = LeadershipTransfer.transfer
 
         async def counted(*arguments: Any, **options: Any) -> dict[str, Any]:
@@ -256,14 +259,14 @@ class World(Cluster):
         return patch.object(LeadershipTransfer, "transfer", counted)
 
     def leaders(self) -> list[str]:
-        """Those that take themselves for the leader."""
+        """Return the nodes that believe they lead."""
         return [name for name in sorted(self.up) if self.up[name].raft.leader is not None]
 
-    def stall(self, name: str, seconds: float, troubles: trio.Nursery) -> None:
+    def stall(self, name: str, seconds: float, nursery: trio.Nursery) -> None:
         """SIGSTOP, and SIGCONT after `seconds`, unless it has died by then."""
         self.journal.record(name, f"stands still for {seconds:.3f} s")
         self.pause(name)
-        troubles.start_soon(self._resume_after, self.up[name], seconds)
+        nursery.start_soon(self._resume_after, self.up[name], seconds)
 
     async def _resume_after(self, process: Process, seconds: float) -> None:
         await trio.sleep(seconds)
@@ -274,7 +277,7 @@ class World(Cluster):
     # The network.
 
     def block(self, pairs: Sequence[Pair]) -> frozenset[Pair]:
-        """Nothing arrives any more from the first of each pair at the second."""
+        """Block traffic from the first node of each pair to the second."""
         block = frozenset(pairs)
         self.blocks.append(block)
         self.apply_blocks()
@@ -294,12 +297,12 @@ class World(Cluster):
     # Clients.
 
     async def call(
-        self, name: str, client: str, action: str, args: dict[str, Json], patience: float
+        self, name: str, client: str, action: str, args: dict[str, Json], seconds: float
     ) -> Json | None:
-        """What `name` answers, as on the socket; None if it does not. It becomes history."""
+        """Send a request to `name` and record it in the history. Return the answer, or None."""
         number = self.recorder.called(client, action, args)
         said: Json | None = None
-        with trio.move_on_after(patience):
+        with trio.move_on_after(seconds):
             said = json.loads(await self.serve(name, {"action": action, **args}))
         if said is not None:
             self.recorder.answered(number, said)
@@ -320,35 +323,36 @@ class World(Cluster):
             NODE.reset(token)
 
     async def order(self, name: str, action: str, **params: Any) -> dict[str, Any]:
-        """What an operator is answered. Raises the error of the answer."""
+        """Send an operator's request and return the result. Raises the answer's error."""
         answer = json.loads(await self.serve(name, {"action": action, **params}))
         if not answer["ok"]:
             raise NefiaError.from_json(answer["error"])
         result: dict[str, Any] = answer["result"]
         return result
 
-    # What may be lost.
+    # Membership and quorums.
 
     def named(self) -> set[str]:
-        """Members of any configuration that is, or may yet be, in force."""
+        """Return the members of every configuration that is, or may yet be, in force."""
         return {node_id for c in self.checkers.undecided_configurations() for node_id in c.ids}
 
-    def is_whole(self, name: str) -> bool:
+    def is_intact(self, name: str) -> bool:
         disk = self.disks[name]
         return (
             disk.corruption is None and disk.hard_state.repair is None and not lacks_snapshot(disk)
         )
 
-    def decides(self, names: Collection[str]) -> bool:
-        """Whether those of them whose logs are whole are a majority of all that may be in force."""
-        whole = set(filter(self.is_whole, names))
+    def has_intact_quorum(self, names: Collection[str]) -> bool:
+        """Return whether those nodes with intact logs are a majority of each possible
+        configuration."""
+        whole = set(filter(self.is_intact, names))
         return all(
             len(c.voters & whole) >= majority(c.voters)
             for c in self.checkers.undecided_configurations()
         )
 
     async def wait_for(self, condition: Callable[[], object], seconds: float) -> bool:
-        """Whether `condition` came to hold."""
+        """Return whether `condition` held within `seconds`."""
         with trio.move_on_after(seconds):
             while not condition():  # noqa: ASYNC110
                 await trio.sleep(0.02)

@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from tests.simulation.core_node import SimulatedNode
     from tests.simulation.core_simulator import Simulator
 
-FOR_EVER_SECONDS = 1e9
+FOREVER_SECONDS = 1e9
 
 
 class Faults:
-    """Each kind of the scenario comes again and again, after random times."""
+    """Repeats each of the scenario's faults at random intervals."""
 
     def __init__(self, world: Simulator) -> None:
         self.world = world
@@ -36,13 +36,14 @@ class Faults:
             "disk_fail": self._disk_fail,
             "slow_disk": self._slow_disk,
             "wipe": self._wipe,
-            "damage": self._damage,
+            "damage": self._corrupt_one,
             "false_unreachable": self._false_unreachable,
             "replay": world.network.replay,
             "slow_network": self._slow_network,
             "false_lost": self._false_lost,
         }
-        # Whoever takes a living leader for dead breaks the lease's stickiness, and only that.
+        # Taking a live leader for dead overrides stickiness, so leases may overlap. All other
+        # properties must still hold.
         world.checkers.lease_exclusivity = "false_lost" not in dict(world.scenario.faults)
         for kind, interval in world.scenario.faults:
             self._repeat(kind, interval, kinds[kind])
@@ -59,16 +60,16 @@ class Faults:
 
         world.after(world.random.expovariate(1 / interval), again)
 
-    # What follows at once.
+    # Faults that immediately follow an event.
 
     def elected(self) -> None:
         self._cut_soon(self.world.scenario.cut_on_election)
 
     def transfer_sent(self) -> None:
-        self._cut_soon(self.world.scenario.cut_on_hand_over)
+        self._cut_soon(self.world.scenario.cut_on_transfer)
 
     def _cut_soon(self, chance: float) -> None:
-        """While the first messages of what has just happened are under way."""
+        """Sometimes partition the network while the event's first messages are in flight."""
         world = self.world
         if chance and not self._stopped and world.random.random() < chance:
             cut = world.random.choice([self._isolate_leader, self._partition, self._one_way])
@@ -142,7 +143,8 @@ class Faults:
         if leader is None:
             return
         pairs = [pair for pair in self._all_pairs() if leader.id in pair]
-        kept = self.world.random.choice([0, 1, 2])  # the leader may only speak, or only hear
+        # The leader may still be able to send, or to receive.
+        kept = self.world.random.choice([0, 1, 2])
         if kept:
             pairs = [pair for pair in pairs if pair[kept - 1] == leader.id]
         self._block(pairs)
@@ -153,7 +155,7 @@ class Faults:
         self._block([*pairs, *((b, a) for a, b in pairs)])
 
     def _lost_link(self) -> None:
-        """A follower no longer hears the leader, whom all others hear (4.2.3)."""
+        """Partition one follower from a leader that all others reach (dissertation 4.2.3)."""
         leader = self._a_leader()
         peers = self.world.peers_of(leader.id) if leader else []
         if leader and peers:
@@ -172,7 +174,9 @@ class Faults:
             node.notice("unreachable", self.world.random.choice(peers), 0.0)
 
     def _false_lost(self) -> None:
-        """An ended connection is no proof of death: nothing may rest on the leader being gone."""
+        """Report a live leader as lost. Safety must not rely on a closed connection meaning
+        death.
+        """
         leader = self._a_leader()
         if leader is None:
             return
@@ -207,33 +211,35 @@ class Faults:
             node.wipe()
             self.world.after(self.world.random.uniform(0.05, 1.0), node.revive)
 
-    def _damage(self) -> None:
-        """Of one more log, as long as others can make up for it."""
+    def _corrupt_one(self) -> None:
+        """Corrupt one more log, provided that the other nodes can repair it."""
         nodes, random = self.world.nodes, self.world.random
         node = random.choice(list(nodes.values()))
         others = nodes.keys() - {node.id}
-        may_forget = self.world.decides(others)
+        may_forget = self.world.has_intact_quorum(others)
         if not may_forget and not self._is_backed(node, others):
             return
         if node.raft and node.raft.leader and random.random() < 0.5:
             node.input(lambda raft, now: raft.resign(now, "its log is damaged"))
             node.take()
-        node.damage(forget=may_forget and random.random() < 0.5)
+        node.corrupt(forget=may_forget and random.random() < 0.5)
         self.world.after(random.uniform(0.05, 2.0), node.revive)
 
     def _is_backed(self, node: SimulatedNode, others: Collection[str]) -> bool:
-        """Whether a voter with a whole log has all that this one has, and so leads by its vote."""
+        """Return whether an intact voter has all of this node's entries, and so can get its
+        vote.
+        """
         disk = node.disk
         last = disk.last_index, disk.term_at(disk.last_index)
         voters = self.world.always_voters() & set(others)
         disks = [self.world.nodes[voter].disk for voter in sorted(voters)]
         return (
-            self.world.decides(self.world.nodes)
+            self.world.has_intact_quorum(self.world.nodes)
             and not disk.writing
-            and any(each.is_whole and each.term_at(last[0]) == last[1] for each in disks)
+            and any(each.is_intact and each.term_at(last[0]) == last[1] for each in disks)
         )
 
-    # Healing.
+    # Ending the faults.
 
     def _calm(self) -> None:
         self._stopped = True
@@ -243,31 +249,31 @@ class Faults:
         network.delay = min(network.delay, self.world.scenario.options.heartbeat_timeout / 100)
         network.slow_until = 0.0
 
-    def _mend(self, node: SimulatedNode) -> None:
+    def _end_faults_of(self, node: SimulatedNode) -> None:
         disk = node.disk
         disk.hung_until = disk.slow_until = 0.0
         disk.fails_next = False
         if node.raft is None or node.paused_until > self.world.now or disk.writing:
-            # An old write may hang for ever: only a new process is sure to be well.
+            # An old write may hang forever, so only a new process is sure to be healthy.
             if node.raft:
                 node.end()
             node.start()
 
     def leave_a_quorum(self, configurations: list[Configuration]) -> set[str]:
-        """Heal a majority among its members; the others are and remain broken, each its way."""
+        """Heal a majority and return it. Each other node stays broken in a random way."""
         world = self.world
         self._calm()
         chosen = world.choose_quorum(configurations)
         for node in world.nodes.values():
             if node.id in chosen:
-                self._mend(node)
+                self._end_faults_of(node)
                 continue
             ways: list[Callable[[SimulatedNode, set[str]], None]] = [
                 self._dead,
-                self._cut_off,
-                self._heard_only,
-                self._hears_only,
-                self._partly,
+                self._isolated,
+                self._sends_only,
+                self._receives_only,
+                self._partly_isolated,
                 self._hung,
             ]
             world.random.choice(ways)(node, chosen)
@@ -281,30 +287,30 @@ class Faults:
         if node.raft:
             node.end()
 
-    def _cut_off(self, node: SimulatedNode, chosen: set[str]) -> None:
+    def _isolated(self, node: SimulatedNode, chosen: set[str]) -> None:
         others = self.world.peers_of(node.id)
-        self.world.network.block_for_ever([(node.id, o) for o in others])
-        self.world.network.block_for_ever([(o, node.id) for o in others])
+        self.world.network.block_forever([(node.id, o) for o in others])
+        self.world.network.block_forever([(o, node.id) for o in others])
 
-    def _heard_only(self, node: SimulatedNode, chosen: set[str]) -> None:
+    def _sends_only(self, node: SimulatedNode, chosen: set[str]) -> None:
         others = self.world.peers_of(node.id)
-        self.world.network.block_for_ever([(o, node.id) for o in others])
+        self.world.network.block_forever([(o, node.id) for o in others])
 
-    def _hears_only(self, node: SimulatedNode, chosen: set[str]) -> None:
+    def _receives_only(self, node: SimulatedNode, chosen: set[str]) -> None:
         others = self.world.peers_of(node.id)
-        self.world.network.block_for_ever([(node.id, o) for o in others])
+        self.world.network.block_forever([(node.id, o) for o in others])
 
-    def _partly(self, node: SimulatedNode, chosen: set[str]) -> None:
-        """It reaches some of the healed majority only."""
+    def _partly_isolated(self, node: SimulatedNode, chosen: set[str]) -> None:
+        """Partition the node from some of the others."""
         some = [peer for peer in self.world.peers_of(node.id) if self.world.random.random() < 0.5]
-        self.world.network.block_for_ever([(node.id, peer) for peer in some])
-        self.world.network.block_for_ever([(peer, node.id) for peer in some])
+        self.world.network.block_forever([(node.id, peer) for peer in some])
+        self.world.network.block_forever([(peer, node.id) for peer in some])
 
     def _hung(self, node: SimulatedNode, chosen: set[str]) -> None:
-        node.disk.hung_until = self.world.now + FOR_EVER_SECONDS
+        node.disk.hung_until = self.world.now + FOREVER_SECONDS
 
     def heal_all(self) -> None:
         self._calm()
         self.world.kept_down.clear()
         for node in self.world.nodes.values():
-            self._mend(node)
+            self._end_faults_of(node)

@@ -1,10 +1,10 @@
-"""What clients asked and were told, as JSON lines that any checker of histories can read.
+"""The clients' requests and answers, as JSON lines that other checkers can read.
 
 Each line is `{"client", "op", "args", "call", "return", "result"}`. `op` and `args` are an action
 of the admin API and its parameters. `call` and `return` are seconds on one clock for all clients.
-`result` is the action's result, or `{"error": code}` of a refusal that has changed nothing. Where
-the outcome is unknown, `return` and `result` are null: the operation may take effect at any time
-after its call, or never. A client goes on after that, so that its operations then overlap.
+`result` is the action's result, or `{"error": code}` for a refusal that changed nothing. If the
+outcome is unknown, `return` and `result` are null: the operation may take effect at any time after
+its call, or never. The client continues regardless, so its operations can then overlap.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 from attrs import evolve, field, frozen
 
 Json: TypeAlias = Any
-"""What `json.loads` gives."""
+"""A value that `json.loads` returns."""
 
 FIELDS = ("client", "op", "args", "call", "return", "result")
 
@@ -47,12 +47,12 @@ class Operation:
 
     @property
     def latest(self) -> float:
-        """By when it has taken effect, if ever."""
+        """The time by which the operation has taken effect, if it ever does."""
         return inf if self.returned is None else self.returned
 
     @property
     def refusal(self) -> str | None:
-        """The code of the error that it was answered."""
+        """The error code of the answer, or None."""
         code: str | None = self.result.get("error") if isinstance(self.result, dict) else None
         return code
 
@@ -62,7 +62,7 @@ class Operation:
 
     @classmethod
     def from_line(cls, line: str) -> Operation:
-        """Raises ValueError for anything but what `to_line` writes."""
+        """Parse a line that `to_line` wrote. Raises ValueError for any other."""
         fields = json.loads(line)
         if not isinstance(fields, dict) or fields.keys() != set(FIELDS):
             raise ValueError(f"it is not an object of {', '.join(FIELDS)}")
@@ -77,23 +77,23 @@ class Operation:
 
 
 def canonical(value: Json) -> str:
-    """Equal values have equal texts."""
+    """Encode a value so that equal values have equal texts."""
     return json.dumps(value, sort_keys=True)
 
 
 def repeated_requests(history: Iterable[Operation]) -> frozenset[str]:
-    """The request ids that were used more than once: the only ones worth remembering."""
+    """Return the request ids that were used more than once. A model need only remember these."""
     used = Counter(operation.args.get("request_id", "") for operation in history)
     return frozenset(request for request, times in used.items() if request and times > 1)
 
 
 def pending_from(operation: Operation) -> Operation:
-    """The same call, as long as nobody knows its outcome."""
+    """Return the same call with an unknown outcome."""
     return evolve(operation, returned=None, result=None)
 
 
 def to_lines(history: Iterable[Operation]) -> Iterator[str]:
-    """One line an operation, each with its line feed."""
+    """Return one line for each operation, including its line feed."""
     return (f"{operation.to_line()}\n" for operation in history)
 
 
@@ -109,21 +109,21 @@ def from_lines(lines: Iterable[str]) -> list[Operation]:
 
 
 class Recorder:
-    """Writes down the operations of all clients. `now` is their common clock, in seconds."""
+    """Records the operations of all clients. `now` is their common clock, in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._operations: list[Operation] = []
 
     def called(self, client: str, op: str, args: Mapping[str, Json]) -> int:
-        """A client calls; the number under which its answer is to be recorded."""
-        # By way of JSON: what the caller does with its own objects afterwards is not history.
+        """Record a call, and return the number to pass to `answered`."""
+        # Copy the arguments, so that the caller's later changes do not alter the history.
         args = json.loads(json.dumps(args))
         self._operations.append(Operation(client, op, args, self._now(), None, None))
         return len(self._operations) - 1
 
     def answered(self, number: int, answer: Mapping[str, Json]) -> None:
-        """The answer came: `{"ok": true, "result"}` or `{"ok": false, "error"}`, as on the socket.
+        """Record an answer: `{"ok": true, "result"}` or `{"ok": false, "error"}`, as on the socket.
 
         An error that does not say `"changed": false` leaves the outcome unknown.
         """
@@ -139,5 +139,5 @@ class Recorder:
 
     @property
     def history(self) -> tuple[Operation, ...]:
-        """In the order of the calls."""
+        """The operations in the order of their calls."""
         return tuple(self._operations)

@@ -1,8 +1,8 @@
-"""A member that lies: it sends any well-formed message with any numbers at any time.
+"""The core simulator with a member that lies: it sends arbitrary well-formed messages.
 
-No rule of Raft can hold against that: who may lead may also overwrite. So nothing is asked here of
-what is committed meanwhile, but that no other node ends, and that none is stuck once the liar is
-gone: they have a leader, it commits, and all of them follow.
+Raft cannot be safe against that, since a node that may lead may also overwrite entries. So the
+committed entries are not checked. No other node may crash, and once the liar is gone the others
+must elect a leader, commit and follow it.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ FAULTS = frozenset(
 LIES_PER_SECOND = (1.0, 30.0)
 KNOWN_LEVEL = 0
 RECOVERY_TIMEOUTS = 60
-"""Of elections, for all to follow one leader once the liar is gone."""
+"""The election timeouts within which all nodes must follow one leader once the liar is gone."""
 
 
-class NoPromises(Checkers):
-    """While somebody lies, none of the others' rules holds, but that no node ends."""
+class CrashChecker(Checkers):
+    """Checks only that no node crashes, since no other property holds while a member lies."""
 
     def started(self, node: SimulatedNode) -> None: ...
     def after_input(self, *_: Any) -> None: ...
@@ -56,16 +56,16 @@ class NoPromises(Checkers):
 
 
 class HostileSimulator(Simulator):
-    """The first node is the liar, and an honest member besides."""
+    """One random node is the liar. It also acts as an honest member."""
 
-    make_checkers = NoPromises
+    make_checkers = CrashChecker
 
     def __init__(self, scenario: Scenario, *, transcript: bool = False) -> None:
         super().__init__(scenario, transcript=transcript)
         self.liar = self.random.choice(list(self.nodes))
-        self._dice = Random(f"lies {scenario.seed}")
-        self._lies = Lies(self.liar, self._dice, KNOWN_LEVEL)
-        self._rate = self._dice.uniform(*LIES_PER_SECOND)
+        self._lie_random = Random(f"lies {scenario.seed}")
+        self._lies = Lies(self.liar, self._lie_random, KNOWN_LEVEL)
+        self._rate = self._lie_random.uniform(*LIES_PER_SECOND)
         self.after(0.5, self._lie)
 
     def run(self) -> float:
@@ -106,7 +106,7 @@ class HostileSimulator(Simulator):
         self.count("unknown entries refused", by=int("is unknown" in str(violation)))
         self.record("-", f"refused: {violation}")
 
-    def begins_anew(self, node: SimulatedNode) -> None:
+    def discarded_log(self, node: SimulatedNode) -> None:
         self.count("logs given up")
         self.record(node.id, "gives up its log")
 
@@ -115,27 +115,27 @@ class HostileSimulator(Simulator):
     def _lie(self) -> None:
         if self.liar in self.kept_down:
             return
-        self.after(self._dice.expovariate(self._rate), self._lie)
+        self.after(self._lie_random.expovariate(self._rate), self._lie)
         heard = [parcel[0] for parcel in self.network.old]
         if not heard:
             return
-        victim = self.nodes[self._dice.choice(self.peers_of(self.liar))]
-        model = self._dice.choice(heard)
+        victim = self.nodes[self._lie_random.choice(self.peers_of(self.liar))]
+        model = self._lie_random.choice(heard)
         try:
             message = MESSAGES.decode(
-                MESSAGES.encode(self._lies.twisted(model, victim.id, victim.raft))
+                MESSAGES.encode(self._lies.forge(model, victim.id, victim.raft))
             )
         except (Malformed, OverflowError):
             self.count("lies malformed")
             return
         self.count("lies told")
         if isinstance(message, InstallSnapshot):
-            self._bring(victim, message)
+            self._stage_snapshot(victim, message)
         parcel = (message, self.nodes[self.liar].instance, victim.instance)
-        self.network.post(parcel, self._dice.uniform(0.0, 0.01))
+        self.network.post(parcel, self._lie_random.uniform(0.0, 0.01))
 
-    def _bring(self, victim: SimulatedNode, message: InstallSnapshot) -> None:
-        """The data too, if the victim would take them."""
+    def _stage_snapshot(self, victim: SimulatedNode, message: InstallSnapshot) -> None:
+        """Stage the snapshot's data too, if the victim would accept it."""
         place = message.snapshot
         follows = victim.raft is not None and victim.raft.leader_id == self.liar
         if follows and not why_invalid_snapshot(place, message.term):
@@ -143,7 +143,7 @@ class HostileSimulator(Simulator):
 
 
 def simulate_hostile(seed: int, seconds: float, *, transcript: bool = False) -> Report:
-    """As `core_simulator.simulate`, with a liar."""
+    """Run one seed like `core_simulator.simulate`, with a liar."""
     cpu_began = time.process_time()
     random = Random(f"hostile {seed}")
     size = random.choice([3, 3, 4, 5])

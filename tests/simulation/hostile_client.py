@@ -1,7 +1,7 @@
-"""Clients that send any request that the API takes, with any values.
+"""The daemon simulator with clients that send any action with arbitrary values.
 
-Nothing is asked of what they do to the state, which is theirs to change. But no node may end by it,
-none is stuck once they are gone, and all hold the same.
+Clients may change the state as they like, so its contents are not checked. No node may crash, and
+once the clients are gone all nodes must make progress and hold the same state.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from tests.simulation.daemon_world import World
 from tests.state.crafted import CRAFTED, SOUND
 
 PAUSE_SECONDS = 0.05
-PATIENCE_SECONDS = 2.0
-OF_THE_OPERATOR = frozenset({"init", "add_peer", "remove_peer", "drain", "resume", "watch"})
-"""Who may do that can end a cluster by right."""
+CALL_TIMEOUT_SECONDS = 2.0
+OPERATOR_ACTIONS = frozenset({"init", "add_peer", "remove_peer", "drain", "resume", "watch"})
+"""The actions left out. A caller that may use them can legitimately break a cluster."""
 USUAL = ("queue_push", "queue_claim", "queue_ack", "queue_fail", "session_open")
 USUAL_CHANCE = 0.5
 RESTORE_CHANCE = 0.03
 STRANGE_CHANCE = 0.4
-"""That one value of a request is any."""
+"""The chance that one parameter of a request gets an arbitrary value."""
 GIVEN_CHANCE = 0.4
-"""Of a parameter that has a default."""
+"""The chance that an optional parameter is given."""
 MAX_KNOWN_IDS = 4
 
 STRANGE: tuple[Any, ...] = (
@@ -55,14 +55,14 @@ BY_KIND: dict[str, tuple[Any, ...]] = {
     "object": ({}, {"a": "b"}),
     "string": ("a", "b", "default"),
 }
-"""What is taken, by how the kind of a parameter begins."""
+"""Valid values, by the prefix of a parameter's kind."""
 
 
 class HostileClient:
     def __init__(self, world: World, number: int) -> None:
         self._world = world
         self._random = Random(f"hostile {world.scenario.seed} {number}")
-        self._actions = sorted(ACTIONS.keys() - OF_THE_OPERATOR)
+        self._actions = sorted(ACTIONS.keys() - OPERATOR_ACTIONS)
         self._sessions = deque(["0123456789abcdef"], MAX_KNOWN_IDS)
 
     async def run(self) -> None:
@@ -79,11 +79,11 @@ class HostileClient:
     def _parameters(self, action: str) -> dict[str, Any]:
         random = self._random
         values = {
-            parameter.name: self._sound(action, parameter)
+            parameter.name: self._valid_value(action, parameter)
             for parameter in ACTIONS[action].shape.parameters
             if self._is_needed(parameter) or random.random() < GIVEN_CHANCE
         }
-        if "tasks" in values:  # beside them there can be nothing
+        if "tasks" in values:  # `tasks` excludes all other parameters.
             values = {"tasks": values["tasks"]}
         if values and random.random() < STRANGE_CHANCE:
             values[random.choice([*values])] = random.choice(STRANGE)
@@ -92,11 +92,12 @@ class HostileClient:
     def _is_needed(self, parameter: Parameter) -> bool:
         return parameter.default is Default.REQUIRED or parameter.name == "payload"
 
-    def _sound(self, action: str, parameter: Parameter) -> Any:
+    def _valid_value(self, action: str, parameter: Parameter) -> Any:
         name, label = parameter.name, parameter.kind.label
         if name == "id":
             return self._random.choice([*self._sessions] if "session" in action else "123")
-        named = tuple(label.split("`")[1::2])  # `pending` or `leased` or ...
+        # The choices in a label such as "`pending` or `leased`".
+        named = tuple(label.split("`")[1::2])
         kinds = (values for kind, values in BY_KIND.items() if label.startswith(kind))
         return self._random.choice(BY_NAME.get(name) or named or next(kinds, STRANGE))
 
@@ -105,7 +106,7 @@ class HostileClient:
         name = self._random.choice(world.leaders() or sorted(world.up) or [""])
         if not name:
             return
-        with trio.move_on_after(PATIENCE_SECONDS):
+        with trio.move_on_after(CALL_TIMEOUT_SECONDS):
             answer = json.loads(await world.serve(name, {**params, "action": action}))
             world.journal.count(f"hostile requests {'done' if answer['ok'] else 'refused'}")
             if answer["ok"] and action == "session_open":
@@ -116,12 +117,12 @@ class HostileSimulation(Simulation):
     async def _phases(self, world: World) -> None:
         await self._form(world)
         with trio.move_on_after(self.scenario.seconds):
-            async with trio.open_nursery() as troubling:
-                faults = Faults(world, troubling)
+            async with trio.open_nursery() as fault_tasks:
+                faults = Faults(world, fault_tasks)
                 faults.start()
                 for number in range(self.scenario.clients):
-                    troubling.start_soon(HostileClient(world, number).run)
-        if not world.decides(world.names):
+                    fault_tasks.start_soon(HostileClient(world, number).run)
+        if not world.has_intact_quorum(world.names):
             self.journal.count("clusters left with too few whole logs")
             return
         self.report.recovery_timeouts = await self._recovers(world, faults.leave_a_quorum())

@@ -1,7 +1,7 @@
-"""A member of real nodes that lies: as `hostile`, with all that stands between cores.
+"""The daemon simulator with a member that lies. It is like `hostile`, with the whole stack.
 
-Again nothing is asked of what is committed meanwhile, but that no other node ends, save to read its
-disk anew, and that once the liar is gone the others have a leader, it commits, and they follow.
+The committed entries are not checked. No other node may exit, except to reload its disk. Once the
+liar is gone, the others must elect a leader, commit and follow it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.simulation.daemon_checkers import Checkers
 from tests.simulation.daemon_faults import Faults
 from tests.simulation.daemon_journal import Journal
 from tests.simulation.daemon_scenario import Scenario
-from tests.simulation.daemon_simulator import PROBE_PATIENCE_SECONDS, PROBE_SECONDS, Simulation
+from tests.simulation.daemon_simulator import PROBE_SECONDS, PROBE_TIMEOUT_SECONDS, Simulation
 from tests.simulation.daemon_world import World
 from tests.simulation.hostile import LIES_PER_SECOND, RECOVERY_TIMEOUTS
 from tests.simulation.hostile_client import HostileClient
@@ -34,11 +34,11 @@ FAULTS = frozenset(
     | {"slow_network", "disk_hang", "slow_disk"}
 )
 MODELS = 100
-"""So many of the newest messages of the liar are what it makes its lies of."""
+"""The liar derives its lies from this many of its newest messages."""
 
 
-class NothingPromised(Checkers):
-    """What the nodes apply is what the liar likes."""
+class NoCheckers(Checkers):
+    """Checks nothing, since the liar controls which entries the nodes apply."""
 
     def watch(self, process: Process, now: float) -> None: ...
 
@@ -53,14 +53,14 @@ class LyingMember(Simulation):
         self._random = Random(f"lies {scenario.seed}")
 
     async def _phases(self, world: World) -> None:
-        world.checkers = NothingPromised(self.journal, self.scenario.options.leader_lease)
+        world.checkers = NoCheckers(self.journal, self.scenario.options.leader_lease)
         await self._form(world)
         liar = self._random.choice(world.names)
         with trio.move_on_after(self.scenario.seconds):
-            async with trio.open_nursery() as troubling:
-                faults = Faults(world, troubling)
+            async with trio.open_nursery() as fault_tasks:
+                faults = Faults(world, fault_tasks)
                 faults.start()
-                troubling.start_soon(HostileClient(world, 0).run)
+                fault_tasks.start_soon(HostileClient(world, 0).run)
                 await self._lie(world, liar)
         faults.heal_all()
         world.kept_down.add(liar)
@@ -69,7 +69,7 @@ class LyingMember(Simulation):
         refused = [process.node._mesh.garbage.connections for process in world.up.values()]
         self.journal.count("lies refused", by=sum(refused))
         begun = trio.current_time()
-        await self._go_on(world)
+        await self._others_recover(world)
         passed = trio.current_time() - begun
         self.report.recovery_timeouts = passed / self.scenario.options.election_timeout
 
@@ -90,12 +90,12 @@ class LyingMember(Simulation):
             if said:
                 victim = self._random.choice([name for name in world.names if name != liar])
                 raft = world.up[victim].raft if victim in world.up else None
-                message = lies.twisted(self._random.choice(said), victim, raft)
-                with suppress(OverflowError):  # it fits no message
+                message = lies.forge(self._random.choice(said), victim, raft)
+                with suppress(OverflowError):  # The number is too large to encode.
                     self.journal.count("lies told", by=int(process.node._mesh.send(message)))
 
-    async def _go_on(self, world: World) -> None:
-        """The others."""
+    async def _others_recover(self, world: World) -> None:
+        """Wait until the other nodes commit and follow one leader."""
         limit = RECOVERY_TIMEOUTS * self.scenario.options.election_timeout
         with trio.move_on_after(limit):
             number = 0
@@ -103,7 +103,7 @@ class LyingMember(Simulation):
                 number += 1
                 for name in world.leaders():
                     if await self._probe(world, name, number) and await world.wait_for(
-                        partial(_all_follow, world, name), PROBE_PATIENCE_SECONDS
+                        partial(_all_follow, world, name), PROBE_TIMEOUT_SECONDS
                     ):
                         return
                 await trio.sleep(PROBE_SECONDS)
@@ -115,7 +115,10 @@ class LyingMember(Simulation):
 
 
 def _listen(process: Process, said: list[Message]) -> None:
-    """Members are left out: who lies about these has another cluster, which is no mistake."""
+    """Collect the messages that `process` sends in `said`.
+
+    Messages with configurations are left out, because a forged one just defines another cluster.
+    """
     send = process.node._mesh.send
 
     def noted(message: Message) -> bool:

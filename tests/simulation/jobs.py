@@ -1,4 +1,4 @@
-"""Which seeds of which simulator, and how one of them is run and replayed."""
+"""Divides seeds among the simulators, and runs or replays a single seed."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ SIMULATORS: dict[str, Callable[..., Report]] = {
 }
 
 DAEMON_SHARE = 10
-"""Core seeds for one of the daemon, where both are asked for,"""
+"""If both simulators run, the daemon gets one seed for this many core seeds."""
 DAEMON_SECONDS_SHARE = 2
-"""and how much longer they are: the daemon costs ten times as much CPU for the same hour."""
+"""Core seeds are this many times longer, since the daemon needs ten times the CPU."""
 
 COMPARED_SECONDS = 8.0
 
@@ -39,7 +39,7 @@ for seed in {seeds}:
 
 @frozen
 class Job:
-    """`histories`: the directory for what clients of the daemon saw, if it is wanted."""
+    """One seed to run. `histories` is an optional directory for the clients' history."""
 
     kind: str
     seed: int
@@ -52,7 +52,7 @@ class Job:
 
     @property
     def replay(self) -> str:
-        """The command that shows this seed again."""
+        """The command that replays this seed."""
         return (
             f"python -m tests.simulation.run --kind {self.kind} --seed {self.seed} "
             f"--seconds {self.seconds:g} --transcript"
@@ -61,7 +61,7 @@ class Job:
 
 @frozen
 class Plan:
-    """The seeds from `first` on of one simulator."""
+    """A range of seeds for one simulator."""
 
     kind: str
     first: int
@@ -74,7 +74,7 @@ class Plan:
 
 
 def plans(kind: str | None, first: int, seeds: int, seconds: float) -> tuple[Plan, ...]:
-    """`kind` alone, or else both: the daemon then has its share of seeds and seconds."""
+    """Plan `kind` alone, or else the core and the daemon's share of seeds and seconds."""
     if kind is not None:
         return (Plan(kind, first, seeds, seconds),)
     return (
@@ -84,7 +84,7 @@ def plans(kind: str | None, first: int, seeds: int, seconds: float) -> tuple[Pla
 
 
 def perform(job: Job, *, transcript: bool = False) -> Report:
-    """Run one seed; its history goes to its file, and only there."""
+    """Run one seed. Its history is written to its file, if any, and dropped from the report."""
     report = SIMULATORS[job.kind](job.seed, job.seconds, transcript=transcript)
     if job.history_file is not None and report.history:
         job.history_file.write_text("".join(to_lines(report.history)))
@@ -93,7 +93,7 @@ def perform(job: Job, *, transcript: bool = False) -> Report:
 
 
 def unequal_under_hash_seeds(kind: str, seeds: range | list[int]) -> list[int]:
-    """Those of `seeds` whose histories depend on the hash seed of their process."""
+    """Return the seeds whose traces depend on the process's hash seed."""
     program = TRACE_HASHES.format(kind=kind, seeds=list(seeds), seconds=COMPARED_SECONDS)
     texts = [frozenset(text.splitlines()) for text in printed_under_hash_seeds(program)]
     assert all(len(lines) == len(seeds) for lines in texts), "a line for each seed"
@@ -101,6 +101,6 @@ def unequal_under_hash_seeds(kind: str, seeds: range | list[int]) -> list[int]:
 
 
 def unequal_seeds(texts: list[frozenset[str]]) -> list[int]:
-    """Of lines that begin with a seed: the seeds whose lines are not the same in all texts."""
+    """Return the seeds whose lines differ between the texts. Each line begins with its seed."""
     different = frozenset().union(*texts) - frozenset.intersection(*texts)
     return sorted({int(line.partition(" ")[0]) for line in different})

@@ -1,4 +1,4 @@
-"""What a lying member says: any well-formed message with any numbers."""
+"""Forges well-formed messages with arbitrary numbers, for a member that lies."""
 
 from __future__ import annotations
 
@@ -15,19 +15,20 @@ from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD
 
 UNKNOWN = b"of a version to come"
 UNKNOWN_CHANCE = 0.3
-"""That a lie is beyond what the nodes know: by what an entry holds, or by the feature level."""
+"""The chance that a lie has a command or a feature level that the nodes do not know."""
 
 
 class Lies:
-    """Those of `liar`. `known_level`: the newest feature level that the others understand."""
+    """Forges the messages of `liar`. The other nodes understand features up to `known_level`."""
 
     def __init__(self, liar: str, random: Random, known_level: int) -> None:
         self._liar = liar
         self._random = random
         self._known_level = known_level
 
-    def twisted(self, model: Message, victim: str, raft: Raft | None) -> Message:
-        """`model` with other numbers, for `victim`, whose state is `raft` if it runs."""
+    def forge(self, model: Message, victim: str, raft: Raft | None) -> Message:
+        """Return `model` with other numbers, addressed to `victim`, whose core is `raft` if it
+        runs."""
         random = self._random
         changes: dict[str, Any] = {"sender": self._liar, "recipient": victim}
         if raft and random.random() < 0.7:
@@ -55,7 +56,7 @@ class Lies:
         return UNKNOWN if self._random.random() < 0.5 else self._newer(raft)
 
     def _newer(self, raft: Raft | None) -> Configuration:
-        """The members, as if all of them ran a later version."""
+        """Return the configuration as if all members ran a later version."""
         configuration = raft.log.configuration if raft else Configuration()
         level = self._known_level + 1
         newer = (evolve(member, features=level) for member in configuration.members)

@@ -1,18 +1,18 @@
-"""Is there an order of the operations that explains every answer? (Wing and Gong 1993, Lowe 2017.)
+"""Checks a history for linearizability (Wing and Gong 1993, Lowe 2017).
 
-A history is linearizable if its operations can be put in one order in which each takes effect at
-once, somewhere between its call and its return, and in which a sequential model gives the same
-answers. Operations whose outcome is unknown take effect at any time after their call, or never.
+A history is linearizable if its operations can be ordered so that each takes effect atomically
+between its call and its return, and a sequential model gives the same answers. An operation with an
+unknown outcome takes effect at any time after its call, or never.
 
-The search is depth first: what comes next is any operation that was called before every other
-that is left has returned. A set of operations done that has led to the same state before is not
-searched again. Three rules keep it small, and none of them loses an order:
+The search is depth first. The next operation may be any that was called before every other
+remaining one returned. A set of operations that has led to the same state before is not searched
+again. Three rules keep the search small without losing a valid order:
 
-1. A model may split a history into parts that do not influence each other.
-2. An operation that fits and changes nothing is taken at once: any order that has it later can
-   have it now.
-3. A pending operation is tried only where `Model.helps` says that it may matter for what can come
-   next: any order that has it earlier can have it right before the first that it matters for.
+1. A model may split a history into independent parts.
+2. An operation that fits and changes nothing is taken at once, since any order that has it later
+   can also have it now.
+3. A pending operation is tried only where `Model.helps` says that it may affect a possible next
+   operation. Any order that has it earlier can have it right before the first one it affects.
 """
 
 from __future__ import annotations
@@ -25,37 +25,37 @@ from attrs import field, frozen
 from tests.simulation.history import Operation, pending_from
 
 MAX_SEARCH_STEPS = 200_000
-"""Orders tried for one part of a history; a few seconds."""
+"""The most steps for one part of a history. They take a few seconds."""
 
 MAX_EXPLAINED_OPERATIONS = 12
-"""Of the longest order found, how many of the last an explanation shows."""
+"""An explanation shows this many operations from the end of the longest order found."""
 
 S = TypeVar("S", bound=Hashable)
 
 
 class Model(Protocol[S]):
-    """What is promised, one operation after the other. States are frozen and can be hashed."""
+    """A sequential specification. Its states are immutable and hashable."""
 
     @property
     def initial(self) -> S: ...
 
     def partitions(self, history: Sequence[Operation]) -> Mapping[str, Sequence[Operation]]:
-        """By name, the parts that can be judged on their own, without what no model can judge."""
+        """Return the independent parts by name, without operations that the model cannot check."""
         ...
 
     def knowing(self, operations: Sequence[Operation]) -> Self:
-        """The model for exactly these operations: it may foresee from answers what must happen."""
+        """Return a model for these operations. It may use their answers to prune the search."""
         ...
 
     def step(self, state: S, operation: Operation) -> Collection[S]:
-        """The states after `operation`, if it gives its result; none if it cannot.
+        """Return the states in which `operation` can end with its result, if there are any.
 
-        Without a result: all states that it can lead to.
+        For a pending operation, return all states that it can lead to.
         """
         ...
 
     def helps(self, pending: Operation, following: Sequence[Operation]) -> bool:
-        """Whether `pending`, done now, can matter for one of `following`, directly or not."""
+        """Return whether `pending`, done now, can affect one of `following`, even indirectly."""
         ...
 
 
@@ -66,8 +66,11 @@ class Linearizable:
 
 @frozen
 class Violation:
-    """No order explains the answers of `prefix`, the shortest part from the beginning of which
-    that could be shown: all that was called until `culprit` returned, the rest of it pending."""
+    """No order explains the answers in `prefix`.
+
+    It is the shortest prefix of the history for which that could be shown: all operations called
+    before `culprit` returned, with those still running at that time marked as pending.
+    """
 
     partition: str
     prefix: tuple[Operation, ...]
@@ -77,7 +80,7 @@ class Violation:
 
 @frozen
 class Undecided:
-    """The search has ended at its bound."""
+    """The search reached its step limit."""
 
     steps: int
 
@@ -88,7 +91,7 @@ Verdict: TypeAlias = Linearizable | Violation | Undecided
 def check(
     model: Model[S], history: Sequence[Operation], max_steps: int = MAX_SEARCH_STEPS
 ) -> Verdict:
-    """Judge a history; `max_steps` bounds each search in each part. A violation comes first."""
+    """Check a history. `max_steps` bounds each search. A violation outranks `Undecided`."""
     steps, undecided = 0, False
     for name, operations in model.partitions(history).items():
         found = _Search(model, operations).run(max_steps)
@@ -101,7 +104,7 @@ def check(
 
 @frozen(eq=False)
 class _Node(Generic[S]):
-    """An order found so far. `done`: its operations, a bit each; `first`: the first not done."""
+    """A partial order. `done` is a bit set of its operations; `first` is the first one missing."""
 
     done: int
     first: int
@@ -120,14 +123,16 @@ class _Node(Generic[S]):
 
 @frozen
 class _Stuck(Generic[S]):
-    """All orders were tried; `longest` is one that answers the most in the order of returns."""
+    """All orders have failed. `longest` is the one that got furthest in the order of returns."""
 
     steps: int
     longest: _Node[S]
 
 
 class _Search(Generic[S]):
-    """Operations are numbered in the order of their returns, and after them the pending ones."""
+    """The search in one part. Operations are numbered in order of return, with pending ones
+    last.
+    """
 
     def __init__(self, model: Model[S], operations: Sequence[Operation]) -> None:
         self._model = model.knowing(operations)
@@ -137,7 +142,7 @@ class _Search(Generic[S]):
         self._windows = list(self._find_windows())
 
     def _find_windows(self) -> Iterator[list[int]]:
-        """For each first operation not done: itself and all that was called before it returned."""
+        """Yield, for each possible `first`, the remaining operations called before it returned."""
         calls = sorted(range(len(self.operations)), key=lambda i: self.operations[i].call)
         called, window = 0, list[int]()
         for first, operation in enumerate(self.completed):
@@ -198,7 +203,7 @@ class _Search(Generic[S]):
 
 
 def by_return(operations: Sequence[Operation]) -> list[Operation]:
-    """Those that have returned, in the order in which they did."""
+    """Return the completed operations in the order of their returns."""
     returned = [
         (each.returned, i) for i, each in enumerate(operations) if each.returned is not None
     ]
@@ -211,9 +216,10 @@ def by_return(operations: Sequence[Operation]) -> list[Operation]:
 def _violation(
     model: Model[S], name: str, operations: Sequence[Operation], stuck: _Stuck[S], max_steps: int
 ) -> Violation:
-    """Every beginning of a linearizable history is one, so the shortest other one can be bisected.
+    """Find the shortest failing prefix by bisection.
 
-    A beginning for which the search ends undecided counts as one that is not shown to be wrong.
+    That works because every prefix of a linearizable history is linearizable. A prefix whose search
+    ends undecided counts as passing.
     """
     completed = by_return(operations)
     fine, wrong, prefix = -1, len(completed) - 1, operations
@@ -230,7 +236,7 @@ def _violation(
 
 
 def _until(operations: Sequence[Operation], last: Operation) -> list[Operation]:
-    """What was known when `last` returned."""
+    """Return the history as it was known when `last` returned."""
     end = last.returned
     assert end is not None
     return [

@@ -1,11 +1,11 @@
-"""What nefia promises of sessions and of the queue, one operation after the other.
+"""Sequential models of sessions and the queue, for the linearizability checker.
 
-The models know no clock. What only time can decide, whether a lease has run out or a delay is over,
-is left open from the first moment at which it may have happened; nothing else is. Lifetimes of
-hours are not modelled: sessions, finished tasks and request ids stay.
+The models have no clock. The expiry of a lease or a delay is allowed from the earliest moment at
+which it can have happened, and everything else is exact. Lifetimes of hours are not modelled, so
+sessions, finished tasks and request ids never expire.
 
-A history must hold all operations on what it is about, by whomever. The queue's ids and tokens are
-then consecutive, and a change that was applied twice leaves a gap that nothing explains.
+A history must hold the operations of all clients. The queue's ids and tokens are then consecutive,
+and a change that was applied twice leaves a gap that no order explains.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from nefia.state.commands import DEFAULT_LEASE_MS, DEFAULT_MAX_ATTEMPTS, DEFAULT
 from tests.simulation.history import Json, Operation, canonical, repeated_requests
 
 CLOCK_TOLERANCE = 0.03
-"""By how much of its length a lease or delay may seem too short: the nodes' clocks differ."""
+"""The fraction by which a lease or delay may seem too short, since the nodes' clocks differ."""
 
 DEFAULT_LEASE = format_duration(DEFAULT_LEASE_MS / 1000)
 
 REFUSALS = ("not_found", "conflict", "lease_lost")
-"""What the state itself may answer. Any other error says that nothing was done."""
+"""The errors that depend on the state. Any other error means that nothing was done."""
 
 READS = ("session_get", "queue_get")
 NOT_MODELLED = ("queue_cancel", "queue_retry")
@@ -34,25 +34,25 @@ SEVERAL = frozenset({"tasks", "limit"})
 NOT_CONTENT = ("request_id", "forward", "consistency", "wait")
 
 Answer: TypeAlias = object
-"""What a model says of an answer: a refusal's code, or values that can be compared and hashed."""
+"""The model's form of an answer: an error code, or hashable values."""
 
 Requests: TypeAlias = Map[str, tuple[str, Answer]]
-"""By request id: what was asked, and what it was answered."""
+"""Maps each request id to the request's content and its answer."""
 
 
 @frozen
-class Remembers:
-    """What a state has at least."""
+class ModelState:
+    """The part that all model states share: the requests that are deduplicated."""
 
     requests: Requests = field(factory=Map)
 
 
-S = TypeVar("S", bound=Remembers)
+S = TypeVar("S", bound=ModelState)
 Outcome: TypeAlias = tuple[S, Answer]
 
 
 def judged(history: Iterable[Operation], actions: Collection[str]) -> list[Operation]:
-    """Those of `actions` that promise anything: no local reads, and nothing that was not done."""
+    """Return the checkable operations of `actions`: no local reads, and none without effect."""
     return [
         operation
         for operation in history
@@ -65,12 +65,12 @@ def judged(history: Iterable[Operation], actions: Collection[str]) -> list[Opera
 
 @frozen
 class _Model(Generic[S]):
-    """Answers requests, and repeated ones as the first time. `repeated`: see `knowing`."""
+    """A model that answers a repeated request like its first attempt. `knowing` sets `repeated`."""
 
     repeated: frozenset[str] = frozenset()
 
     def _perform(self, state: S, operation: Operation) -> Iterable[Outcome[S]]:
-        """Each way in which it may go. Of several with one answer only the first counts."""
+        """Yield each possible outcome. Of several with the same answer, only the first counts."""
         raise NotImplementedError
 
     def _shown(self, result: Json) -> Answer:
@@ -89,7 +89,8 @@ class _Model(Generic[S]):
         request = operation.args.get("request_id")
         if request not in self.repeated:
             for after, answer in self._perform(state, operation):
-                if not (operation.pending and answer in REFUSALS):  # Nobody can tell.
+                # A refusal that no client saw has no observable effect.
+                if not (operation.pending and answer in REFUSALS):
                     yield after, answer
             return
         args = {name: arg for name, arg in operation.args.items() if name not in NOT_CONTENT}
@@ -123,7 +124,7 @@ class Session:
 
     @classmethod
     def of(cls, fields: Mapping[str, Json]) -> Session:
-        """From an answer or from the parameters of `session_open`."""
+        """Build a session from an answer or from the parameters of `session_open`."""
         return cls(
             host=fields["host"],
             root=fields.get("root", ""),
@@ -135,8 +136,8 @@ class Session:
 
 
 @frozen
-class SessionState(Remembers):
-    """Of one id, which is given out once. `session` is None before it is opened and once closed."""
+class SessionState(ModelState):
+    """The state of one id, which is never reused. `session` is None unless it is open."""
 
     session: Session | None = None
     opened: bool = False
@@ -144,12 +145,16 @@ class SessionState(Remembers):
 
 @frozen
 class SessionModel(_Model[SessionState]):
-    """`session_open`, `_get`, `_touch`, `_update` and `_close`, with whole ids, without times."""
+    """Models `session_open`, `_get`, `_touch`, `_update` and `_close`, with full ids and no
+    times.
+    """
 
     initial = SessionState()
 
     def partitions(self, history: Sequence[Operation]) -> dict[str, list[Operation]]:
-        """By id. An open of unknown outcome goes wherever it may have been the one."""
+        """Split by session id. An open with an unknown outcome joins each session it may have
+        made.
+        """
         parts: dict[str, list[Operation]] = {}
         opened: dict[str, str] = {}
         unknown = []
@@ -214,12 +219,12 @@ ON_A_SESSION: dict[str, Callable[[SessionState, Session, Args], Outcome[SessionS
 }
 
 
-# The queue, all tasks together: ids, tokens and the order of claims concern all of them.
+# The queue. It is not split, because ids, tokens and the order of claims span all tasks.
 
 
 @frozen
 class NewTask:
-    """What never changes of a task."""
+    """The immutable fields of a task."""
 
     queue: str
     host: str
@@ -230,7 +235,7 @@ class NewTask:
 
     @classmethod
     def of(cls, fields: Mapping[str, Json]) -> NewTask:
-        """From an answer or from the parameters of `queue_push`."""
+        """Build a task from an answer or from the parameters of `queue_push`."""
         return cls(
             queue=fields.get("queue", DEFAULT_QUEUE),
             host=fields.get("host", ""),
@@ -242,8 +247,8 @@ class NewTask:
 
 
 @frozen(cache_hash=True)
-class Shown:
-    """A task as far as answers and model both know it."""
+class TaskView:
+    """The fields of a task that both the answers and the model have."""
 
     number: int
     new: NewTask
@@ -254,7 +259,7 @@ class Shown:
     result: str = "null"
 
     @classmethod
-    def of(cls, fields: Mapping[str, Json]) -> Shown:
+    def of(cls, fields: Mapping[str, Json]) -> TaskView:
         return cls(
             number=int(fields["id"]),
             new=NewTask.of(fields),
@@ -268,13 +273,14 @@ class Shown:
 
 @frozen(cache_hash=True)
 class Task:
-    """`ready_from`: when its delay may be over at the earliest, None if it has none.
+    """A task in the model.
 
-    `lease_to`: when its newest lease may run out at the earliest, None once its worker has
-    answered. It stays when the lease has run out, so that a late worker is told `lease_lost`.
+    `ready_from` is the earliest end of its delay, or None if it has none. `lease_to` is the
+    earliest end of its newest lease, or None once its worker has answered. `lease_to` stays after
+    the lease has expired, so that a late worker gets `lease_lost`.
     """
 
-    shown: Shown
+    shown: TaskView
     ready_from: float | None = None
     lease_to: float | None = None
 
@@ -290,7 +296,7 @@ class Task:
 
 
 @frozen(cache_hash=True)
-class QueueState(Remembers):
+class QueueState(ModelState):
     """Task n is `tasks[n - 1]`."""
 
     tasks: tuple[Task, ...] = ()
@@ -306,14 +312,14 @@ class QueueState(Remembers):
 
 
 def _task_of(operation: Operation) -> Mapping[str, Json] | None:
-    """The task in its answer."""
+    """Return the task in the operation's answer, if there is one."""
     if operation.pending or operation.refusal is not None:
         return None
     return operation.result["task"]  # type: ignore[no-any-return]
 
 
 def _earliest_end(operation: Operation, seconds: float) -> float:
-    """When so long a time from `operation` on may be over at the earliest."""
+    """Return the earliest end of a period of `seconds` that `operation` starts."""
     return operation.call + seconds * (1 - CLOCK_TOLERANCE)
 
 
@@ -322,7 +328,7 @@ def _earliest_lease_end(operation: Operation) -> float:
 
 
 def _with_age(task: Task, operation: Operation) -> Iterator[Task]:
-    """The task, and what it may have become without anybody's doing."""
+    """Yield the task, and its state after its lease has expired if that is possible by now."""
     yield task
     shown, lease_to = task.shown, task.lease_to
     if shown.state == "leased" and lease_to is not None and lease_to <= operation.latest:
@@ -332,11 +338,13 @@ def _with_age(task: Task, operation: Operation) -> Iterator[Task]:
 
 @frozen
 class QueueModel(_Model[QueueState]):
-    """`queue_push`, `_claim`, `_extend`, `_ack`, `_fail` and `_get` of one task at a time.
+    """Models `queue_push`, `_claim`, `_extend`, `_ack`, `_fail` and `_get` on single tasks.
 
-    What pending operations have done need not be guessed where an answer anywhere in the history
-    tells: `foreseen_tasks`, what the task of a number is; `foreseen_claims`, which task and worker
-    a token is for; `answered_claims`, the request id (or "") of the claim that was told a token.
+    The effect of a pending operation need not be guessed if any answer in the history shows it:
+
+    * `foreseen_tasks` maps a task number to its task.
+    * `foreseen_claims` maps a token to its task number and worker.
+    * `answered_claims` maps a token to the request id (or "") of the claim that received it.
     """
 
     foreseen_tasks: Mapping[int, NewTask] = field(factory=dict)
@@ -367,7 +375,7 @@ class QueueModel(_Model[QueueState]):
         return QueueModel(repeated_requests(operations), tasks, claims, answered)
 
     def helps(self, pending: Operation, following: Sequence[Operation]) -> bool:
-        """An answer to a claim matters for its task alone, a failure for all later claims too."""
+        """An ack or extension affects only its task. A failure also affects all later claims."""
         if pending.op in ("queue_push", "queue_claim"):
             return True
         request = pending.args.get("request_id")
@@ -384,7 +392,7 @@ class QueueModel(_Model[QueueState]):
 
     def _shown(self, result: Json) -> Answer:
         task = result["task"]
-        return None if task is None else Shown.of(task), result.get("changed")
+        return None if task is None else TaskView.of(task), result.get("changed")
 
     def push(self, state: QueueState, operation: Operation) -> Iterator[Outcome[QueueState]]:
         new = NewTask.of(operation.args)
@@ -397,13 +405,13 @@ class QueueModel(_Model[QueueState]):
         if self.foreseen_tasks.get(number, new) == new:
             seconds = parse_duration(operation.args.get("delay", "0s"))
             ready_from = _earliest_end(operation, seconds) if seconds else None
-            task = Task(Shown(number, new), ready_from)
+            task = Task(TaskView(number, new), ready_from)
             yield state.put(task), (task.shown, True)
 
     def claim(self, state: QueueState, operation: Operation) -> Iterator[Outcome[QueueState]]:
-        """Nobody but a task of which it is not sure may come before one that surely is ready.
+        """Claim a task. Only a task whose readiness is uncertain may be passed over.
 
-        Which queue has its turn among those of the highest priority is left open.
+        Any of the queues with the highest priority may be served first.
         """
         args, token = operation.args, state.last_token + 1
         worker, lease_to = args["worker"], _earliest_lease_end(operation)
@@ -459,7 +467,7 @@ class QueueModel(_Model[QueueState]):
 
 
 def _named(operation: Operation) -> tuple[str, str]:
-    """The ids of tasks in its answer and in its parameters."""
+    """Return the task ids in the operation's answer and in its parameters."""
     task = _task_of(operation) or {}
     return task.get("id", ""), operation.args.get("id", "")
 
@@ -480,7 +488,7 @@ def _ack(task: Task, operation: Operation) -> Task:
 
 
 def _fail(task: Task, operation: Operation) -> Task:
-    """Without `retry_after` the backoff is the machine's; it may be over at any time."""
+    """Without `retry_after`, the state machine chooses the backoff, which may end at any time."""
     shown = task.shown
     if shown.attempt >= shown.new.max_attempts:
         return Task(evolve(shown, state="dead"))

@@ -1,4 +1,4 @@
-"""What seeds came to, and the table of a run."""
+"""The results of seeds, and the table that summarizes a run."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from attrs import define, field
 from tests.simulation.history import Operation
 
 FAULT = "fault "
-"""Counts of what went wrong on purpose begin so."""
+"""The prefix of the counters of injected faults."""
 
 HEADLINES = (
     "elections won",
@@ -24,7 +24,7 @@ HEADLINES = (
 
 @define
 class Report:
-    """What one seed came to. `violation` is empty if all promises held."""
+    """The result of one seed. `violation` is empty if all properties held."""
 
     seed: int
     violation: str = ""
@@ -39,9 +39,10 @@ class Report:
 
 @define
 class Totals:
-    """The sums over all seeds of one simulator; nothing of a single seed is kept.
+    """The sums over all seeds of one simulator. Single reports are not kept.
 
-    `compared`, `equal`: short seeds that were run under two hash seeds, and gave one history.
+    `compared` counts the short seeds that ran under two hash seeds, and `equal` those of them that
+    gave the same trace.
     """
 
     seeds: int = 0
@@ -64,7 +65,7 @@ class Totals:
         self.counts += report.counts
 
     def rows(self) -> dict[str, str]:
-        """The table's lines, in order; what was not counted is missing."""
+        """Return the table's rows in order, without faults that never occurred."""
         faults = sorted(name for name in self.counts if name.startswith(FAULT))
         speed = self.simulated_seconds / self.cpu_seconds if self.cpu_seconds else 0.0
         return {
@@ -81,7 +82,7 @@ class Totals:
         }
 
     def others(self) -> str:
-        """What was counted besides."""
+        """Return the counters that the table omits."""
         return ", ".join(
             f"{name} {self.counts[name]:,}"
             for name in sorted(self.counts)
@@ -90,7 +91,7 @@ class Totals:
 
 
 def table(totals: Mapping[str, Totals]) -> str:
-    """In Markdown, a column for each simulator."""
+    """Format a Markdown table with a column for each simulator."""
     columns = {kind: total.rows() for kind, total in totals.items()}
     names = _merged([list(rows) for rows in columns.values()])
     lines = [f"| | {' | '.join(columns)} |", f"|---|{'---|' * len(columns)}"]
@@ -101,7 +102,7 @@ def table(totals: Mapping[str, Totals]) -> str:
 
 
 def _merged(lists: Sequence[Sequence[str]]) -> list[str]:
-    """All names once; what only a later list has comes behind its neighbour there."""
+    """Merge the lists without duplicates. A new name goes after its predecessor in its own list."""
     merged: list[str] = []
     for names in lists:
         place = 0

@@ -1,12 +1,12 @@
 """Simulate many seeds: `python -m tests.simulation.run --seeds 300 --seconds 60`.
 
-Runs both simulators on all cores, the daemon for a tenth of the seeds and half of the time each;
-`--kind` narrows it to one of them, which then has all the seeds and seconds; `hostile` is the core
-with a member that lies, `hostile-member` the daemon with one, and `hostile-clients` the daemon with
-clients that send anything. Ends with a table.
+By default this runs the core and daemon simulators on all cores, the daemon with a tenth of the
+seeds at half the length, and ends with a table. `--kind` selects one simulator, which gets all
+seeds and seconds. `hostile` is the core with a member that lies, `hostile-member` the daemon with
+one, and `hostile-clients` the daemon with clients that send arbitrary requests.
 
-Prints, for a seed that breaks a promise, the command that replays it; with `--seed S
---transcript` everything that happened in that seed, a line an event.
+A seed with a violation prints the command that replays it. `--seed S --transcript` prints one line
+for each event of that seed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from pathlib import Path
 
-from tests.simulation.farm import Cut, outcomes
 from tests.simulation.jobs import (
     SIMULATORS,
     Job,
@@ -28,19 +27,20 @@ from tests.simulation.jobs import (
     plans,
     unequal_under_hash_seeds,
 )
+from tests.simulation.pool import Aborted, outcomes
 from tests.simulation.report import Report, Totals, table
 
 PROGRESS_SECONDS = 30.0
 MAX_REPEATED = 20
-"""Violations that are shown once more behind the table."""
+"""The most violations that are repeated after the table."""
 
 LIMIT_BASE_SECONDS = 120.0
 LIMIT_FACTOR = 5.0
-"""A seed is cut that takes longer than so much, and than its simulated time so often; even the
-daemon needs a thirtieth of that time."""
+"""A seed is aborted after `LIMIT_BASE_SECONDS` plus this multiple of its simulated time. Even the
+daemon needs only a thirtieth of that."""
 
 
-def parsed(arguments: Sequence[str] | None) -> argparse.Namespace:
+def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation.run",
         description=__doc__,
@@ -69,17 +69,17 @@ def parsed(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    options = parsed(arguments)
+    options = parse_arguments(arguments)
     if options.histories:
         options.histories.mkdir(parents=True, exist_ok=True)
     if options.seed is not None:
         chosen = plans(options.kind, options.seed, 1, options.seconds)
         jobs = chain.from_iterable(plan.jobs(options.histories) for plan in chosen)
-        return max(replayed(job, options.transcript) for job in jobs)
+        return max(replay_seed(job, options.transcript) for job in jobs)
     chosen = plans(options.kind, options.first, options.seeds, options.seconds)
     totals = {plan.kind: Totals() for plan in chosen}
     unequal = compared(totals, range(options.first, options.first + options.hash_seeds))
-    violated = many(chosen, totals, options.jobs, options.histories)
+    violated = run_seeds(chosen, totals, options.jobs, options.histories)
     for kind, total in totals.items():
         print(f"\n{kind}, also counted: {total.others()}")
     print(f"\n{table(totals)}")
@@ -87,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 1 if violated or unequal else 0
 
 
-def replayed(job: Job, transcript: bool) -> int:
+def replay_seed(job: Job, transcript: bool) -> int:
     """Run one seed and print what happens."""
     report = perform(job, transcript=transcript)
     for line in report.transcript:
@@ -98,7 +98,7 @@ def replayed(job: Job, transcript: bool) -> int:
 
 
 def compared(totals: dict[str, Totals], seeds: range) -> bool:
-    """Whether any of these short seeds is another history under another hash seed."""
+    """Return whether the trace of any of these short seeds depends on the hash seed."""
     found = False
     for kind, total in totals.items() if seeds else ():
         print(f"{kind}: {len(seeds)} short seeds under two hash seeds", flush=True)
@@ -110,16 +110,16 @@ def compared(totals: dict[str, Totals], seeds: range) -> bool:
     return found
 
 
-def many(
+def run_seeds(
     chosen: Sequence[Plan], totals: dict[str, Totals], processes: int, histories: Path | None
 ) -> list[str]:
-    """Run all seeds; returns what was broken and how to replay it, the first of it."""
+    """Run all seeds, and return the first violations with their replay commands."""
     limit = LIMIT_BASE_SECONDS + LIMIT_FACTOR * max(plan.seconds for plan in chosen)
     jobs = chain.from_iterable(plan.jobs(histories) for plan in chosen)
     violated: list[str] = []
     shown = time.monotonic()
     for job, outcome in outcomes(perform, jobs, processes, limit):
-        report = Report(job.seed, outcome.reason) if isinstance(outcome, Cut) else outcome
+        report = Report(job.seed, outcome.reason) if isinstance(outcome, Aborted) else outcome
         totals[job.kind].add(report)
         if report.violation:
             said = f"VIOLATION in {job.kind} seed {job.seed} {report.violation}"

@@ -1,10 +1,10 @@
-"""Leaders that end one after the other, in the middle of taking over, with guards that prove it.
+"""Simulates failover by proof, with leaders that crash one after another as they take office.
 
-Aimed at take-over by proof: no client, no disk that fails, but crashes just when a tenure
-begins, guards that are lost, an operator who recovers what is left; and an adversary who sends
-all nodes every pledge, every secret that is out, and rubbish. Two nodes never run the services.
+There are no clients and no failing disks. Instead nodes crash just as a tenure begins, guards are
+lost, and an operator recovers the cluster from one node. An adversary sends all nodes every
+commitment, every revealed secret and random bytes. Two nodes must never run the services at once.
 
-    python -m tests.simulation.successions SEED     # what happened in it
+    python -m tests.simulation.successions SEED     # prints the seed's events
 """
 
 from __future__ import annotations
@@ -32,27 +32,28 @@ from tests.storage.memory_store import Disk
 
 SECONDS = 4.0
 IN_A_ROW = 0.6
-"""Of the seeds: five nodes, whose leaders only crash and are soon back, so that none waits long."""
+"""The share of seeds with five nodes whose leaders only crash and soon return, so that failovers
+follow each other quickly."""
 FORMING_SECONDS = 30.0
 SERVICES = ("first",)
-WAYS_SECONDS = (0.001, 0.004)
-"""What a datagram takes."""
+LATENCY_SECONDS = (0.001, 0.004)
+"""The bounds of a datagram's latency."""
 LOST = 0.2
-"""Of the datagrams."""
-TROUBLE_WITHIN_SECONDS = (0.003, 0.01, 0.05, 0.4)
-"""After a tenure has begun; small ones are in the middle of it."""
+"""The share of datagrams that are lost."""
+FAULT_WITHIN_SECONDS = (0.003, 0.01, 0.05, 0.4)
+"""The longest delays from a tenure's start to a fault. Short ones interrupt the start."""
 UNHEARD = 0.25
-"""Of the tenures: nobody hears of their `acquired`, or that it is committed."""
-HANDED_OVER = 0.3
-"""Of the seeds: what is recovered may end with a `released`."""
+"""The share of tenures in which no other node learns of `acquired`, or that it is committed."""
+SWITCHOVER_SHARE = 0.3
+"""The share of seeds with a final switchover, so that the recovered log may end with `released`."""
 MAX_ENTRIES_LOST = 12
 RECOVERED_SECONDS = 1.5
-"""How long who was recovered is watched."""
+"""How long the recovered node is observed."""
 
 
 @define
 class Outcome:
-    """`proven`: tenures whose end was proven to somebody. `violation` is empty if there is none."""
+    """`proven` counts the tenures whose end was proven. `violation` is empty if there was none."""
 
     violation: str = ""
     begun: int = 0
@@ -68,10 +69,10 @@ class Successions:
         self._outcome = outcome
         self._cluster = Cluster(nursery, seed=seed)
         self._secrets: set[bytes] = set()
-        self._pledges: set[str] = set()
+        self._commitments: set[str] = set()
         self._begun = trio.Event()
         self._leader = ""
-        self._is_troubled = False
+        self._faults_enabled = False
         self._kept_down: set[str] = set()
         self.services = ServiceCluster(
             self._cluster, nursery, SERVICES, lambda process: None, self._new_guard
@@ -103,48 +104,48 @@ class Successions:
             self._secrets.add(secret)
         for name in self._cluster.disks:
             if name != sender and self._random.random() > LOST:
-                self._nursery.start_soon(self._bring, name, secret)
+                self._nursery.start_soon(self._deliver, name, secret)
 
-    async def _bring(self, name: str, data: bytes) -> None:
-        await trio.sleep(self._random.uniform(*WAYS_SECONDS))
+    async def _deliver(self, name: str, data: bytes) -> None:
+        await trio.sleep(self._random.uniform(*LATENCY_SECONDS))
         if name in self._cluster.up:
             self._cluster.up[name].node.fence_proofs.on_datagram(data)
 
     async def _intrude(self) -> None:
-        """Somebody who hears all that is said, and can say anything."""
+        """Act as an adversary that sees all traffic and can send any datagram."""
         while True:
             await trio.sleep(self._random.uniform(0.0, 0.1))
-            hashes = [each for p in self._pledges for each in (p.encode(), bytes.fromhex(p))]
+            hashes = [each for p in self._commitments for each in (p.encode(), bytes.fromhex(p))]
             known = [*sorted(self._secrets), *sorted(hashes), self._random.randbytes(SECRET_BYTES)]
             for name in sorted(self._cluster.up):
                 for data in self._random.sample(known, len(known) // 2):
                     self._cluster.up[name].node.fence_proofs.on_datagram(data)
 
-    # Troubles.
+    # Faults.
 
-    def _begins(self, node: str, pledge: str) -> None:
-        self._say(f"{node} begins a tenure, pledge {pledge[:8] or 'none'}")
+    def _begins(self, node: str, commitment: str) -> None:
+        self._say(f"{node} begins a tenure, pledge {commitment[:8] or 'none'}")
         self._outcome.begun += 1
         self._leader = node
-        if pledge:
-            self._pledges.add(pledge)
-        if self._is_troubled and self._random.random() < UNHEARD:
+        if commitment:
+            self._commitments.add(commitment)
+        if self._faults_enabled and self._random.random() < UNHEARD:
             self._random.choice((self._crash_unheard, self._crash_once_acquired))(node)
         else:
             self._begun.set()
 
-    async def _trouble(self) -> None:
+    async def _inject_faults(self) -> None:
         while not self.services.lives.overlaps():
             with trio.move_on_after(2.0):
                 await self._begun.wait()
             self._begun = trio.Event()
-            within = self._random.choice(TROUBLE_WITHIN_SECONDS)
+            within = self._random.choice(FAULT_WITHIN_SECONDS)
             await trio.sleep(self._random.uniform(0, within))
             if self._leader in self._cluster.up:
                 kinds = (self._crash, self._crash, self._crash, self._crash_both, self._lose_guard)
-                others = (self._isolate, self._lose_guard_and_lead)
-                trouble = self._random.choice((*kinds, *others))
-                (self._crash if self._in_a_row else trouble)(self._leader)
+                others = (self._isolate, self._lose_guard_and_resign)
+                fault = self._random.choice((*kinds, *others))
+                (self._crash if self._in_a_row else fault)(self._leader)
 
     def _crash(self, name: str) -> None:
         self._say(f"{name} crashes")
@@ -153,7 +154,7 @@ class Successions:
         self._nursery.start_soon(self._revive, name, away_seconds)
 
     def _crash_unheard(self, name: str) -> None:
-        """What it says last reaches nobody."""
+        """Isolate the node just before it crashes, so that its last messages are lost."""
         self._say(f"{name} is cut off for its last moments")
         self._cluster.isolate(name)
 
@@ -191,8 +192,10 @@ class Successions:
         guard.cut_off()
         self._nursery.start_soon(self._guard_returns, name)
 
-    def _lose_guard_and_lead(self, name: str) -> None:
-        """Another leads at once, while the service inside this daemon still ends."""
+    def _lose_guard_and_resign(self, name: str) -> None:
+        """Lose the guard and resign, so that another node leads while a service still stops
+        here.
+        """
         self._lose_guard(name)
         self._cluster.up[name].node.replica.resign("as if its disk had failed")
 
@@ -216,7 +219,7 @@ class Successions:
             self._say(f"{name} is back")
             await self._cluster.restart(name)
 
-    # The whole.
+    # The run.
 
     async def run(self) -> None:
         size = 5 if self._in_a_row else self._random.choice([3, 5])
@@ -224,20 +227,20 @@ class Successions:
         with trio.fail_after(FORMING_SECONDS):
             await self._cluster.form(*names)
         self._nursery.start_soon(self._intrude)
-        self._is_troubled = True
+        self._faults_enabled = True
         with trio.move_on_after(SECONDS):
-            await self._trouble()
-        self._is_troubled = False
+            await self._inject_faults()
+        self._faults_enabled = False
         await self._recover(names)
         self._outcome.violation = "; ".join(
             f"{one} and {other} ran at once" for one, other in self.services.lives.overlaps()
         )
 
     async def _recover(self, names: list[str]) -> None:
-        """All die, and an operator goes on with one whose log may lack the newest entries."""
+        """Crash all nodes, then recover from one whose log may lack the newest entries."""
         with trio.move_on_after(RECOVERED_SECONDS):
             await self._cluster.until(self.services.lives.running)
-            if self._random.random() < HANDED_OVER and self._leader in self._cluster.up:
+            if self._random.random() < SWITCHOVER_SHARE and self._leader in self._cluster.up:
                 with suppress(NefiaError):
                     await self._cluster.ask(self._leader, "transfer_leader")
                 await self._cluster.until(self.services.lives.running)

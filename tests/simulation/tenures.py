@@ -1,8 +1,8 @@
-"""That no two nodes may run the leader's services at once, over a whole simulation.
+"""Checks that no two nodes are ever allowed to run the services at once.
 
 A tenure begins when the leader may start services: its no-op is committed, the tenures that its
-voters know of are over, and its lease runs. It ends at the last lease's end plus the stop budget,
-also if the process has died or stands still: then it is the guard that ends them.
+voters know of are over, and its lease runs. It ends one stop budget after the last lease. That
+holds for a dead or frozen process too, since its guard then stops the services.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @define
 class _Tenure:
-    """In real time. `instance` is that of the data directory, which one guard serves."""
+    """One tenure, in real time."""
 
     node_id: str
     term: int
@@ -33,14 +33,16 @@ class Overlap(Exception):
 
 
 class Tenures:
-    """All tenures of one simulation. A new one may begin only when all of other nodes are over."""
+    """The tenures of one simulation. One may begin only after those of all other nodes have
+    ended.
+    """
 
     def __init__(self) -> None:
         self.begun = 0
         self._current: dict[str, _Tenure] = {}
 
     def observe(self, node: SimulatedNode, raft: Raft, now: float) -> None:
-        """After an input of a leader. Raises Overlap."""
+        """Call this after each input of a leader. Raises Overlap."""
         leader = raft.leader
         assert leader
         if raft.commit_index < leader.term_start or raft.lease_end == -inf:

@@ -1,4 +1,4 @@
-"""A modest share of what `python -m tests.simulation.run` does, and that a seed is a history."""
+"""Runs a few seeds of `python -m tests.simulation.run`, and checks that they are deterministic."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ BATCHES, SEEDS_PER_BATCH, SECONDS = 10, 5, 60.0
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
-def test_all_promises_hold(batch: int) -> None:
+def test_all_properties_hold(batch: int) -> None:
     first = batch * SEEDS_PER_BATCH
     reports: list[Report] = []
     for seed in range(first, first + SEEDS_PER_BATCH):
@@ -20,13 +20,13 @@ def test_all_promises_hold(batch: int) -> None:
         reports.append(report)
         replay = f"python -m tests.simulation.run --seed {seed} --seconds {SECONDS:g} --transcript"
         assert not report.violation, f"{report.violation}\nreplay: {replay}"
-    # Promises are easily kept by a cluster in which nothing happens.
+    # A cluster in which nothing happens would pass trivially.
     assert sum(report.counts["elections won"] for report in reports) >= SEEDS_PER_BATCH
     assert sum(report.counts["entries committed"] for report in reports) > 100
     assert sum(report.counts["linearizability checks"] for report in reports) > 10
 
 
-def test_a_seed_is_one_history_whatever_the_hash_seed() -> None:
+def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("core", [3, 8, 13]) == []
 
 

@@ -1,4 +1,4 @@
-"""A small share of `python -m tests.simulation.corruptions`."""
+"""Runs a few seeds of `python -m tests.simulation.corruptions`."""
 
 from __future__ import annotations
 

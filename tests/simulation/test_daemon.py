@@ -1,4 +1,4 @@
-"""A modest share of `python -m tests.simulation.run --kind daemon`; a seed is a history."""
+"""Runs a few seeds of the daemon simulator, and checks that they are deterministic."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 3, 20.0
 
 
 @pytest.mark.parametrize("batch", range(BATCHES))
-def test_all_promises_hold(batch: int) -> None:
+def test_all_properties_hold(batch: int) -> None:
     first = batch * SEEDS_PER_BATCH
     counts: Counter[str] = Counter()
     for seed in range(first, first + SEEDS_PER_BATCH):
@@ -26,22 +26,22 @@ def test_all_promises_hold(batch: int) -> None:
         assert not report.violation, (
             f"{report.violation}\nreplay: python -m tests.simulation.run {replay}"
         )
-    # Promises are easily kept by a cluster in which nothing happens.
+    # A cluster in which nothing happens would pass trivially.
     assert counts["elections won"] > SEEDS_PER_BATCH
     assert counts["entries committed"] > 60
     assert counts["operations judged"] > 120
     assert counts["histories linearizable"] > SEEDS_PER_BATCH
 
 
-def test_a_seed_is_one_history_whatever_the_hash_seed() -> None:
+def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("daemon", [1, 8]) == []
 
 
 def test_the_state_does_not_depend_on_wall_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The trace has the digest of the state after each entry.
+    """The trace includes the state's digest after each entry.
 
-    All that is left out is what is told of wall clocks: the times that the history shows, and the
-    warning that two of them differ.
+    Only the reports of wall clocks are disabled: the times in the event history, and the warning
+    about clock skew.
     """
     monkeypatch.setattr("nefia.node.monitors.clock_skew.MAX_CLOCK_DIFFERENCE_MS", math.inf)
     monkeypatch.setattr(

@@ -1,4 +1,4 @@
-"""A modest share of `python -m tests.simulation.run --kind hostile-clients`."""
+"""Runs a few seeds of `python -m tests.simulation.run --kind hostile-clients`."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from tests.simulation.jobs import SIMULATORS
 SEEDS, SECONDS = 5, 4.0
 
 
-def test_no_request_ends_a_node_or_leaves_one_stuck() -> None:
+def test_no_request_crashes_a_node_or_leaves_one_stuck() -> None:
     counts: Counter[str] = Counter()
     for seed in range(SEEDS):
         report = SIMULATORS["hostile-clients"](seed, SECONDS)
         replay = f"--kind hostile-clients --seed {seed} --seconds {SECONDS:g} --transcript"
         assert not report.violation, f"{report.violation}\nreplay: tests.simulation.run {replay}"
         counts.update(report.counts)
-    # A client who is always refused proves nothing.
+    # The test would prove nothing if all requests were refused.
     assert counts["hostile requests done"] > 150
     assert counts["hostile requests refused"] > 300

@@ -376,7 +376,7 @@ def test_illegal_queue(name: str) -> None:
     assert isinstance(check(QueueModel(), ILLEGAL_QUEUE[name]), Violation)
 
 
-def test_the_shortest_wrong_beginning_is_shown() -> None:
+def test_the_shortest_failing_prefix_is_shown() -> None:
     later = [updated(f"/{number}", (number, number + 0.5)) for number in range(10, 20)]
     wrong = seen("", (4, 5))
     beside = updated("/y", (4, 30), "c")
@@ -393,7 +393,7 @@ def test_the_search_is_bounded() -> None:
     assert verdict == Undecided(2)
 
 
-def test_what_is_not_modelled_is_no_verdict() -> None:
+def test_an_unmodelled_operation_gives_no_verdict() -> None:
     with pytest.raises(ValueError, match="not modelled"):
         check(QueueModel(), [unknown("a", "queue_cancel", {"id": "1"}, 0)])
 

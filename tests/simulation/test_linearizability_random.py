@@ -1,7 +1,7 @@
-"""The checker and its models against what the real state machine and the real actions answer.
+"""Tests the checker and its models on the answers of the real state machine and actions.
 
-The log is perfect: each action takes effect at one moment, while the intervals in which clients
-wait overlap, and some of the answers get lost.
+Replication is ideal: each action takes effect atomically. The intervals in which clients wait
+overlap, and some answers are lost.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from tests.simulation.models import QueueModel, SessionModel
 
 DAY_MS = 86_400_000
 CLIENTS = 8
-NOBODY = "f" * 16
+UNKNOWN_SESSION = "f" * 16
 
 
 @define
-class Truth:
-    """A node of one. Each action takes effect at `now`, in seconds of cluster time."""
+class SingleNode:
+    """A single node. Each action takes effect at `now`, in seconds of cluster time."""
 
     now: float = 0.0
     state: Machine = field(factory=Machine)
@@ -49,11 +49,11 @@ class Truth:
         return self.state.apply(self.state.applied_index + 1, [change])[0]
 
     @property
-    def replica(self) -> Truth:
+    def replica(self) -> SingleNode:
         return self
 
     @property
-    def applier(self) -> Truth:
+    def applier(self) -> SingleNode:
         return self
 
     async def read(self) -> Machine:
@@ -79,17 +79,19 @@ class Truth:
 
 @define
 class Clients:
-    """What they know, and with it what they may ask next."""
+    """Generates requests from the ids and tokens that the clients have seen."""
 
     random: Random
-    sessions: list[str] = field(factory=lambda: [NOBODY])
+    sessions: list[str] = field(factory=lambda: [UNKNOWN_SESSION])
     tasks: list[str] = field(factory=lambda: ["1"])
     claims: list[tuple[str, int]] = field(factory=lambda: [("1", 1)])
     asked: list[tuple[str, dict[str, Json]]] = field(factory=list)
     number: int = 0
 
     def ask(self) -> tuple[str, dict[str, Json]]:
-        """An action and its parameters; now and then the same as before, under its request id."""
+        """Return an action and its parameters. Sometimes repeat an earlier one with its request
+        id.
+        """
         if self.asked and self.random.random() < 0.1:
             return self.random.choice(self.asked)
         op = self.random.choice(list(ASK))
@@ -143,21 +145,21 @@ ASK: dict[str, Callable[[Clients], dict[str, Json]]] = {
 
 
 async def _play(random: Random, length: int, unknown_share: float) -> list[Operation]:
-    """Operations that take effect one after the other, while their intervals overlap."""
-    truth, clients = Truth(), Clients(random)
+    """Return a history whose operations take effect in sequence while their intervals overlap."""
+    node, clients = SingleNode(), Clients(random)
     free = dict.fromkeys((f"c{number}" for number in range(CLIENTS)), 0.0)
     history = []
     for _ in range(length):
         client = min(free, key=lambda each: free[each])
-        truth.now = max(truth.now + random.expovariate(20), free[client])
+        node.now = max(node.now + random.expovariate(20), free[client])
         op, args = clients.ask()
-        call = random.uniform(free[client], truth.now)
-        free[client] = returned = truth.now + random.expovariate(4)
+        call = random.uniform(free[client], node.now)
+        free[client] = returned = node.now + random.expovariate(4)
         fate = random.random()
         if fate < unknown_share / 2:
             history.append(Operation(client, op, args, call, None, None))
             continue
-        answer = await truth.perform(op, args)
+        answer = await node.perform(op, args)
         if fate < unknown_share:
             history.append(Operation(client, op, args, call, None, None))
             continue
@@ -179,7 +181,7 @@ SEEDS = st.integers(0, 2**32)
 
 @settings(max_examples=60, deadline=None)
 @given(SEEDS, st.integers(0, 60))
-def test_what_the_state_machine_does_is_legal(seed: int, length: int) -> None:
+def test_histories_of_the_real_state_machine_are_linearizable(seed: int, length: int) -> None:
     history = play(seed, length)
     for verdict in (check(SessionModel(), history), check(QueueModel(), history)):
         assert isinstance(verdict, Linearizable), verdict
@@ -195,7 +197,7 @@ def test_long_histories_take_few_steps(seed: int) -> None:
 
 
 def _wrong(operation: Operation, random: Random) -> Operation:
-    """The same with an answer that nothing can have led to."""
+    """Return the operation with an impossible answer."""
     if "session" in operation.result:
         shown = {"session": operation.result["session"] | {"cwd": "/never-written"}}
     else:

@@ -1,4 +1,4 @@
-"""The command line: what is run, what is written down, and the table."""
+"""The simulators' command line: the seeds that it runs, the files that it writes, and its table."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_run_ends_with_one_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert any(name.startswith("fault: ") for name in named)
 
 
-def test_a_violation_is_told_with_the_command_that_shows_it(
+def test_a_violation_is_reported_with_its_replay_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broken = Report(41, "at 1.0 s: two leaders", transcript=["1.0 n1 leads"])
@@ -56,7 +56,7 @@ def test_only_the_daemon_has_histories(capsys: pytest.CaptureFixture[str]) -> No
     assert "no clients' histories" in capsys.readouterr().err
 
 
-def test_a_history_can_be_judged_by_whoever_reads_it(tmp_path: Path) -> None:
+def test_an_exported_history_can_be_checked_by_its_reader(tmp_path: Path) -> None:
     assert run.main(["--seed", "2", "--seconds", "16", "--histories", str(tmp_path)]) == 0
     (written,) = tmp_path.iterdir()
     assert written.name == "daemon-2.jsonl"
@@ -66,7 +66,7 @@ def test_a_history_can_be_judged_by_whoever_reads_it(tmp_path: Path) -> None:
     assert len(history) > 50
     assert isinstance(check(QueueModel(), history), Linearizable)
     assert isinstance(check(SessionModel(), history), Linearizable)
-    # The same with two clients that hold one task by one token is none.
+    # The history is not linearizable once a second client holds a task with the same token.
     claim = next(o for o in history if o.op == "queue_claim" and (o.result or {}).get("task"))
     twice = Operation("thief", "queue_claim", {"worker": "thief"}, claim.latest + 1, *_later(claim))
     assert isinstance(check(QueueModel(), [*history, twice]), Violation)
@@ -77,7 +77,7 @@ def _later(claim: Operation) -> tuple[object, float]:
     return {**claim.result, "task": task}, claim.latest + 2
 
 
-def test_the_table_has_what_only_one_simulator_counts() -> None:
+def test_the_table_includes_counters_of_only_one_simulator() -> None:
     core, daemon = Totals(), Totals()
     core.add(Report(1, counts=Counter({"fault crash": 1200, "fault wipe": 2})))
     daemon.add(Report(1, "broken", counts=Counter({"fault crash": 3, "fault reset": 4})))

@@ -9,7 +9,7 @@ from tests.simulation.successions import simulate
 SEEDS = int(os.environ.get("NEFIA_TEST_SUCCESSIONS", "8"))
 
 
-def test_no_two_nodes_run_the_services_whoever_dies_and_whatever_is_sent() -> None:
+def test_no_crash_or_datagram_lets_two_nodes_run_the_services() -> None:
     proven = 0
     for seed in range(SEEDS):
         outcome = simulate(seed)

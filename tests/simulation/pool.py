@@ -1,4 +1,4 @@
-"""Many jobs on many cores; one that hangs or dies costs its own outcome and nothing else."""
+"""A pool of worker processes in which a job that hangs or dies affects no other job."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 from attrs import frozen
 
 START_LIMIT_SECONDS = 120.0
-"""For a process to start and import what it needs."""
+"""The time that a worker may take to start and import its modules."""
 
 PROCESSES = get_context("spawn")
 """A forked process would keep its siblings' pipes open."""
@@ -22,19 +22,20 @@ R = TypeVar("R")
 
 
 @frozen
-class Cut:
-    """Instead of a result: why there is none."""
+class Aborted:
+    """The outcome of a job that produced no result."""
 
     reason: str
 
 
 def outcomes(
     task: Callable[[J], R], jobs: Iterable[J], processes: int, limit_seconds: float
-) -> Iterator[tuple[J, R | Cut]]:
-    """`task` of each job, as they end. No more is kept than one job and one result a process.
+) -> Iterator[tuple[J, R | Aborted]]:
+    """Yield each job with the result of `task`, in order of completion.
 
-    A job that takes longer than `limit_seconds` of real time is cut, with its process. `task` and
-    jobs have to be picklable. Raises RuntimeError if a process does not even start.
+    Each process holds at most one job and one result. A job that takes longer than `limit_seconds`
+    of real time is aborted, and its process is replaced. `task` and the jobs must be picklable.
+    Raises RuntimeError if a process fails to start.
     """
     left = iter(jobs)
     workers = [_Worker(task) for _ in range(processes)]
@@ -42,7 +43,7 @@ def outcomes(
         while busy := [worker for worker in workers if worker.deadline is not None]:
             for worker in _ended(busy):
                 job, outcome = worker.job, worker.outcome()
-                if isinstance(outcome, Cut):
+                if isinstance(outcome, Aborted):
                     worker.end()
                     workers[workers.index(worker)] = _Worker(task)
                     if job is None:
@@ -58,7 +59,7 @@ def outcomes(
 
 
 class _Worker(Generic[J, R]):
-    """A process. `job` is None while it starts; `deadline` is None when it has nothing to do."""
+    """A worker process. `job` is None while it starts, and `deadline` is None while it is idle."""
 
     def __init__(self, task: Callable[[J], R]) -> None:
         self.connection, far_end = PROCESSES.Pipe()
@@ -75,15 +76,15 @@ class _Worker(Generic[J, R]):
             self.connection.send(job)
             self.deadline = time.monotonic() + limit_seconds
 
-    def outcome(self) -> R | Cut | None:
-        """Of its job; None once it has started."""
+    def outcome(self) -> R | Aborted | None:
+        """Return the outcome of its job, or None if it has only just started."""
         if not self.connection.poll():
-            return Cut("it took too long and was cut")
+            return Aborted("it took too long and was cut")
         try:
             result: R | None = self.connection.recv()
         except EOFError:
             self._process.join()
-            return Cut(f"its process ended with exit code {self._process.exitcode}")
+            return Aborted(f"its process ended with exit code {self._process.exitcode}")
         return result
 
     def end(self) -> None:
@@ -93,7 +94,7 @@ class _Worker(Generic[J, R]):
 
 
 def _ended(busy: list[_Worker[J, R]]) -> list[_Worker[J, R]]:
-    """Those that have something to say, or whose time is over."""
+    """Wait for workers that have a result or are past their deadline, and return them."""
     nearest = min(worker.deadline for worker in busy if worker.deadline is not None)
     ready = connection.wait(
         [worker.connection for worker in busy], max(0.0, nearest - time.monotonic())
@@ -107,7 +108,7 @@ def _ended(busy: list[_Worker[J, R]]) -> list[_Worker[J, R]]:
 
 
 def _work(task: Callable[[J], R], to_parent: Connection) -> None:
-    """The process: says that it has started, then performs jobs until nobody sends any."""
+    """The worker's main loop. It reports its start, then runs jobs until the pipe closes."""
     with suppress(EOFError, KeyboardInterrupt, BrokenPipeError):
         to_parent.send(None)
         while True:

@@ -1,4 +1,4 @@
-"""Jobs that end, hang, die and cannot start, on processes of their own."""
+"""The worker pool, with jobs that finish, hang or die, and workers that cannot start."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from functools import partial
 
 import pytest
 
-from tests.simulation.farm import Cut, outcomes
+from tests.simulation.pool import Aborted, outcomes
 
 LIMIT_SECONDS = 3.0
 NEVER_SECONDS = 3600.0
 
 
 def half(number: int) -> int:
-    """2 hangs, and 3 takes its process with it."""
+    """Hang for 2, and kill the process for 3."""
     if number == 2:
         time.sleep(NEVER_SECONDS)
     if number == 3:
@@ -29,17 +29,17 @@ def test_every_job_has_its_outcome() -> None:
     assert got == {number: number // 2 for number in range(10, 30)}
 
 
-def test_what_hangs_or_dies_is_cut_and_the_rest_goes_on() -> None:
+def test_a_job_that_hangs_or_dies_is_aborted_and_the_others_continue() -> None:
     got = dict(outcomes(half, range(8), processes=2, limit_seconds=LIMIT_SECONDS))
     assert got == {
         **{number: number // 2 for number in (0, 1, 4, 5, 6, 7)},
-        2: Cut("it took too long and was cut"),
-        3: Cut("its process ended with exit code 7"),
+        2: Aborted("it took too long and was cut"),
+        3: Aborted("its process ended with exit code 7"),
     }
 
 
 def test_jobs_are_taken_one_by_one() -> None:
-    """Twenty thousand seeds are not held in memory, neither before nor after."""
+    """Neither the jobs nor the results of twenty thousand seeds are held in memory."""
     taken = 0
 
     def jobs() -> Iterator[int]:
@@ -63,7 +63,7 @@ def second(_first: object, number: int) -> int:
 
 
 class _Unpicklable:
-    """Can be sent, but not read."""
+    """An object that kills the process which unpickles it."""
 
     def __reduce__(self) -> tuple[object, ...]:
         return (os._exit, (9,))
