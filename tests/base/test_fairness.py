@@ -1,4 +1,4 @@
-"""An allowance leaves the event loop to others for as long as its turns take."""
+"""An allowance yields the event loop to other tasks for as long as its own turns take."""
 
 from __future__ import annotations
 

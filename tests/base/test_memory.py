@@ -1,4 +1,4 @@
-"""The memory that a process may use, from made-up /proc and cgroup files and from a real rlimit."""
+"""A process's memory limit, read from fake /proc and cgroup files and from a real rlimit."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_limit_of_a_cgroup_counts(tmp_path, case):
 
 
 @pytest.mark.parametrize("case", UNLIMITED)
-def test_without_one_the_machine_counts(tmp_path, case):
+def test_without_a_cgroup_limit_the_machines_memory_counts(tmp_path, case):
     assert found(tmp_path, *UNLIMITED[case]) == 128 * MIB
 
 

@@ -20,23 +20,23 @@ from nefia.base.errors import Conflict, NotFound, first_of, unwrapped
 from nefia.base.system import notify_manager, why_not_secret
 
 
-def test_an_operator_sees_the_first_error_of_the_world() -> None:
+def test_an_operator_sees_the_first_external_error() -> None:
     first = Conflict("first")
     inner = ExceptionGroup("inner", [first])
     assert unwrapped(ExceptionGroup("", [inner, NotFound("second")])) is first
 
 
-def test_a_mistake_of_ours_stays_whole() -> None:
+def test_a_group_with_a_bug_stays_whole() -> None:
     group = ExceptionGroup("", [Conflict("of the world"), AssertionError("ours")])
     assert unwrapped(group) is group
 
 
-def test_what_is_no_group_is_its_own_first() -> None:
+def test_a_single_exception_is_its_own_first() -> None:
     error = ValueError()
     assert first_of(error) is error
 
 
-async def test_the_same_is_news_once_in_a_while(autojump_clock: MockClock) -> None:
+async def test_a_repeated_message_is_throttled(autojump_clock: MockClock) -> None:
     news = LogThrottle(TrioNodeClock())
     assert [news.should_log("it") for _ in range(2)] == [True, False]
     assert (
@@ -57,14 +57,14 @@ async def test_the_same_is_news_once_in_a_while(autojump_clock: MockClock) -> No
         (0o600, 4711, "belongs to the user 4711"),
     ],
 )
-def test_who_may_read_a_secret(mode: int, user: int | None, reason: str | None) -> None:
+def test_the_permissions_of_a_secret_file(mode: int, user: int | None, reason: str | None) -> None:
     owner = os.geteuid() if user is None else user
     why = why_not_secret(Path("/key"), os.stat_result((mode, 0, 0, 0, owner, 0, 0, 0, 0, 0)))
     assert why is None if reason is None else reason in str(why)
 
 
 @pytest.mark.parametrize("address", ["/{}/manager", "@{}/manager"])
-def test_a_manager_is_told(tmp_path: Path, address: str) -> None:
+def test_the_service_manager_is_notified(tmp_path: Path, address: str) -> None:
     name = address.format(str(tmp_path).strip("/"))
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(name.replace("@", "\0"))
@@ -73,6 +73,6 @@ def test_a_manager_is_told(tmp_path: Path, address: str) -> None:
         assert manager.recv(100) == b"READY=1\nSTATUS=up"
 
 
-def test_a_manager_that_is_not_there_is_not_waited_for(tmp_path: Path) -> None:
+def test_a_missing_service_manager_is_not_waited_for(tmp_path: Path) -> None:
     notify_manager("", "READY=1")
     notify_manager(str(tmp_path / "nobody"), "READY=1")

@@ -1,4 +1,4 @@
-"""The shorter way to read a socket: what trio's own way gives, bytes, end and errors."""
+"""The fast path for reading a socket gives the same bytes, EOF and errors as Trio's."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def test_waits_for_bytes_and_takes_no_more_than_asked_for() -> None:
     far.close()
 
 
-async def test_the_end_is_no_bytes() -> None:
+async def test_eof_is_empty_bytes() -> None:
     stream, far = pair()
     far.close()
     async with stream:
@@ -52,7 +52,7 @@ async def test_a_reset_is_a_broken_stream() -> None:
             await receive(stream, 10)
 
 
-async def test_who_is_closed_while_it_waits_is_told() -> None:
+async def test_closing_the_stream_wakes_a_waiting_reader() -> None:
     stream, far = pair()
     async with trio.open_nursery() as nursery:
 
@@ -66,7 +66,7 @@ async def test_who_is_closed_while_it_waits_is_told() -> None:
     far.close()
 
 
-async def test_who_has_closed_it_is_told() -> None:
+async def test_reading_a_closed_stream_raises() -> None:
     stream, far = pair()
     await stream.aclose()
     with pytest.raises(trio.ClosedResourceError):
@@ -74,7 +74,7 @@ async def test_who_has_closed_it_is_told() -> None:
     far.close()
 
 
-async def test_other_streams_are_asked_themselves() -> None:
+async def test_other_streams_use_their_own_method() -> None:
     mine, theirs = trio.testing.memory_stream_pair()
     await mine.send_all(b"abc")
     assert await receive(theirs, 10) == b"abc"

@@ -1,4 +1,4 @@
-"""Durations and sizes: what people write, what is refused and why, and the way there and back."""
+"""Parsing and formatting of durations and sizes, including errors and round trips."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nefia.base.text import (
 )
 
 EXACT_NANOSECONDS = 2**51
-"""26 days: as far as a float of seconds tells nanoseconds apart, with a bit to spare."""
+"""26 days, over which a float of seconds still resolves nanoseconds with a margin."""
 
 DURATIONS = {
     "0": 0.0,
@@ -135,7 +135,7 @@ def test_durations_are_shown_without_empty_parts(seconds: float, text: str) -> N
 
 
 @given(st.integers(0, EXACT_NANOSECONDS))
-def test_a_duration_survives_the_way_there_and_back(nanoseconds: int) -> None:
+def test_a_duration_survives_a_round_trip(nanoseconds: int) -> None:
     seconds = nanoseconds / 10**9
     assert parse_duration(format_duration(seconds)) == seconds
 
@@ -158,7 +158,7 @@ def test_any_text_is_a_duration_or_a_value_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("seconds", [-1.0, float("nan"), float("inf")])
-def test_only_a_program_error_shows_an_impossible_duration(seconds: float) -> None:
+def test_formatting_an_impossible_duration_is_a_bug(seconds: float) -> None:
     with pytest.raises(AssertionError):
         format_duration(seconds)
 

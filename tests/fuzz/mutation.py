@@ -1,4 +1,4 @@
-"""Bytes that are nearly right: what a parser has to see that shall refuse everything else."""
+"""Mutates valid inputs into nearly valid ones, which get deepest into a parser."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ MAX_MUTATIONS = 6
 MAX_RANDOM_BYTES = 300
 MAX_REPEATED = 64
 EDGES = (0, 1, 0x7F, 0x80, 0xFF, 0x90, 0xDC, 0xDD, 0xDE, 0xDF, 0xC4, 0xC6, 0xC7, 0xCF, 0xD9)
-"""Among them what msgpack begins arrays, maps, integers and long strings with."""
+"""Boundary values, including msgpack's type bytes for arrays, maps, integers and long strings."""
 NUMBERS = (b"\xcf" + b"\xff" * 8, b"\xd3\x80" + b"\0" * 7, b"\xcf\x7f" + b"\xff" * 7)
-"""The largest and the smallest that msgpack has a form for, and the largest with a sign."""
+"""msgpack's largest unsigned, smallest signed and largest signed integers."""
 LENGTHS = (b"\xff" * 4, b"\x7f\xff\xff\xff", b"\0" * 4, b"\x80\0\0\0", b"\xff" * 8)
 
 Mutation = Callable[[bytearray, Random, Sequence[bytes]], None]
@@ -37,7 +37,7 @@ def _length(data: bytearray, random: Random, seeds: Sequence[bytes]) -> None:
 
 
 def _number(data: bytearray, random: Random, seeds: Sequence[bytes]) -> None:
-    """In place of what is often a small number, or a type."""
+    """Replace one byte, often a small number or a type, by an extreme integer."""
     start = _place(data, random)
     data[start : start + 1] = random.choice(NUMBERS)
 
@@ -81,7 +81,7 @@ MUTATIONS: tuple[Mutation, ...] = (
 
 
 def mutated(seeds: Sequence[bytes], random: Random) -> bytes:
-    """One of `seeds` with a few mutations; now and then, bytes with no sense at all."""
+    """Return one of `seeds` with a few mutations, or occasionally random bytes."""
     if random.randrange(16) == 0:
         return random.randbytes(random.randrange(MAX_RANDOM_BYTES))
     data = bytearray(random.choice(seeds))

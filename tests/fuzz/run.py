@@ -1,9 +1,9 @@
-"""Long sessions: as many mutated inputs as one likes, with bounded memory and every failure kept.
+"""Fuzz the parsers with any number of mutated inputs, in bounded memory.
 
-python -m tests.fuzz.run [--inputs 1000000] [--seed 0] [--only NAME]
+    python -m tests.fuzz.run [--inputs 1000000] [--seed 0] [--only NAME]
 
-Input n of a target is made from the seed, the target's name and n alone. A failure prints the input
-in hexadecimal and the command that repeats it; the exit code is 1.
+Input n of a target depends only on the seed, the target's name and n. A failure prints the input in
+hexadecimal and the command that repeats it, and the exit code is 1.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from tests.fuzz.mutation import mutated
 from tests.fuzz.targets import TARGETS, Target
 
 SPARE_BYTES = 512 * 1024 * 1024
-"""What the process may take beyond what it has after its first inputs."""
+"""How much the process may grow after its warm-up."""
 WARM_UP = 200
 SLOW_SECONDS = 2.0
-"""An input that takes more of the processor counts as a failure."""
+"""An input that takes more CPU time counts as a failure."""
 
 
 def input_of(target: Target, seed: int, number: int) -> bytes:
@@ -36,7 +36,7 @@ def limit_memory() -> None:
 
 
 def attack(target: Target, seed: int, first: int, count: int) -> str:
-    """Why the target has failed, and on what; empty if it has not."""
+    """Run `count` inputs. Return the first failure with its input, or "" if there is none."""
     for number in range(first, first + count):
         data = input_of(target, seed, number)
         began = time.process_time()

@@ -1,8 +1,8 @@
-"""The state machine under all that a leader takes: bytes are read as choices of what to ask.
+"""Fuzzes the state machine. The input bytes are read as choices of commands and arguments.
 
-Commands are made from their own definitions, so that a new one takes part by itself. What a leader
-would refuse is left out; the rest must be applied, and leave a state of which everything can be
-shown, stored and restored.
+Commands are built from their definitions, so a new one is fuzzed automatically. Commands that a
+leader would refuse are skipped. The rest must apply, and leave a state that can be shown, stored
+and restored.
 """
 
 from __future__ import annotations
@@ -72,11 +72,11 @@ SENSIBLE: dict[str, Sequence[object]] = {
     "keepalive_seconds": (0,),
     "lifetime_ms": (0, 1_000, limits.DAY_MS),
 }
-"""By the name of a field: what gets further than most."""
+"""Values by field name that are likely to pass validation."""
 
 
 class Choices:
-    """`data` runs out some time; then it is always the first of all things."""
+    """Reads choices from `data`. Once it runs out, the first item is always chosen."""
 
     def __init__(self, data: bytes) -> None:
         self._data = iter(data)
@@ -91,7 +91,7 @@ class Choices:
 
     def value(self, name: str, kind: Any) -> Any:
         if name == "machine":
-            return Words.name  # `Membership.check_machine` sees to that
+            return Words.name  # `Membership.check_machine` guarantees this name.
         if name in SENSIBLE and self.of((True, True, True, False)):
             return self.of(SENSIBLE[name])
         if name in ("allowed_ips", "networks", "reserved"):
@@ -126,8 +126,8 @@ USUAL: tuple[type[Command], ...] = (
 SEEDS = tuple([Random(number).randbytes(300) for number in range(8)])
 
 
-def asked(choices: Choices, machine: Machine) -> Iterator[Command]:
-    """One command, or a restore of a state into which a fault has come."""
+def next_commands(choices: Choices, machine: Machine) -> Iterator[Command]:
+    """Yield one command, or the steps of a restore that may be malformed."""
     match choices.of(("any", "usual", "usual", "crafted", "restore", "tunnel")):
         case "tunnel":
             yield choices.part(commands.AddTunnelPeer)
@@ -143,14 +143,14 @@ def asked(choices: Choices, machine: Machine) -> Iterator[Command]:
         case _:
             for step in steps("fuzzed", list(machine.snapshot_records()), 1):
                 yield (
-                    spoilt(choices, step)
+                    corrupted(choices, step)
                     if isinstance(step, RestorePart)
                     else shifted(choices, step)
                 )
 
 
 def shifted(choices: Choices, step: Step) -> Step:
-    """With other numbers, near to its own, or as it was."""
+    """Return the step unchanged, or with one of its numbers shifted."""
     numbers = {f.name: getattr(step, f.name) for f in msgspec.structs.fields(step) if f.type is int}
     if not choices.happens():
         return step
@@ -158,8 +158,8 @@ def shifted(choices: Choices, step: Step) -> Step:
     return replace(step, **{name: number + choices.of((1, -1, 2**52))})
 
 
-def spoilt(choices: Choices, part: RestorePart) -> RestorePart:
-    """With another value in one field of one record, or as it was."""
+def corrupted(choices: Choices, part: RestorePart) -> RestorePart:
+    """Return the part unchanged, or with another value in one field of one record."""
     sessions, tasks = part.records()
     records: list[Any] = choices.of((tasks, sessions))
     if records and choices.happens():
@@ -175,14 +175,14 @@ def spoilt(choices: Choices, part: RestorePart) -> RestorePart:
 
 
 def live(data: bytes) -> None:
-    """Raises whatever goes wrong."""
+    """Apply the commands that `data` encodes. Any exception is a bug."""
     choices, machine, now_ms = Choices(data), Machine(application=hosted(Words)), 1_000
     for _ in range(MAX_COMMANDS):
         if choices.left <= 0:
             break
         now_ms = max(now_ms, machine.time_ms) + choices.of(WAITS_MS)
         request_id = choices.of(("", "", "", "r-1", "r-2"))
-        for command in asked(choices, machine):
+        for command in next_commands(choices, machine):
             with suppress(InvalidArgument, TooLarge):
                 validate(command, request_id)
                 change = Change(now_ms, request_id, command)
@@ -196,7 +196,7 @@ def live(data: bytes) -> None:
 
 
 def stored(machine: Machine) -> list[tuple[str, Record]]:
-    """Its snapshot. A node that begins with that answers as one that has applied all."""
+    """Return the machine's snapshot, after checking that it loads into an equal machine."""
     records: list[tuple[str, Record]] = [
         (kind, codec.RECORDS.decode(codec.RECORDS.encode(record)))
         for kind, record in machine.snapshot_records()
@@ -209,7 +209,7 @@ def stored(machine: Machine) -> list[tuple[str, Record]]:
 
 
 def examine(machine: Machine) -> None:
-    """It can be shown, stored, read again, and put back into any cluster."""
+    """Check that the state can be shown, stored, read back and restored into another cluster."""
     views = Views(1_790_000_000_000)
     tasks, _ = machine.list_tasks(limit=1_000)
     json_bytes(views.tasks(tasks))

@@ -1,4 +1,4 @@
-"""What reads bytes from outside, and what it may do with them: return, or raise its own error."""
+"""The parsers of untrusted bytes. Each must return, or raise its documented error."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ END = b"-----END CERTIFICATE-----\n"
 
 @frozen
 class Target:
-    """`run` raises for a mistake of ours only. `weight`: inputs in each hundred or so."""
+    """One parser. `run` raises only for a bug. `weight` is its relative share of the inputs."""
 
     name: str
     seeds: Callable[[], Sequence[bytes]]
@@ -65,7 +65,9 @@ class Target:
 
 @cache
 def recorded(name: str) -> tuple[bytes, ...]:
-    """The encodings in fixtures/wire/: indented lines of hexadecimal bytes."""
+    """Return the encodings in a file of fixtures/wire/, which are its indented hexadecimal
+    lines.
+    """
     lines = (FIXTURES / name).read_text().splitlines()
     return tuple(bytes.fromhex(line) for line in lines if line.startswith("  "))
 
@@ -116,7 +118,7 @@ def frames() -> tuple[bytes, ...]:
 
 
 def read_frames(data: bytes) -> None:
-    """In pieces of every size; what is held is bounded by the limit and what was fed last."""
+    """Feed pieces of random sizes. The buffer never exceeds the limit plus the last piece."""
     pieces, reader = Random(len(data)), FrameReader(MAX_HELLO_BYTES)
     fed = 0
     while fed < len(data):
@@ -131,7 +133,7 @@ def read_frames(data: bytes) -> None:
         assert len(reader._buffer) <= MAX_HELLO_BYTES + len(piece)
 
 
-# Snapshots: what a leader offers, and what an operator puts back.
+# Snapshots that a leader offers, or that an operator restores.
 
 
 @cache
@@ -144,7 +146,7 @@ def offers() -> tuple[bytes, ...]:
 
 @cache
 def restoring() -> tuple[Step, ...]:
-    """The steps that put back two tasks and a session."""
+    """Return the steps that restore two tasks and a session."""
     machine = Machine()
     session = OpenSession("0011aabb", "web-1", "/", "/", "root", "sh", {"a": "b"}, 60_000, 1_000)
     tasks = (NewTask(b"1", key="k"), NewTask(b"2", delay_ms=9_000, priority=-3))
@@ -160,10 +162,10 @@ def parts() -> tuple[bytes, ...]:
     return part.sessions, part.tasks
 
 
-def put_back(data: bytes) -> None:
+def restore_records(data: bytes) -> None:
     begin, *_, end = restoring()
     for sessions, tasks in ((data, parts()[1]), (parts()[0], data)):
-        endure(begin, RestorePart("r", 0, sessions, tasks), end)
+        apply_steps(begin, RestorePart("r", 0, sessions, tasks), end)
 
 
 def read_step(data: bytes) -> None:
@@ -171,11 +173,13 @@ def read_step(data: bytes) -> None:
     with suppress(InvalidArgument):
         step = decode_step(b64encode(data).decode())
         for steps_taken in ((step, part, end), (begin, step, end), (begin, part, step)):
-            endure(*steps_taken)
+            apply_steps(*steps_taken)
 
 
-def endure(*steps_taken: Step) -> None:
-    """Whatever a leader takes of them, the machine goes on: it would fail on all nodes at once."""
+def apply_steps(*steps_taken: Step) -> None:
+    """Apply the steps that a leader would accept. An exception here would stop all nodes at
+    once.
+    """
     machine, claim = Machine(), ClaimTasks("w", "", "", 1_000, 10)
     taken: list[Command] = []
     for step in steps_taken:
@@ -214,7 +218,7 @@ def read_lines(data: bytes) -> None:
             assert len(encode_error(parsed.seq, parsed.error)) <= MAX_LINE_BYTES + 1
 
 
-# TLS: before anybody has proved anything.
+# TLS, before the peer is authenticated.
 
 
 @cache
@@ -235,7 +239,7 @@ def context() -> SSL.Context:
         return tls_context(load_credentials(write(Path(directory), bake("both", "node-1"))))
 
 
-def ends() -> tuple[TlsObject, ssl.MemoryBIO, ssl.MemoryBIO]:
+def tls_server() -> tuple[TlsObject, ssl.MemoryBIO, ssl.MemoryBIO]:
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = TlsObject(context())
     server.wrap_bio(incoming, outgoing, server_side=True, server_hostname=None)
@@ -244,7 +248,7 @@ def ends() -> tuple[TlsObject, ssl.MemoryBIO, ssl.MemoryBIO]:
 
 @cache
 def hellos() -> tuple[bytes, ...]:
-    """What clients begin with: ours, one that speaks older versions too, and alerts after it."""
+    """Return ClientHellos: ours, one that also offers TLS 1.2, and ours followed by alerts."""
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     ours = TlsObject(context())
     ours.wrap_bio(incoming, outgoing, server_side=False, server_hostname=None)
@@ -260,7 +264,7 @@ def hellos() -> tuple[bytes, ...]:
 
 
 def begin_tls(data: bytes) -> None:
-    server, incoming, _ = ends()
+    server, incoming, _ = tls_server()
     incoming.write(data)
     incoming.write_eof()
     for _ in range(4):
@@ -269,7 +273,7 @@ def begin_tls(data: bytes) -> None:
     assert server.verdict.certificate is None, "nobody has shown one"
 
 
-# The port for new machines.
+# The join port.
 
 
 REQUEST = """\
@@ -280,7 +284,7 @@ VdRinfKgADAKBggqhkjOPQQDAgNIADBFAiB4tuxSLZZlyPViP1dMwUqR3z3aYq25
 goVGTMybqgpPjAIhAN1xj5y5/N3UiErfbKOii7jWuwUWcsSdZstZlaShPiiU
 -----END CERTIFICATE REQUEST-----
 """
-"""What `ask_for_certificate` has made once: it is another each time."""
+"""A recorded result of `ask_for_certificate`, which differs on each call."""
 
 
 def questions() -> tuple[bytes, ...]:
@@ -308,7 +312,7 @@ TARGETS = (
     Target("batches", lambda: recorded("batches.txt"), decoding(codec.decode_batch), 15),
     Target("snapshot offers", offers, decoding(INFOS.decode), 5),
     Target("restore steps", lambda: [b64decode(encode_step(s)) for s in restoring()], read_step, 3),
-    Target("restored records", parts, put_back, 3),
+    Target("restored records", parts, restore_records, 3),
     Target("state machine", lambda: states.SEEDS, states.live, 4),
     Target("records", lambda: recorded("records.txt"), decoding(codec.RECORDS.decode), 10),
     Target("admin lines", lambda: LINES, read_lines, 25),

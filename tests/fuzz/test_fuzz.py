@@ -1,6 +1,6 @@
-"""A short share of the fuzzing in every run; `nox -s fuzz` has the long sessions.
+"""A short run of the fuzzer. `nox -s fuzz` runs the long one.
 
-hypothesis drives the same mutations here, so that what it finds comes out as small as it can be.
+Here Hypothesis drives the same mutations, so that it can shrink a failing input.
 """
 
 from __future__ import annotations
@@ -33,21 +33,21 @@ def test_hypothesis_finds_nothing(target: Target) -> None:
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
-def test_a_share_of_the_long_session(target: Target) -> None:
+def test_a_short_session_finds_nothing(target: Target) -> None:
     count = INPUTS * target.weight // 20
     assert attack(target, seed=0, first=0, count=count) == ""
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
-def test_what_is_right_is_among_the_inputs(target: Target) -> None:
-    """Else they would all be refused at the first byte, and prove nothing of the rest."""
+def test_valid_inputs_are_among_the_inputs(target: Target) -> None:
+    """Otherwise all inputs could be refused at their first byte, and test nothing else."""
     inputs = {input_of(target, 0, number) for number in range(400)}
     assert any(seed in inputs for seed in target.seeds())
     for seed in target.seeds():
         target.run(seed)
 
 
-def test_a_failure_is_told_with_the_command_that_repeats_it() -> None:
+def test_a_failure_is_reported_with_the_command_that_repeats_it() -> None:
     def run(data: bytes) -> None:
         if b"\xff" in data:
             raise KeyError("a mistake")

@@ -29,7 +29,7 @@ KERNEL_OPTIONS = (
 
 
 def run_in_guest(job: str, seconds: float) -> int:
-    """Print the script's output and return its exit status. The guest's disks forget everything."""
+    """Print the script's output and return its exit status. Writes to the disks are discarded."""
     with tempfile.TemporaryDirectory(prefix="nefia-guest-") as name:
         code, console = code_disk(Path(name), job), Path(name) / "console"
         with _only_guest():
@@ -44,7 +44,7 @@ def run_in_guest(job: str, seconds: float) -> int:
 
 
 def _follow(argv: list[str]) -> int | None:
-    """Run qemu and print what it says, until the job's status comes."""
+    """Run qemu and print its output until the job's exit status arrives."""
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(
         argv, text=True, errors="replace", start_new_session=True, **pipes

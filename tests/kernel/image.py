@@ -70,7 +70,7 @@ systemctl --quiet disable nginx conntrackd
 
 
 def debian() -> Path:
-    """The root directory of Debian with its own kernel."""
+    """Return the root directory of a Debian system with its stock kernel."""
     return system(
         RELEASE,
         f"--include={','.join(PACKAGES.split())}",
@@ -80,7 +80,7 @@ def debian() -> Path:
 
 
 def system_disk() -> Path:
-    """Debian with nefia's dependencies. The disk is built again only when those change."""
+    """Return a disk of Debian with nefia's dependencies. It is rebuilt only when those change."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     packages = (*dependencies, *TEST_PACKAGES)
     base, recipe = debian(), repr((packages, FILES, SETUP))
@@ -106,7 +106,9 @@ def _install(root: Path, packages: tuple[str, ...]) -> None:
 
 
 def code_disk(directory: Path, job: str) -> Path:
-    """A new disk in `directory` with the checkout as it is, and `job` as the script to run."""
+    """Return a new disk in `directory` with the current checkout, and `job` as the script to
+    run.
+    """
     root, disk = directory / "root", directory / "code.img"
     with layer(debian(), root):
         code = root / "opt/src"

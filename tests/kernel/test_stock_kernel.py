@@ -95,7 +95,7 @@ def test_a_hub_runs_under_apparmor(tmp_path):
         assert sorted(key == "(none)" for key in keys) == [False, True, True, True]
         assert not denials(), "\n".join(denials())
 
-        # The profiles are in force: a copy of the file below /run is what they refuse.
+        # The profiles are in force, since they deny access to a copy of the file in /run.
         hub.host.run("cp", "/etc/wireguard/wg4.conf", "/run")
         for argv in ("wg-quick strip /run/wg4.conf", "wg set wg4 private-key /run/wg4.conf"):
             assert "Permission denied" in hub.run(argv.split()).stderr

@@ -21,7 +21,7 @@ class _Stopped(Exception):
 
 
 class Load(threading.Thread):
-    """Repeats each request under its id, on one node after the other, until it is answered."""
+    """Retries each request with the same id, on one node after another, until it is answered."""
 
     def __init__(self, cluster):
         super().__init__(daemon=True)
@@ -58,7 +58,7 @@ class Load(threading.Thread):
             self._error = error
 
     def paused(self):
-        """A context in which nothing is sent."""
+        """Return a context in which nothing is sent."""
         return self._asking
 
     def _ask(self, action, **params):

@@ -21,13 +21,13 @@ from tests.waiting import until
 
 NODES = ("node-1", "node-2", "node-3")
 SLOW = {"heartbeat_timeout": "8s", "election_timeout": "8s", "leader_lease": "6s"}
-"""The leader has to outlast its followers for a moment, to append entries that nobody else has."""
+"""The leader has to outlast its followers for a moment, to append entries that only it has."""
 TAIL_QUEUES = ("tail-b", "tail-a")
 TAIL_PRIORITY = 1000
 
 
 def cluster_of(release, directory, **raft):
-    """The three nodes of a release's fixture, at the addresses that its data directories record."""
+    """Return the three nodes of a release's fixture, at the addresses in its data directories."""
     prefix = f"127.70.{RELEASES.index(release) + 1}"
     daemons = []
     for number, name in enumerate(NODES, 1):
@@ -38,7 +38,7 @@ def cluster_of(release, directory, **raft):
 
 
 def stories_of(release, seeds):
-    """What `stories.py` writes in the release's environment."""
+    """Run `stories.py` in the release's environment, and return its output."""
     script = Path(__file__).with_name("stories.py")
     return subprocess.check_output([*program_of(release, "python"), "-P", script, *map(str, seeds)])
 

@@ -1,4 +1,4 @@
-"""Log entries, and the states that a release's own state machine makes of them.
+"""Generates log entries, and the states that a release's own state machine derives from them.
 
 This script runs in the release's environment: `python stories.py SEED... > FILE`. It writes a list
 of stories in msgpack. A story is a list of steps, and a step is the payload of one entry and either
@@ -50,7 +50,7 @@ class Story:
 
 
 def random_story(seed):
-    """Every kind of change, with repeated request ids, expiries and a restore."""
+    """Return a story with every kind of change, repeated request ids, expiries and a restore."""
     story, random, asked, saved = Story(), Random(seed), [], []
     for number in range(1, 301):
         story.now += random.choices((0, 40, 900, 20_000, 9 * HOUR_MS), (30, 30, 30, 9, 1))[0]
@@ -120,7 +120,7 @@ def random_command(story, random):
 
 
 def bulk_story():
-    """Records so large or so many that the bounds on one change cut it short."""
+    """Return a story whose records are so large or so many that changes reach their bounds."""
     story, large = Story(), b'"%s"' % (b"x" * 250_000)
     for number in range(36):
         task = commands.NewTask(large, key=f"key-{number}", max_attempts=1)

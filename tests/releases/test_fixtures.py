@@ -1,4 +1,4 @@
-"""What each release wrote is read today as that release meant it."""
+"""Today's code reads each release's data as that release meant it."""
 
 import lzma
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""Which releases a node talks to. `nox -s upgrade` tries the same with their real daemons."""
+"""Handshakes with the releases. `nox -s upgrade` repeats them with the real daemons."""
 
 import pytest
 from attrs import evolve
@@ -46,6 +46,6 @@ def test_a_migrated_node_refuses_a_call_from_the_first_release():
     assert "upgrade node-2 and keep its data directory" in error.message
 
 
-def test_no_node_goes_on_with_the_first_release_when_it_answers():
+def test_a_welcome_from_the_first_release_is_refused():
     assert handshake.check_welcome(old_welcome(2), HELLO) is None
     assert "upgrade node-1 and keep" in handshake.check_welcome(old_welcome(1), HELLO).message

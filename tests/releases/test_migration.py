@@ -22,7 +22,7 @@ from tests.releases.crashing import crash_at
 OLD_FILES = ("raft.db", "raft.journal")
 FLIPS = 10
 NODE = "node-3"
-"""It has entries in the database, and its last one only in the journal."""
+"""This node has entries in the database, and its last one only in the journal."""
 
 
 class Crash(BaseException):
@@ -42,7 +42,7 @@ def original(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def migrated(original, tmp_path_factory):
-    """The log after a migration that nothing disturbed."""
+    """The log after an uninterrupted migration."""
     directory = shutil.copytree(original, tmp_path_factory.mktemp("migrated") / "cluster")
     migrate_if_needed(directory, NODE)
     return data.stored_in(directory)

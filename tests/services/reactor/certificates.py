@@ -1,4 +1,4 @@
-"""A certificate for a Reactor: beacons check the name or address that they dial."""
+"""Certificates for a Reactor. Beacons verify the name or address that they connect to."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.tls.certificates import Recipe, bake, write
 class ReactorFiles(TlsFiles):
     @property
     def context(self) -> ssl.SSLContext:
-        """A beacon's."""
+        """The TLS context for a beacon."""
         return ssl.create_default_context(cafile=self.ca)
 
 

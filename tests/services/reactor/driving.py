@@ -1,4 +1,4 @@
-"""A Reactor over a state machine that commits at once, and beacons to talk to it."""
+"""Test drivers: a Reactor on a state machine that commits at once, and beacons that talk to it."""
 
 from __future__ import annotations
 
@@ -42,9 +42,10 @@ EVENT = {"id": "1", "type": "disk.usage", "host": "web-1", "severity": "warning"
 
 @define(eq=False)
 class FakeNode:
-    """Commits what it is given. `error` is raised instead; `gate` holds changes back while unset.
+    """Commits each change at once.
 
-    `loses` says that a change is made although its `error` is raised.
+    If `error` is set, it is raised instead, and with `loses` the change is applied all the same.
+    Changes wait while `gate` is an unset event.
     """
 
     driver: Driver = field(factory=Driver)
@@ -54,7 +55,7 @@ class FakeNode:
     commands: list[Command] = field(factory=list)
     leader: tuple[str | None, str | None] = ("n1", "10.0.0.1:9700")
     applied: trio.Event = field(factory=trio.Event)
-    """Never set: it has no history."""
+    """This event is never set, because the fake has no history."""
 
     @property
     def replica(self) -> FakeNode:
@@ -118,8 +119,8 @@ def reactor_config(*rules: RuleConfig, **fields: Any) -> ReactorConfig:
     return ReactorConfig(name="reactor", rules=rules or (rule(ENQUEUE),), **fields)
 
 
-class KeptNetwork(TcpNetwork):
-    """`listening` is what it has opened last."""
+class RecordingNetwork(TcpNetwork):
+    """Remembers the listeners that it opened last, in `listening`."""
 
     listening: Sequence[trio.SocketListener] = ()
 
@@ -130,12 +131,12 @@ class KeptNetwork(TcpNetwork):
 
 
 @define(eq=False)
-class Stage:
-    """A started Reactor. `url` is where it listens."""
+class RunningReactor:
+    """A running Reactor that listens at `url`."""
 
     reactor: Reactor
     node: FakeNode
-    network: KeptNetwork
+    network: RecordingNetwork
 
     @property
     def url(self) -> str:
@@ -147,17 +148,17 @@ class Stage:
         await self.reactor.reload()
 
 
-def made_reactor(
+def make_reactor(
     config: ReactorConfig,
     node: FakeNode,
     nursery: trio.Nursery,
-    network: KeptNetwork | None = None,
+    network: RecordingNetwork | None = None,
 ) -> Reactor:
     return Reactor(
         config,
         node=cast("Node", node),
         clock=TrioNodeClock(),
-        network=network or KeptNetwork(10.0),
+        network=network or RecordingNetwork(10.0),
         nursery=nursery,
     )
 
@@ -165,17 +166,17 @@ def made_reactor(
 @asynccontextmanager
 async def started(
     config: ReactorConfig | None = None, node: FakeNode | None = None
-) -> AsyncIterator[Stage]:
-    node, network = node or FakeNode(), KeptNetwork(10.0)
+) -> AsyncIterator[RunningReactor]:
+    node, network = node or FakeNode(), RecordingNetwork(10.0)
     async with trio.open_nursery() as nursery:
-        reactor = made_reactor(config or reactor_config(), node, nursery, network)
+        reactor = make_reactor(config or reactor_config(), node, nursery, network)
         await reactor.start(TENURE)
-        yield Stage(reactor, node, network)
+        yield RunningReactor(reactor, node, network)
         nursery.cancel_scope.cancel()
 
 
 def connected(url: str, **options: Any) -> AbstractAsyncContextManager[WebSocketConnection]:
-    """A beacon."""
+    """Connect to `url` as a beacon."""
     return open_beacon(url, TrioNodeClock(), **options)
 
 

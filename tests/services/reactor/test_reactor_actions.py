@@ -1,4 +1,4 @@
-"""What `exec` and `alert` really do: processes, sockets, and what is left of them."""
+"""The `exec` and `alert` actions, with real processes and sockets, and their cleanup."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ async def run(action: ExecConfig, **environment: str) -> str:
 
 
 class TestCommands:
-    async def test_the_event_is_on_its_input(self) -> None:
+    async def test_the_event_is_on_standard_input(self) -> None:
         assert json.loads(await run(shell("cat"))) == EVENT
 
     async def test_arguments_and_environment(self) -> None:
         said = await run(shell('echo "$1 $NEFIA_TERM"', "--host=${host}"), NEFIA_TERM="7")
         assert said == "--host=web-1 7\n"
 
-    async def test_the_daemons_environment_is_not_its_own(
+    async def test_the_daemons_environment_is_not_inherited(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("NOTIFY_SOCKET", "/run/systemd/notify")
@@ -59,7 +59,7 @@ class TestCommands:
         with pytest.raises(ActionFailed, match="signal 40"):
             await run(shell("kill -40 $$"))
 
-    async def test_no_shell_looks_at_a_value(self, tmp_path: Path) -> None:
+    async def test_no_shell_interprets_a_value(self, tmp_path: Path) -> None:
         value = f"$(touch {tmp_path}/touched); `id`"
         event, text = parse_event(json.dumps(EVENT | {"data": {"x": value}}))
         action = ExecConfig(run=(parse_template("/bin/echo"), parse_template("${data.x}")))
@@ -67,7 +67,7 @@ class TestCommands:
         assert result["output"] == f"{value}\n"
         assert not (tmp_path / "touched").exists()
 
-    async def test_other_ends_are_failures(self) -> None:
+    async def test_other_exits_are_failures(self) -> None:
         with pytest.raises(ActionFailed, match="exit code 3: oh no"):
             await run(shell("echo oh no >&2; exit 3"))
         with pytest.raises(ActionFailed, match="SIGKILL"):
@@ -82,14 +82,14 @@ class TestCommands:
         assert len(said) == MAX_OUTPUT_BYTES
         assert said.endswith("y\nend\n")
 
-    async def test_its_time_is_limited_and_nothing_is_left(self, tmp_path: Path) -> None:
+    async def test_a_timeout_kills_all_its_processes(self, tmp_path: Path) -> None:
         pid = tmp_path / "pid"
         script = f"sleep 60 & echo $! > {pid}; wait"
         with pytest.raises(ActionFailed, match="timeout"):
             await run(shell(script, timeout=0.3))
         await eventually(lambda: not lives(int(pid.read_text())))
 
-    async def test_what_it_leaves_behind_ends_with_it(
+    async def test_leftover_children_are_killed_at_its_exit(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(actions, "OUTPUT_SECONDS", 0.05)
@@ -132,7 +132,7 @@ class TestCommands:
         commands.fence()
         assert killed == []
 
-    async def test_what_is_started_when_the_fence_comes_is_killed_too(self) -> None:
+    async def test_a_command_that_is_starting_during_a_fence_is_killed_too(self) -> None:
         commands = Commands(TrioNodeClock())
         commands.fence()
         with pytest.raises(ActionFailed, match="SIGKILL"):
@@ -156,7 +156,7 @@ class TestCommands:
 
 
 class Webhook:
-    """A server that answers with `status` and keeps what it is sent."""
+    """A server that answers with `status` and records its requests."""
 
     def __init__(self) -> None:
         self.status = 204
@@ -250,11 +250,13 @@ class TestAlerts:
             await send(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
         assert "secret" not in failure.value.message
 
-    async def test_one_that_cannot_be_reached(self, alerts: AlertSender) -> None:
+    async def test_an_unreachable_webhook(self, alerts: AlertSender) -> None:
         with pytest.raises(ActionFailed, match="cannot be reached"):
             await send(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
 
-    async def test_one_that_does_not_answer(self, alerts: AlertSender, webhook: Webhook) -> None:
+    async def test_a_webhook_that_does_not_answer(
+        self, alerts: AlertSender, webhook: Webhook
+    ) -> None:
         webhook.hang.clear()
         with pytest.raises(ActionFailed, match="timeout"):
             await send(alerts, AlertConfig(webhook=webhook.url, timeout=0.2))
@@ -267,7 +269,7 @@ class TestAlerts:
         assert (told["rule"], told["host"], told["type"]) == ("rule", "web-1", "disk.usage")
         assert told["content"] == {"rule": "rule", "event": EVENT}
 
-    async def test_headers_of_ones_own(self, alerts: AlertSender, webhook: Webhook) -> None:
+    async def test_custom_headers(self, alerts: AlertSender, webhook: Webhook) -> None:
         action = AlertConfig(webhook=webhook.url, headers=(("content-type", "a/b"),))
         alerts.secrets = {action: Secrets(headers={"Authorization": "Bearer x"})}
         await send(alerts, action)
@@ -291,7 +293,7 @@ class TestAlerts:
         assert "secret" not in caught.value.message
 
 
-def test_a_signature_is_of_secret_body_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_signature_covers_secret_body_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
     documented: dict[str, Any] = {}
     exec(program("docs/reactor.md", "signature.py"), documented)
     is_signed, headers = documented["is_signed"], Secrets(b"key").signature(b"body")

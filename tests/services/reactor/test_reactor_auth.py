@@ -1,4 +1,4 @@
-"""Tokens and TLS: who comes in, and what a reload changes."""
+"""Authentication by tokens and TLS, and the effect of a reload on it."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ from tests.services.reactor.driving import (
     EVENT,
     TENURE,
     FakeNode,
-    KeptNetwork,
+    RecordingNetwork,
     asked,
     connected,
-    made_reactor,
+    make_reactor,
     reactor_config,
     rule,
     started,
@@ -108,7 +108,7 @@ def test_a_wrong_secret_is_not_quoted(
 
 
 @given(st.lists(st.binary(min_size=1), min_size=1, max_size=5), st.binary())
-def test_only_a_token_is_one(tokens: list[bytes], given_: bytes) -> None:
+def test_only_a_valid_token_is_accepted(tokens: list[bytes], given_: bytes) -> None:
     authenticator = Authenticator.of(dict.fromkeys(tokens, ALL_HOSTS))
     assert bool(authenticator.hosts_of([(b"authorization", b"Bearer " + given_)])) is (
         given_ in tokens
@@ -131,14 +131,12 @@ def test_only_a_token_is_one(tokens: list[bytes], given_: bytes) -> None:
         (TOKEN, 0o620, "read by others"),
     ],
 )
-def test_files_of_tokens_that_cannot_be_used(
-    tmp_path: Path, text: str, mode: int, says: str
-) -> None:
+def test_unusable_token_files(tmp_path: Path, text: str, mode: int, says: str) -> None:
     with pytest.raises(InvalidConfiguration, match=says):
         read_tokens(written(tmp_path, text, mode))
 
 
-def test_a_file_of_tokens_that_is_not_there(tmp_path: Path) -> None:
+def test_a_missing_token_file(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfiguration, match="No such file"):
         read_tokens(tmp_path / "none")
 
@@ -156,7 +154,7 @@ async def test_events_over_tls(tmp_path: Path) -> None:
             await beacon.get_message()
 
 
-async def test_without_tls_nobody_comes_in(tmp_path: Path) -> None:
+async def test_a_beacon_without_tls_is_refused(tmp_path: Path) -> None:
     files = certified(tmp_path)
     config = reactor_config(tls_cert_file=files.cert, tls_key_file=files.key)
     async with started(config) as stage:
@@ -190,7 +188,7 @@ def test_certificates_that_cannot_be_used(tmp_path: Path) -> None:
 
 
 class TestReload:
-    async def test_tokens_of_the_file_as_it_is_now(self, tmp_path: Path) -> None:
+    async def test_tokens_are_read_again(self, tmp_path: Path) -> None:
         config = reactor_config(token_file=written(tmp_path, TOKEN))
         async with (
             started(config) as stage,
@@ -205,7 +203,7 @@ class TestReload:
                 pass
             assert await asked(beacon, EVENT) == {"ack": "1"}, "who is in stays"
 
-    async def test_a_file_that_is_wrong_changes_nothing(self, tmp_path: Path) -> None:
+    async def test_an_invalid_file_changes_nothing(self, tmp_path: Path) -> None:
         config = reactor_config(token_file=written(tmp_path, TOKEN))
         async with started(config) as stage:
             written(tmp_path, "short")
@@ -240,8 +238,8 @@ class TestReload:
                 await stage.reload(listen="127.0.0.1:1")
 
 
-class Elsewhere(KeptNetwork):
-    """Whatever the address, it listens on another."""
+class RedirectingNetwork(RecordingNetwork):
+    """A network that ignores the given address and listens on another."""
 
     async def listen(self, bind_addr: str) -> Sequence[trio.SocketListener]:
         return await super().listen(f"127.0.0.1:{free_ports(1)[0]}")
@@ -256,9 +254,13 @@ class Elsewhere(KeptNetwork):
         ("0.0.0.0:1", ["reactor_without_token", "reactor_without_tls"]),
     ],
 )
-async def test_an_open_door_is_warned_of(listen: str, warnings: list[str]) -> None:
+async def test_a_listener_without_authentication_is_warned_of(
+    listen: str, warnings: list[str]
+) -> None:
     async with trio.open_nursery() as nursery:
-        reactor = made_reactor(reactor_config(listen=listen), FakeNode(), nursery, Elsewhere(1.0))
+        reactor = make_reactor(
+            reactor_config(listen=listen), FakeNode(), nursery, RedirectingNetwork(1.0)
+        )
         with capture_logs() as logs:
             await reactor.start(TENURE)
         assert [log["event"] for log in logs] == warnings

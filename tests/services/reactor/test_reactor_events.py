@@ -1,4 +1,4 @@
-"""Messages of beacons: whatever comes, it is an event or an error that says what is wrong."""
+"""Any message from a beacon yields an event, or an error that names the problem."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ EVENTS = st.fixed_dictionaries(
 
 
 @given(EVENTS, st.sampled_from([None, 2]))
-def test_an_event_is_what_was_sent(raw: dict[str, object], indent: int | None) -> None:
+def test_an_event_equals_the_message_that_was_sent(
+    raw: dict[str, object], indent: int | None
+) -> None:
     event, text = parse_event(json.dumps(raw, indent=indent))
     assert (event.id, event.type, event.host) == (raw["id"], raw["type"], raw["host"])
     assert event.severity == raw.get("severity", "info")
@@ -52,7 +54,7 @@ def test_an_event_is_what_was_sent(raw: dict[str, object], indent: int | None) -
 
 
 @given(st.text(st.characters(codec="utf-8")) | st.binary() | JSON.map(json.dumps))
-def test_whatever_comes_there_is_an_answer(message: str | bytes) -> None:
+def test_any_message_gets_an_answer(message: str | bytes) -> None:
     try:
         event, _ = parse_event(message)
     except (InvalidArgument, TooLarge) as error:
@@ -78,14 +80,14 @@ def test_whatever_comes_there_is_an_answer(message: str | bytes) -> None:
         ({"severty": "error"}, "severty"),
     ],
 )
-def test_an_error_names_what_is_wrong(change: dict[str, object], says: str) -> None:
+def test_an_error_names_the_problem(change: dict[str, object], says: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         parse_event(json.dumps(EVENT | change))
     assert says in caught.value.message
 
 
 @pytest.mark.parametrize("missing", ["id", "type", "host"])
-def test_what_is_needed(missing: str) -> None:
+def test_required_fields(missing: str) -> None:
     with pytest.raises(InvalidArgument, match=missing):
         parse_event(json.dumps({key: value for key, value in EVENT.items() if key != missing}))
 
@@ -96,7 +98,7 @@ def test_only_the_host_that_was_checked_is_passed_on() -> None:
     assert text == b'{"host":"web","id":"1","type":"t","data":{"n":1.10}}'
 
 
-def test_what_is_no_json_at_all() -> None:
+def test_messages_that_are_not_json() -> None:
     for message in (
         "",
         "{",
@@ -108,7 +110,7 @@ def test_what_is_no_json_at_all() -> None:
             parse_event(message)
 
 
-def test_the_limits_are_where_they_are_said_to_be() -> None:
+def test_the_limits_are_as_documented() -> None:
     frame = json.dumps(EVENT | {"data": {"x": ""}})
     parse_event(json.dumps(EVENT | {"data": {"x": "y" * (MAX_EVENT_BYTES - len(frame))}}))
     with pytest.raises(TooLarge):

@@ -1,4 +1,4 @@
-"""Beacons and the Reactor over real sockets: what is acknowledged, refused, bounded and closed."""
+"""The Reactor's listener on real sockets: acknowledgements, refusals, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.services.reactor.driving import (
     asked,
     connected,
     heard,
-    made_reactor,
+    make_reactor,
     reactor_config,
     rule,
     say,
@@ -53,8 +53,8 @@ async def closed_with(beacon: WebSocketConnection) -> tuple[int, str | None]:
     return caught.value.reason.code, caught.value.reason.reason
 
 
-async def introduced(address: str) -> trio.abc.Stream:
-    """A connection that has come through the handshake, and may say what no beacon would."""
+async def raw_connection(address: str) -> trio.abc.Stream:
+    """Return a raw connection after the handshake, on which a test can send invalid frames."""
     stream = await TcpNetwork(10.0).dial(address)
     await stream.send_all(UPGRADE)
     assert (await stream.receive_some()).startswith(b"HTTP/1.1 101")
@@ -62,7 +62,7 @@ async def introduced(address: str) -> trio.abc.Stream:
 
 
 def sockets_at(address: str) -> int:
-    """How many sockets of this process have that local port."""
+    """Count this process's sockets with that local port."""
     port = int(address.rpartition(":")[2])
     held = set[str]()
     for fd in os.listdir("/proc/self/fd"):
@@ -116,8 +116,8 @@ async def test_an_event_that_no_rule_wants_changes_nothing() -> None:
         assert stage.reactor.status()["unmatched"] == 1
 
 
-async def test_all_that_comes_of_an_event_is_one_change() -> None:
-    """One of two could be lost with the leader between them, and the event be acknowledged."""
+async def test_all_tasks_of_an_event_are_one_change() -> None:
+    """With two changes, a leader could die between them, and the event still be acknowledged."""
     config = reactor_config(rule(ENQUEUE, ENQUEUE, name="a"), rule(ENQUEUE, name="b"))
     async with started(config) as stage, connected(stage.url) as beacon:
         await asked(beacon, EVENT)
@@ -138,7 +138,7 @@ async def test_an_unknown_outcome_is_no_acknowledgement(loses: bool) -> None:
         assert len(node.tasks("events")) == 1
 
 
-async def test_what_a_rule_cannot_make_a_task_of_is_refused() -> None:
+async def test_an_event_that_a_rule_cannot_turn_into_a_task_is_refused() -> None:
     from nefia.config.schema.reactor import EnqueueConfig, parse_template
 
     config = reactor_config(rule(EnqueueConfig(host=parse_template("${data.name}"))))
@@ -149,7 +149,7 @@ async def test_what_a_rule_cannot_make_a_task_of_is_refused() -> None:
         assert "a rule" in answer["error"]["message"]
 
 
-async def test_a_bad_message_costs_nobody_anything() -> None:
+async def test_a_bad_message_affects_no_other() -> None:
     async with (
         started() as stage,
         connected(stage.url) as good,
@@ -201,9 +201,9 @@ async def test_garbage_in_place_of_frames() -> None:
     random = Random(SEED)
     async with started() as stage, connected(stage.url) as good:
         for number in range(100):
-            async with await introduced(stage.reactor.config.listen) as bad:
+            async with await raw_connection(stage.reactor.config.listen) as bad:
                 noise = random.randbytes(random.randrange(1, 60))
-                if number % 2:  # a masked frame of some kind, so that it goes deeper
+                if number % 2:  # A masked frame gets further into the parser.
                     noise = bytes([random.randrange(256), 0x80 | min(len(noise), 125)]) + noise
                 await bad.send_all(noise)
                 with trio.move_on_after(0.01), suppress(trio.BrokenResourceError):
@@ -254,7 +254,7 @@ async def test_connections_are_bounded(limit: str) -> None:
             assert await asked(later, EVENT) == {"ack": "1"}
 
 
-async def test_silent_strangers_keep_nobody_out() -> None:
+async def test_silent_connections_keep_no_beacon_out() -> None:
     config = reactor_config(max_connections_per_address=1000)
     async with started(config) as stage:
         network = TcpNetwork(10.0)
@@ -270,7 +270,7 @@ async def test_silent_strangers_keep_nobody_out() -> None:
             await stream.aclose()
 
 
-class TestTheEnd:
+class TestStopping:
     async def test_beacons_are_told_who_leads_before_the_listener_goes(self) -> None:
         node = FakeNode(leader=("n2", "10.0.0.2:9700"))
         async with started(reactor_config(urls=(("n2", "wss://two.example:9500"),)), node) as stage:
@@ -292,7 +292,7 @@ class TestTheEnd:
             nursery.start_soon(stage.reactor.stop, "SIGTERM")
             assert await closed_with(beacon) == (1012, '{"leader_id":null,"url":null}')
 
-    async def test_what_is_in_flight_is_answered_first(self) -> None:
+    async def test_events_in_flight_are_answered_first(self) -> None:
         node = FakeNode(gate=trio.Event())
         async with (
             started(node=node) as stage,
@@ -308,7 +308,7 @@ class TestTheEnd:
             assert await heard(beacon) == {"ack": "1"}
             assert (await closed_with(beacon))[0] == 1012
 
-    async def test_what_cannot_be_committed_delays_the_end_by_little(self) -> None:
+    async def test_an_event_that_cannot_be_committed_barely_delays_the_stop(self) -> None:
         node = FakeNode(gate=trio.Event())
         async with (
             started(node=node) as stage,
@@ -325,7 +325,7 @@ class TestTheEnd:
     ) -> None:
         monkeypatch.setattr(listener_module, "CLOSE_SECONDS", 0.1)
         async with started() as stage:
-            stream = await introduced(stage.reactor.config.listen)
+            stream = await raw_connection(stage.reactor.config.listen)
             await eventually(lambda: stage.reactor.status()["connections"] == 1)
             with trio.fail_after(LIMIT_SECONDS):
                 await stage.reactor.stop("SIGTERM")
@@ -347,7 +347,7 @@ class TestTheEnd:
                 await TcpNetwork(1.0).dial(stage.reactor.config.listen)
             stage.reactor.fence()
 
-    async def test_it_can_be_started_again_and_the_counts_go_on(self) -> None:
+    async def test_it_can_be_restarted_and_keeps_its_counters(self) -> None:
         async with started() as stage:
             for number, end in enumerate(("stop", "fence", "stop"), 1):
                 async with connected(stage.url) as beacon:
@@ -360,9 +360,9 @@ class TestTheEnd:
                 assert stage.reactor.status()["accepted"] == number
                 await stage.reactor.start(TENURE)
 
-    async def test_it_is_right_to_stop_or_fence_what_never_started(self) -> None:
+    async def test_it_can_be_stopped_or_fenced_before_it_started(self) -> None:
         async with trio.open_nursery() as nursery:
-            reactor = made_reactor(reactor_config(), FakeNode(), nursery)
+            reactor = make_reactor(reactor_config(), FakeNode(), nursery)
             reactor.fence()
             await reactor.stop("x")
             await reactor.reload()
@@ -371,7 +371,7 @@ class TestTheEnd:
 class TestFailures:
     async def test_an_address_that_is_taken(self) -> None:
         async with started() as stage, trio.open_nursery() as nursery:
-            other = made_reactor(stage.reactor.config, FakeNode(), nursery)
+            other = make_reactor(stage.reactor.config, FakeNode(), nursery)
             with pytest.raises(ServiceFailed, match=r"cannot listen on 127\.0\.0\.1"):
                 await other.start(TENURE)
 

@@ -36,7 +36,7 @@ ALERT, COMMAND = AlertConfig(max_attempts=3), ExecConfig(run=())
 def ordered(
     node: FakeNode, count: int = 1, action: AlertConfig | ExecConfig = ALERT, name: str = "rule"
 ) -> None:
-    """So many of them are in the outbox."""
+    """Put this many actions in the outbox."""
     rules = Rules([rule(action, name=name)])
     for number in range(count):
         tasks = rules.tasks(*parse_event(json.dumps(EVENT | {"id": str(number)})))
@@ -44,7 +44,7 @@ def ordered(
 
 
 class Performer:
-    """Notes what it is given to do, then does what `act` says."""
+    """Records each action, then calls `act`."""
 
     def __init__(self, act: Callable[[], Awaitable[dict[str, Any]]]) -> None:
         self.done: list[int] = []
@@ -98,7 +98,7 @@ async def test_an_idle_outbox_changes_nothing(autojump_clock: MockClock) -> None
     assert node.commands == []
 
 
-async def test_what_fails_is_tried_again_later_and_is_dead_at_last(
+async def test_a_failing_action_is_retried_until_it_is_dead(
     autojump_clock: MockClock,
 ) -> None:
     async def fail() -> dict[str, Any]:
@@ -118,7 +118,7 @@ async def test_what_fails_is_tried_again_later_and_is_dead_at_last(
     assert only(node).error == "no route"
 
 
-async def test_so_many_at_a_time(autojump_clock: MockClock) -> None:
+async def test_concurrency_is_limited(autojump_clock: MockClock) -> None:
     node, perform = FakeNode(), Performer(never)
     ordered(node, 3 * WORKERS)
     async with trio.open_nursery() as nursery:
@@ -145,7 +145,7 @@ async def test_a_long_action_keeps_its_task(autojump_clock: MockClock) -> None:
     assert perform.done == [1]
 
 
-async def test_a_task_that_was_cancelled_is_let_go(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_task_is_abandoned(autojump_clock: MockClock) -> None:
     node, perform = FakeNode(), Performer(never)
     ordered(node, 1 + WORKERS)
     async with trio.open_nursery() as nursery:
@@ -160,7 +160,7 @@ async def test_a_task_that_was_cancelled_is_let_go(autojump_clock: MockClock) ->
 async def test_without_a_majority_an_action_ends_before_its_lease(
     autojump_clock: MockClock,
 ) -> None:
-    """Another leader may perform it from then on."""
+    """From then on, another leader may perform the action."""
     ended: list[float] = []
 
     async def endless() -> dict[str, Any]:
@@ -182,16 +182,14 @@ async def test_without_a_majority_an_action_ends_before_its_lease(
 
 
 @pytest.mark.parametrize("loses", [False, True])
-async def test_an_answer_that_was_not_heard_is_repeated(
-    loses: bool, autojump_clock: MockClock
-) -> None:
+async def test_a_lost_acknowledgement_is_repeated(loses: bool, autojump_clock: MockClock) -> None:
     node = FakeNode(loses=loses)
 
-    async def then_trouble() -> dict[str, Any]:
+    async def then_fail() -> dict[str, Any]:
         node.error = OutcomeUnknown("no majority")
         return {}
 
-    perform = Performer(then_trouble)
+    perform = Performer(then_fail)
     ordered(node)
     async with trio.open_nursery() as nursery:
         begun(nursery, node, perform)
@@ -204,7 +202,7 @@ async def test_an_answer_that_was_not_heard_is_repeated(
     assert perform.done == [1]
 
 
-async def test_a_leader_that_stops_hands_back_what_it_does(autojump_clock: MockClock) -> None:
+async def test_a_stopping_leader_releases_its_running_actions(autojump_clock: MockClock) -> None:
     node, first, second = FakeNode(), Performer(never), Performer(at_once)
     ordered(node)
     async with trio.open_nursery() as nursery:
@@ -220,7 +218,7 @@ async def test_a_leader_that_stops_hands_back_what_it_does(autojump_clock: MockC
     assert second.times[0] - stopped_at < 1
 
 
-async def test_what_is_done_when_a_leader_stops_is_not_done_again(
+async def test_an_action_finished_during_a_stop_is_not_repeated(
     autojump_clock: MockClock,
 ) -> None:
     node = FakeNode()
@@ -238,7 +236,7 @@ async def test_what_is_done_when_a_leader_stops_is_not_done_again(
 
 @pytest.mark.parametrize("error", [NotLeader("n2 leads"), NoQuorum("nobody answers")])
 @pytest.mark.parametrize(("action", "seconds"), [(ALERT, 0), (COMMAND, LEASE_SECONDS)])
-async def test_a_leader_that_dies_leaves_it_to_the_next(
+async def test_the_next_leader_performs_the_actions_of_a_dead_one(
     error: NefiaError, action: AlertConfig | ExecConfig, seconds: float, autojump_clock: MockClock
 ) -> None:
     node, first, second = FakeNode(), Performer(never), Performer(at_once)
@@ -271,7 +269,7 @@ async def test_an_invalid_task_does_not_stop_the_outbox(autojump_clock: MockCloc
 
 
 async def test_a_target_that_hangs_holds_up_no_other(autojump_clock: MockClock) -> None:
-    """Not even one that is known only by its tasks."""
+    """That includes a target that is known only from its tasks."""
     node, perform = FakeNode(), Performer(never)
     ordered(node, 20)
     ordered(node, action=COMMAND, name="other")
@@ -282,7 +280,9 @@ async def test_a_target_that_hangs_holds_up_no_other(autojump_clock: MockClock) 
 
 
 @pytest.mark.parametrize("action", [AlertConfig(), COMMAND])
-def test_by_default_it_is_tried_for_hours_and_each_minute(action: AlertConfig | ExecConfig) -> None:
+def test_by_default_an_action_is_retried_each_minute_for_hours(
+    action: AlertConfig | ExecConfig,
+) -> None:
     node = FakeNode()
     ordered(node, action=action)
     task = only(node)
@@ -294,7 +294,7 @@ def test_by_default_it_is_tried_for_hours_and_each_minute(action: AlertConfig | 
 
 
 async def failing_for(seconds: float, node: FakeNode, error: NefiaError) -> int:
-    """How many attempts are made."""
+    """Return the number of attempts that are made."""
 
     async def fail() -> dict[str, Any]:
         raise error
@@ -314,7 +314,7 @@ async def test_a_target_that_is_down_is_not_tried_in_a_flood(autojump_clock: Moc
     )
 
 
-async def test_what_can_never_be_done_is_tried_once(autojump_clock: MockClock) -> None:
+async def test_a_permanent_failure_is_not_retried(autojump_clock: MockClock) -> None:
     node = FakeNode()
     ordered(node, action=COMMAND)
     assert await failing_for(5, node, InvalidArgument("a gap")) == 1

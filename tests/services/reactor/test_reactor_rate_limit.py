@@ -21,12 +21,12 @@ from nefia.services.reactor.rate_limit import (
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 EMPTY = b"\x00\x80mask"
-"""A continuation with nothing in it."""
+"""An empty continuation frame."""
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_they_are_counted_wherever_the_bytes_are_cut(seed: int) -> None:
-    """wsproto, which makes them, is the judge."""
+def test_frames_are_counted_wherever_the_bytes_are_split(seed: int) -> None:
+    """wsproto generates the frames, and serves as the reference."""
     random = Random(seed)
     frames = FrameProtocol(client=True, extensions=[])
     sent, count = bytearray(REQUEST), 0

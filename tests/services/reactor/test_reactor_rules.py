@@ -1,4 +1,4 @@
-"""Which rules an event passes, and what comes of it."""
+"""Matching events against rules, and the tasks that result."""
 
 from __future__ import annotations
 
@@ -142,14 +142,14 @@ def test_host_and_id_do_not_run_together() -> None:
 
 
 def test_a_key_outlives_a_change_of_order_and_match() -> None:
-    """After a reload an event that comes again still adds nothing."""
+    """An event that is repeated after a reload still adds no task."""
     raw = {"id": "1", "type": "t", "host": "h"}
     [before] = tasks(Rules([rule(ENQUEUE, name="a")]), raw)
     *_, after = tasks(Rules([rule(ENQUEUE, name="b"), rule(ENQUEUE, name="a", type="t*")]), raw)
     assert before.key == after.key
 
 
-def test_what_enqueue_makes() -> None:
+def test_the_task_of_enqueue() -> None:
     action = EnqueueConfig(
         queue="cleanup",
         host=parse_template("${host}"),
@@ -181,7 +181,7 @@ def test_what_enqueue_makes() -> None:
     }
 
 
-def test_what_exec_and_alert_make() -> None:
+def test_the_tasks_of_exec_and_alert() -> None:
     command = ExecConfig(run=(parse_template("/bin/secret"),), max_attempts=2)
     rules = Rules([rule(ENQUEUE, command, AlertConfig(webhook="https://x/secret"))])
     raw = {"id": "1", "type": "t", "host": "web-1"}
@@ -192,7 +192,7 @@ def test_what_exec_and_alert_make() -> None:
     assert (order.rule, order.action, order.do) == ("rule", 1, "exec")
     assert json.loads(bytes(order.event)) == raw
     assert rules.action(order) is command
-    # Whoever can read the queue, or push to it, neither sees nor chooses what runs.
+    # A client that can read the queue or push to it neither sees nor chooses the command.
     assert b"secret" not in execution.payload + alert.payload
 
 
@@ -226,7 +226,7 @@ def test_values_are_never_templates_themselves(text: str) -> None:
 
 
 @given(st.text())
-def test_a_template_is_parsed_or_refused_with_a_sentence(text: str) -> None:
+def test_a_template_is_parsed_or_refused_with_a_reason(text: str) -> None:
     try:
         template = parse_template(text)
     except ValueError as error:

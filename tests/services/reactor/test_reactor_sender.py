@@ -1,4 +1,4 @@
-"""Sending one event to whichever Reactor leads."""
+"""Sending one event to the leader's Reactor."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def sender(*urls: str, **options: str) -> Sender:
     return Sender(urls, TrioNodeClock(), **options)  # type: ignore[arg-type]
 
 
-async def test_the_one_that_answers_gets_it() -> None:
+async def test_the_reactor_that_answers_gets_the_event() -> None:
     nobody = f"ws://127.0.0.1:{free_ports(1)[0]}"
     async with started() as stage:
         assert await sender(nobody, stage.url).send(TEXT, 5) == stage.url
         assert len(stage.node.tasks("events")) == 1
 
 
-async def test_one_that_no_longer_leads_sends_it_on() -> None:
+async def test_a_former_leader_redirects_the_sender() -> None:
     async def gone(request: WebSocketRequest) -> None:
         socket = await request.accept()
         await socket.get_message()
@@ -54,12 +54,12 @@ async def test_it_is_sent_again_until_it_is_committed() -> None:
     assert len(node.tasks("events")) == 1
 
 
-async def test_nobody_there() -> None:
+async def test_no_reactor_is_reachable() -> None:
     with pytest.raises(NoLeader, match="refused"):
         await sender(f"ws://127.0.0.1:{free_ports(1)[0]}").send(TEXT, 0.5)
 
 
-async def test_nobody_says_what_came_of_it() -> None:
+async def test_the_outcome_is_unknown() -> None:
     node = FakeNode(gate=trio.Event())
     async with started(node=node) as stage:
         with pytest.raises(OutcomeUnknown) as caught:
@@ -67,7 +67,7 @@ async def test_nobody_says_what_came_of_it() -> None:
         assert "same id" in caught.value.hint
 
 
-async def test_what_is_wrong_with_an_event() -> None:
+async def test_an_invalid_event() -> None:
     async with started() as stage:
         with pytest.raises(InvalidArgument, match="host") as caught:
             await sender(stage.url).send(b'{"id": "1", "type": "t"}', 5)
@@ -98,7 +98,7 @@ async def test_tls(tmp_path: Path) -> None:
     ("answer", "why"),
     [("{}", "not from a Reactor"), ("no", "not JSON"), (b'"\xff"', "not JSON")],
 )
-async def test_one_that_is_no_reactor(answer: str | bytes, why: str) -> None:
+async def test_a_server_that_is_no_reactor(answer: str | bytes, why: str) -> None:
     async def other(request: WebSocketRequest) -> None:
         socket = await request.accept()
         try:

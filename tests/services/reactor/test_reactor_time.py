@@ -38,7 +38,7 @@ async def acknowledge(message: str | bytes) -> str:
     return acknowledged(json.loads(message)["id"])
 
 
-def made_listener(answer: Answer = acknowledge, rate: int = 100_000) -> Listener:
+def make_listener(answer: Answer = acknowledge, rate: int = 100_000) -> Listener:
     config = reactor_config(events_per_second=rate)
     return Listener(config, Authenticator(), TrioNodeClock(), lambda _, message: answer(message))
 
@@ -49,7 +49,7 @@ async def beacon_on(nursery: trio.Nursery, stream: trio.abc.Stream) -> WebSocket
 
 @asynccontextmanager
 async def beacon_of(listener: Listener) -> AsyncIterator[WebSocketConnection]:
-    """A beacon that is connected by memory; its own end of it closes at the end."""
+    """Connect a beacon through memory streams. Its side closes when the context exits."""
     async with trio.open_nursery() as nursery:
         theirs, ours = memory_stream_pair()
         nursery.start_soon(listener.handle, ours)
@@ -58,20 +58,20 @@ async def beacon_of(listener: Listener) -> AsyncIterator[WebSocketConnection]:
 
 
 async def test_a_beacon_that_answers_pings_stays(autojump_clock: MockClock) -> None:
-    listener = made_listener()
+    listener = make_listener()
     async with beacon_of(listener) as beacon:
         await trio.sleep(100 * PING_SECONDS)
         assert await asked(beacon, EVENT) == {"ack": "1"}
 
 
 async def test_a_beacon_that_answers_none_is_dead(autojump_clock: MockClock) -> None:
-    listener = made_listener()
+    listener = make_listener()
     async with trio.open_nursery() as nursery:
         theirs, ours = memory_stream_pair()
         nursery.start_soon(listener.handle, ours)
         async with trio.open_nursery() as reading:
             await beacon_on(reading, theirs)
-            reading.cancel_scope.cancel()  # from now on nobody reads there
+            reading.cancel_scope.cancel()  # From here on, the beacon reads nothing.
         began = trio.current_time()
         while listener.connections:  # noqa: ASYNC110
             await trio.sleep(0.1)
@@ -79,14 +79,14 @@ async def test_a_beacon_that_answers_none_is_dead(autojump_clock: MockClock) -> 
 
 
 async def test_a_slow_commit_is_no_dead_beacon(autojump_clock: MockClock) -> None:
-    """While we do not read, a pong cannot be heard."""
+    """The listener cannot receive a pong while it is not reading."""
     release = trio.Event()
 
     async def answer(message: str | bytes) -> str:
         await release.wait()
         return await acknowledge(message)
 
-    listener = made_listener(answer)
+    listener = make_listener(answer)
     async with beacon_of(listener) as beacon:
         count = 3 * MAX_IN_FLIGHT
         async with trio.open_nursery() as nursery:
@@ -99,7 +99,7 @@ async def test_a_slow_commit_is_no_dead_beacon(autojump_clock: MockClock) -> Non
 
 
 async def test_a_beacon_that_never_reads_its_answers_ends(autojump_clock: MockClock) -> None:
-    listener = made_listener()
+    listener = make_listener()
     async with trio.open_nursery() as nursery:
         theirs, ours = memory_stream_pair()
         nursery.start_soon(listener.handle, ours)
@@ -121,8 +121,8 @@ async def test_a_beacon_that_never_reads_its_answers_ends(autojump_clock: MockCl
             reading.cancel_scope.cancel()
 
 
-async def test_a_handshake_has_its_time(autojump_clock: MockClock) -> None:
-    listener = made_listener()
+async def test_a_handshake_times_out(autojump_clock: MockClock) -> None:
+    listener = make_listener()
     theirs, ours = memory_stream_pair()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listener.handle, ours)
@@ -132,15 +132,15 @@ async def test_a_handshake_has_its_time(autojump_clock: MockClock) -> None:
         assert trio.current_time() - began == pytest.approx(HANDSHAKE_SECONDS)
 
 
-async def test_what_comes_too_fast_waits_and_is_not_lost(autojump_clock: MockClock) -> None:
+async def test_events_above_the_rate_wait_and_are_not_lost(autojump_clock: MockClock) -> None:
     count = 10 * RATE
-    listener = made_listener(rate=RATE)
+    listener = make_listener(rate=RATE)
     async with beacon_of(listener) as beacon, beacon_of(listener) as other:
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             for number in range(count):
                 nursery.start_soon(say, beacon, EVENT | {"id": str(number)})
-            # Nobody else waits for it.
+            # Other beacons are not delayed.
             assert await asked(other, EVENT) == {"ack": "1"}
             assert trio.current_time() == began
             answers = {(await heard(beacon))["ack"] for _ in range(count)}
@@ -169,7 +169,7 @@ def test_the_rate_is_kept_over_any_time(per_second: float, gaps: list[float]) ->
 
 
 async def test_large_events_that_end_together_are_taken_in_turns(autojump_clock: MockClock) -> None:
-    """Each takes some milliseconds, and heartbeats have to come between."""
+    """Each takes some milliseconds, and heartbeats must get a turn in between."""
     event = EVENT | {"data": {"text": "x" * (ROUND_BYTES // 2)}}
     with counted_rounds() as rounds:
 
@@ -177,7 +177,7 @@ async def test_large_events_that_end_together_are_taken_in_turns(autojump_clock:
             rounds.note()
             return await acknowledge(message)
 
-        listener = made_listener(answer)
+        listener = make_listener(answer)
         async with AsyncExitStack() as stack:
             beacons = [await stack.enter_async_context(beacon_of(listener)) for _ in range(20)]
             async with trio.open_nursery() as nursery:
