@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from importlib import import_module
 
 import structlog
 import trio
@@ -39,7 +40,7 @@ class Reloader:
     def __init__(self) -> None:
         self.warning = ""
 
-    async def read(self, running: Config, *, has_guard: bool) -> Reloaded | None:
+    async def read(self, running: Config, *, has_guard: bool = True) -> Reloaded | None:
         """Read and validate the whole file. Return None if it is invalid, so that nothing
         changes.
         """
@@ -91,5 +92,9 @@ def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
     config = evolve(running, **{key: getattr(found, key) for key in RELOADABLE_KEYS})
     if not has_guard and any(each.kind in EXTERNAL_KINDS for each in found.services):
         config = evolve(config, services=running.services)  # Only a restart starts a guard.
+    # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
+    for service in config.services:
+        module = "guard_client.client" if service.kind in EXTERNAL_KINDS else "reactor.service"
+        import_module(f"nefia.services.{module}")
     waiting = differing(dict(values_of(config)), dict(values_of(found)))
     return Reloaded(config, config_digests(config)), waiting

@@ -124,8 +124,11 @@ class EmbeddedService:
             _log.critical("program_does_not_end", service=self.config.name, meaning="process ends")
             self._end()
 
-    def set_config(self, config: ServiceConfig) -> None:
+    def adopt(self, config: ServiceConfig) -> bool:
         raise AssertionError("an embedded service is not in nefia.yaml")
+
+    async def refresh(self) -> bool:
+        return True
 
     async def reload(self) -> str | None:
         return "a program's own service has nothing to reload"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 
 import structlog
@@ -33,7 +33,8 @@ class ServiceFactory:
     """Creates the services of `node`, and starts their tasks in `nursery`.
 
     `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
-    services of a program that embeds the node; they follow the configured ones.
+    services of a program that embeds the node; they follow the configured ones. While `hold`
+    returns a reason, no service starts; if that lasts, the node is ineligible.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class ServiceFactory:
         network: Network,
         nursery: trio.Nursery,
         own: Sequence[EmbeddedService] = (),
+        hold: Callable[[], str] = str,
     ) -> None:
         self._node = node
         self._guard = guard
@@ -54,7 +56,7 @@ class ServiceFactory:
         self._nursery = nursery
         self._configs = services if node.may_lead else ()
         self._own = own if node.may_lead else ()
-        self._health = Health(node.replica.raft.node_id, clock)
+        self._health = Health(node.replica.raft.node_id, clock, hold)
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)
@@ -88,19 +90,26 @@ class ServiceFactory:
         for each in self._own:
             each.must_be_gone_by(gone_by)
 
-    async def reload(self, services: Sequence[ServiceConfig]) -> None:
-        """Apply a new list of services, in a daemon. External kinds need a guard."""
+    async def reload(self, services: Sequence[ServiceConfig], guard: Guard | None = None) -> None:
+        """Apply a new list of services, in a daemon. It does not wait for their stops and starts.
+
+        `guard` must be given once there is a service of an external kind.
+        """
         assert not self._own
+        if guard is not None and self._guard is None:
+            self._guard = guard
+            self._tenures.add_guard(guard)
+            self._nursery.start_soon(update_fence_peers, self._node, guard, self._clock)
         self.addresses.configure(services)
+        if self._guard is not None:
+            self._guard.configure(services)
         if not self._node.may_lead:
             return
         self._configs = services
-        if self._guard is not None:
-            self._guard.configure(services)
-        await self._tenures.reconfigure(services, self._make)
-        self._node.member_health.update(services=tuple(each.name for each in services))
-        self._eligibility.configure(services)
+        self._publish_service_names()
+        self._eligibility.configure(services, self._guard)
         self.flows.take(services)
+        await self._tenures.reconfigure(services, self._make)
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):

@@ -90,8 +90,14 @@ class Service(Protocol):
     def fence(self) -> None:
         """End the service by force, without waiting. It is safe to call at any time."""
 
-    def set_config(self, config: ServiceConfig) -> None:
-        """Set a configuration of the same name and kind, for the next `reload` or `start`."""
+    def adopt(self, config: ServiceConfig) -> bool:
+        """Take over a configuration of the same name if that needs no restart, or return False."""
+
+    async def refresh(self) -> bool:
+        """Apply what `adopt` took over, and the changed files, to the running service.
+
+        Returns False if a change needs a restart. Raises ServiceFailed.
+        """
 
     async def reload(self) -> str | None:
         """Apply changed files without an interruption. Raises ServiceFailed.
@@ -124,6 +130,10 @@ class HealthSource:
 
     def obstacle(self, config: Supervisable) -> str:
         """Return the reason why the service cannot start here now, or ""."""
+        return ""
+
+    def hold(self) -> str:
+        """Return the reason why no service may start here now, or "". Running ones go on."""
         return ""
 
 

@@ -1,6 +1,7 @@
 """Starts services in order, keeps them running, and stops them in reverse order.
 
-A service that is not ready holds up the later ones, since they may need it.
+A service that is not ready holds up the later ones, since they may need it. The list of services
+may change at any time: the services that leave it are stopped before the new ones start.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from attrs import define, evolve, field
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
-from nefia.config import EXTERNAL_KINDS
+from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.services.interface import HealthSource, Service, ServiceState, Tenure
 
 FIRST_RETRY_SECONDS = 0.5
@@ -26,6 +27,8 @@ CHECK_AGAIN_SECONDS = 0.1
 """The pause between health checks while a service starts."""
 OBSTACLE_SECONDS = 0.2
 """The pause between checks of an obstacle that keeps a service from starting."""
+HOLD_SECONDS = 0.05
+"""The pause between checks of a hold on all services, which usually ends within moments."""
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 
@@ -54,6 +57,12 @@ class Supervised:
     """Set when an operator restarts, stops or starts it. It also ends a back-off."""
     unblocks_next: trio.Event = field(factory=trio.Event)
     """Set once the later services need not wait for it any more in this tenure."""
+    scope: trio.CancelScope | None = None
+    """The scope of the task that keeps it running, once it has one in this tenure."""
+    has_task: trio.Lock = field(factory=trio.Lock)
+    """Held by that task."""
+    is_stale: bool = False
+    """The configuration was reloaded after its current start had begun."""
 
     @property
     def name(self) -> str:
@@ -85,6 +94,12 @@ class Supervisor:
         health: HealthSource,
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
+        self._removed: list[Supervised] = []
+        """The services that have left `all` and have yet to stop, in the order of their stops."""
+        self._term = 0
+        """The term of the tenure while `run` runs, and 0 otherwise."""
+        self._until_replaced = trio.CancelScope()
+        self._all_have_run = False
         self._on_failure = on_failure
         self._health = health
         self._clock = clock
@@ -92,7 +107,8 @@ class Supervisor:
         self._on_state_change = on_state_change
 
     def status(self) -> list[dict[str, Any]]:
-        now = self._clock.now()
+        now, names = self._clock.now(), {each.name for each in self.all}
+        removed = {each.name: each for each in self._removed if each.name not in names}
         return [
             {
                 "name": each.name,
@@ -105,8 +121,17 @@ class Supervisor:
                 "failures": each.failures,
                 **({"detail": each.service.status()} if each.state is ServiceState.RUNNING else {}),
             }
-            for each in self.all
+            for each in (*self.all, *removed.values())
         ]
+
+    @property
+    def all_run(self) -> bool:
+        return all(each.is_as_wanted for each in self.all)
+
+    @property
+    def all_work(self) -> bool:
+        """Like `all_run`, but a service that was added or restarted counts until it fails."""
+        return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.all)
 
     def find(self, name: str) -> Supervised:
         """Return the service with that name. Raises NotFound."""
@@ -144,6 +169,66 @@ class Supervisor:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         return await each.service.reload()
 
+    # Changing the list.
+
+    def replace(
+        self,
+        configs: Sequence[ServiceConfig],
+        make: Callable[[ServiceConfig], Service],
+        stopped: Container[str],
+    ) -> None:
+        """Make `configs` the list of services. `run` then stops and starts what has changed.
+
+        A service that cannot adopt its new settings is replaced by a new one from `make`. For
+        `stopped`, see `want`.
+        """
+        before, self.all = {each.name: each for each in self.all}, []
+        started, removed = [], dict(before)
+        for config in configs:
+            each = before.get(config.name)
+            if each is not None and each.service.adopt(config):
+                del removed[config.name]
+                each.is_stale = True
+            else:
+                is_wanted = config.name not in stopped
+                each = Supervised(make(config), since=self._clock.now(), is_wanted=is_wanted)
+                started.append(each)
+            self.all.append(each)
+        for each in reversed(removed.values()):
+            if each.scope is not None:
+                each.scope.cancel()
+            if each.state is not ServiceState.STOPPED:
+                self._removed.append(each)
+        if started or removed:
+            _log.info("services_changed", new=[e.name for e in started], old=[*removed])
+        if self._term:
+            self._schedule(started)
+        self._until_replaced.cancel()
+
+    async def refresh(self) -> None:
+        """Make the services that `replace` has kept use their files as they are now.
+
+        A service that is starting does so once it runs.
+        """
+        for each in self.all:
+            if each.is_stale and each.state is ServiceState.RUNNING:
+                await self._refresh(each)
+            elif each.state is ServiceState.WAITING and each.failures:
+                each.failures = 0  # The change may be the remedy.
+                each.restart.set()
+
+    async def _refresh(self, each: Supervised) -> None:
+        each.is_stale, restart = False, each.restart
+        try:
+            if await each.service.refresh():
+                _log.info("service_reloaded", service=each.name)
+            else:
+                each.failures = 0
+                restart.set()
+        except ServiceFailed as error:
+            why = {"error": error.message, "hint": error.hint}
+            _log.error("service_not_reloaded", service=each.name, **why)
+
     # Running.
 
     async def run(self, tenure: Tenure) -> None:
@@ -151,15 +236,46 @@ class Supervisor:
 
         A service that an operator has stopped, or that has an obstacle here, holds up no other.
         """
-        for each in self.all:
+        self._term = tenure.term
+        try:
+            self._schedule(self.all)
+            async with trio.open_nursery() as nursery:
+                while True:
+                    await self._stop_removed()
+                    with trio.CancelScope() as self._until_replaced:
+                        await self._launch(nursery, tenure)
+                        await trio.sleep_forever()
+        finally:
+            self._term, self._all_have_run = 0, False
+
+    def _schedule(self, services: Sequence[Supervised]) -> None:
+        for each in services:
             each.failures, each.error = 0, ""
+            each.scope, each.unblocks_next = None, trio.Event()
             if each.is_wanted:
-                self._enter(each, ServiceState.WAITING, tenure.term)
-        async with trio.open_nursery() as nursery:
-            for each in self.all:
-                each.unblocks_next = trio.Event()
-                nursery.start_soon(self._keep_running, each, tenure)
-                await each.unblocks_next.wait()
+                self._enter(each, ServiceState.WAITING, self._term)
+
+    async def _stop_removed(self) -> None:
+        while self._removed:
+            async with (each := self._removed[0]).has_task:
+                await self._stop(each, "the configuration has changed")
+            del self._removed[0]
+
+    async def _launch(self, nursery: trio.Nursery, tenure: Tenure) -> None:
+        """Give each service that has no task one, when the earlier services are ready."""
+
+        async def supervise(each: Supervised, scope: trio.CancelScope) -> None:
+            with scope:
+                async with each.has_task:
+                    await self._keep_running(each, tenure)
+
+        for each in self.all:
+            if self._until_replaced.cancel_called:  # The wait below may have ended just before.
+                return
+            if each.scope is None:
+                each.scope = trio.CancelScope()
+                nursery.start_soon(supervise, each, each.scope)
+            await each.unblocks_next.wait()
 
     async def _start(self, each: Supervised, tenure: Tenure) -> None:
         """Try to start the service until it runs."""
@@ -176,7 +292,10 @@ class Supervisor:
     async def _await_startable(self, each: Supervised, tenure: Tenure) -> None:
         """Wait until the service is wanted and has no obstacle."""
         while True:
-            each.restart = trio.Event()
+            each.restart, each.is_stale = trio.Event(), False
+            if each.is_wanted and (hold := self._health.hold()):
+                await self._await_hold(each, tenure, hold)
+                continue
             obstacle = self._health.obstacle(each.service.config)
             if each.is_wanted and not obstacle:
                 return
@@ -186,6 +305,15 @@ class Supervisor:
             self._enter(each, state, tenure.term)
             with self._clock.deadline_scope(self._clock.now() + OBSTACLE_SECONDS):
                 await each.restart.wait()
+
+    async def _await_hold(self, each: Supervised, tenure: Tenure, hold: str) -> None:
+        """Unlike an obstacle, a hold keeps the later services waiting, so that the order stays."""
+        error, each.error = each.error, hold
+        self._enter(each, ServiceState.WAITING, tenure.term)
+        try:
+            await sleep(self._clock, HOLD_SECONDS)
+        finally:
+            each.error = error
 
     async def _back_off(self, each: Supervised, tenure: Tenure) -> None:
         """Wait until the next attempt is due, or an operator intervenes."""
@@ -238,6 +366,8 @@ class Supervisor:
         await self._start(each, tenure)
         each.unblocks_next.set()
         while True:
+            if each.is_stale:
+                await self._refresh(each)
             failure = await self._failure_or_restart(each, tenure)
             if failure is None:
                 verb = "restarts" if each.is_wanted else "stops"
@@ -280,9 +410,10 @@ class Supervisor:
 
     async def stop(self, reason: str) -> None:
         """Stop the services gracefully, one by one in reverse order."""
-        for each in reversed(self.all):
+        for each in (*self._removed, *reversed(self.all)):
             if each.state is not ServiceState.STOPPED:
                 await self._stop(each, reason)
+        self._removed.clear()
 
     async def _stop(self, each: Supervised, reason: str) -> None:
         self._enter(each, ServiceState.STOPPING, each.term)
@@ -300,20 +431,22 @@ class Supervisor:
         The guard stops the external services, by the same deadlines.
         """
         async with trio.open_nursery() as nursery:
-            for each in self.all:
+            for each in (*self._removed, *self.all):
                 if not each.is_external and each.state is not ServiceState.STOPPED:
                     nursery.start_soon(each.service.stop, reason)
 
     def fence(self) -> None:
         """Fence the services inside this process, whatever their state, and mark all as stopped."""
-        for each in self.all:
+        for each in (*self._removed, *self.all):
             if not each.is_external:
                 each.service.fence()
             if each.state is not ServiceState.STOPPED:
                 self._enter(each, ServiceState.STOPPED, each.term)
+        self._removed.clear()
 
     def _enter(self, each: Supervised, state: ServiceState, term: int) -> None:
         if (each.state, each.term) != (state, term):
             each.state, each.term, each.since = state, term, self._clock.now()
             _log.info("service_" + state.value, service=each.name, term=term)
+            self._all_have_run |= bool(self._term) and self.all_run
             self._on_state_change(each)

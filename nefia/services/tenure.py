@@ -28,7 +28,7 @@ import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
+from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
 from nefia.config.schema.services import YIELD
 from nefia.guard.ipc import FencingSupport
@@ -91,16 +91,20 @@ class TenureManager(LeaderServices):
     ) -> None:
         self._before_services = before_services
         self._guard = guard
-        self._health = health or HealthSource()
         self._node = node
         self._replica = node.replica
         self._clock = clock
-        self.supervisor = self._supervise(services)
-        self._make_next: Callable[[], Sequence[Service]] | None = None
-        """Creates the services for the next tenure. They are not created earlier, because the
-        guard's client knows only one service of each name."""
-        self._adopted = trio.Event()
-        """Set and replaced when a new list of services has been created."""
+        self.supervisor = Supervisor(
+            services,
+            clock,
+            self._memory,
+            self._on_state_change,
+            self._on_failure,
+            health or HealthSource(),
+        )
+        self.supervisor.want(node.member_health.placement.stopped)
+        self._reconfigured = trio.Event()
+        """Set and replaced when the list of services has been replaced."""
         self._set_deadline = set_deadline
         self._lease_end = -math.inf
         self._gone_by = math.inf
@@ -147,10 +151,10 @@ class TenureManager(LeaderServices):
         self._set_deadline(self._gone_by)
 
     async def stand_down(self, reason: str) -> bool:
-        self._stop_reason = reason
+        self._stop_reason, was_serving = reason, self.is_serving
         self._stop_wanted.set()
         await self._stopped.wait()
-        return bool(self.supervisor.all)
+        return was_serving or bool(self.supervisor.all)
 
     def status(self) -> list[dict[str, Any]]:
         shown = self.supervisor.status()
@@ -170,8 +174,8 @@ class TenureManager(LeaderServices):
         return not self._stopped.is_set()
 
     @property
-    def all_run(self) -> bool:
-        return all(each.is_as_wanted for each in self.supervisor.all)
+    def all_work(self) -> bool:
+        return self.supervisor.all_work
 
     def view(self, name: str) -> dict[str, Any]:
         self.supervisor.find(name)
@@ -193,58 +197,28 @@ class TenureManager(LeaderServices):
     async def reconfigure(
         self, configs: Sequence[ServiceConfig], make: Callable[[ServiceConfig], Service]
     ) -> None:
-        """Apply a new configuration: running services reload, and the others use it at their next
-        start.
+        """Apply a new list of services, without waiting for their stops and starts.
 
-        If services were added, removed or reordered, the new list applies once no tenure runs. A
-        leader that had no services starts them at once.
+        The tenure goes on, so the lease fences old and new services alike.
         """
-        known = [(each.name, each.service.config.kind) for each in self.supervisor.all]
-        if [(config.name, config.kind) for config in configs] != known:
-            self._make_next = lambda: [make(config) for config in configs]
-            if self._stopped.is_set():
-                self._adopt()
-            elif self._replica.raft.leader is not None:
-                hint = "the new list needs a switchover: run nefia cluster transfer-leader"
-                _log.warning("services_changed", hint=hint)
-            return
-        self._make_next = None
-        for each, config in zip(self.supervisor.all, configs, strict=True):
-            each.service.set_config(config)
-            if each.state is ServiceState.RUNNING:
-                try:
-                    if await each.service.reload() is None:
-                        _log.info("service_reloaded", service=each.name)
-                except ServiceFailed as error:
-                    why = {"error": error.message, "hint": error.hint}
-                    _log.error("service_not_reloaded", service=each.name, **why)
+        self.supervisor.replace(configs, make, self._node.member_health.placement.stopped)
+        self._reconfigured.set()
+        self._reconfigured = trio.Event()
+        await self.supervisor.refresh()
 
-    def _adopt(self) -> None:
-        if self._make_next is not None:
-            self.supervisor = self._supervise(self._make_next())
-            self._make_next = None
-            self._adopted.set()
-            self._adopted = trio.Event()
-
-    def _supervise(self, services: Sequence[Service]) -> Supervisor:
-        supervisor = Supervisor(
-            services,
-            self._clock,
-            self._memory,
-            self._on_state_change,
-            self._on_failure,
-            self._health,
-        )
-        supervisor.want(self._node.member_health.placement.stopped)
-        return supervisor
+    def add_guard(self, guard: Guard) -> None:
+        """Take the daemon's first guard. A tenure without one ends, and the next begins with it."""
+        assert self._guard is None
+        self._guard, guard.on_lease = guard, self._acknowledged
+        if self._scope is not None:
+            self._scope.cancel()
 
     async def lead(self, term: int) -> None:
-        self._adopt()
         self._pending_events.clear()  # They would be recorded with the wrong term and time.
         self._stop_reason = None
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:
-            await self._adopted.wait()
+            await self._reconfigured.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_history)
             nursery.start_soon(self._follow_stopped_services)
@@ -264,8 +238,10 @@ class TenureManager(LeaderServices):
                 await self._await_guard()
             if self._stop_reason is not None:
                 return
-            self._adopt()
+            guard = self._guard
             end = await self._tenure(term)
+            if end is _End.EXPIRED and guard is not self._guard:  # See `add_guard`.
+                end = _End.NO_GUARD
             _log.info("tenure_ended", term=term, reason=end.value)
         if self._stop_reason is None:
             self._replica.resign(end.value)
@@ -451,7 +427,7 @@ class TenureManager(LeaderServices):
         self._node.watchers.publish("service", event)
         if each.state is ServiceState.RUNNING:
             self._record(SERVICE, f"{each.name} runs")
-            if self.all_run:
+            if self.supervisor.all_run:
                 names = [other.name for other in self.supervisor.all if other.is_wanted]
                 self._record(SERVICES_RUNNING, ", ".join(names))
         elif each.state is ServiceState.STOPPED:

@@ -1,4 +1,4 @@
-"""Changes that a SIGHUP cannot apply."""
+"""Which changes of nefia.yaml a SIGHUP applies."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from nefia.config import load
 from nefia.daemon.reload import Reloader
 
 
-async def test_services_that_need_a_first_guard_wait_for_a_restart(tmp_path: Path) -> None:
+async def test_services_apply_at_once_and_other_keys_wait_for_a_restart(tmp_path: Path) -> None:
     path = tmp_path / "nefia.yaml"
     path.write_text("services: []")
     running = load(path, state_dir=str(tmp_path), environ={}, is_root=False)
-    path.write_text("{priority: 7, services: [{name: app, kind: command, run: [sleep]}]}")
+    path.write_text("{task_retention: 7h, services: [{name: app, kind: command, run: [sleep]}]}")
     reloading = Reloader()
-    reloaded = await reloading.read(running, has_guard=False)
+    reloaded = await reloading.read(running)
     assert reloaded is not None
-    assert (reloaded.config.priority, reloaded.config.services) == (7, ())
-    assert reloading.warning.startswith("services")
+    assert [each.name for each in reloaded.config.services] == ["app"]
+    assert reloaded.config.task_retention == running.task_retention
+    assert reloading.warning.startswith("task_retention changed")
     assert reloading.warning.endswith("once the daemon is restarted")

@@ -70,6 +70,7 @@ class StubService:
         self.start_seconds = 0.01
         self.stop_seconds = 0.01
         self.reloads = 0
+        self.has_other_files = False
         self.tenures: list[Tenure] = []
         self.life: Life | None = None
         self._guard = guard
@@ -77,6 +78,7 @@ class StubService:
 
     async def start(self, tenure: Tenure) -> None:
         self.tenures.append(tenure)
+        self.has_other_files = False
         await trio.sleep(self.start_seconds)
         if self.broken:
             raise ServiceFailed(self.broken)
@@ -101,8 +103,11 @@ class StubService:
         if self._guard.has_daemon():
             self.end()
 
-    def set_config(self, config: ServiceConfig) -> None:
-        self.config = config
+    def adopt(self, config: ServiceConfig) -> bool:
+        return config == self.config
+
+    async def refresh(self) -> bool:
+        return not self.has_other_files
 
     async def reload(self) -> None:
         self.reloads += 1
@@ -182,8 +187,11 @@ class InnerService:
     def fence(self) -> None:
         self._scope.cancel()
 
-    def set_config(self, config: ServiceConfig) -> None:
-        pass
+    def adopt(self, config: ServiceConfig) -> bool:
+        return config == self.config
+
+    async def refresh(self) -> bool:
+        return True
 
     async def reload(self) -> None:
         pass
@@ -311,7 +319,8 @@ class StubGuard:
         pass
 
     def service(self, config: ServiceConfig) -> StubService:
-        return next(each for each in self.services if each.config is config)
+        self.services.append(StubService(config, self))
+        return self.services[-1]
 
     async def over(self) -> None:
         await self._back.wait()
@@ -375,6 +384,8 @@ class ServiceCluster:
         self.guards: dict[str, StubGuard] = {}
         self.links_down: dict[str, Toggle] = defaultdict(Toggle)
         """By node: whether the interface is down on which its clients are."""
+        self.holds: dict[str, str] = defaultdict(str)
+        """By node: why it may start no service."""
         self._priorities: dict[str, int] = {}
         self._names = names
         self._nursery = nursery
@@ -395,6 +406,12 @@ class ServiceCluster:
         self._priorities[name] = priority
         self.cluster.up[name].node.member_health.update(priority=priority)
 
+    async def reload(self, name: str, *configs: ServiceConfig) -> None:
+        """Give a node these services, as a reload of its nefia.yaml does."""
+        node = self.cluster.up[name].node
+        node.member_health.update(services=tuple(each.name for each in configs))
+        await node.services.reconfigure(configs, self.guards[name].service)
+
     def _started(self, process: Process) -> None:
         guard = self.guards.get(process.name)
         if guard is None:
@@ -409,7 +426,7 @@ class ServiceCluster:
             inner = InnerService(process, self.lives, self._nursery, self._stops)
             self._inner[process.name] = inner
             services.append(inner)
-        health = Health(process.name, process.clock)
+        health = Health(process.name, process.clock, lambda: self.holds[process.name])
         health.links = StubLinks(process.clock, self.links_down[process.name])
         node.services = TenureManager(node, process.clock, services, guard=guard, health=health)
         if node.may_lead:

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 import trio
 from attrs import evolve
 
 from nefia.base.errors import NefiaError, PeerUnreachable, ServiceFailed
-from nefia.config import ServiceConfig
-from nefia.config.schema.services import CommandConfig
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services import tenure as leadership_module
-from nefia.services.interface import Service
 from nefia.state.commands import BeginRestore, EndRestore
 from tests.node.cluster import Cluster
-from tests.node.service_stubs import ServiceCluster, StubService
+from tests.node.service_stubs import ServiceCluster
 
 TENURE_SECONDS = 1.0
 """Lease plus stop budget of the default settings."""
@@ -237,71 +232,6 @@ async def test_a_restored_state_stops_them_in_good_order(services: ServiceCluste
     assert all(life.term >= first for life in services.lives.running())
     stopped = [life for life in services.lives.lives if life.begin < restored]
     assert [life.service for life in sorted(stopped, key=lambda life: life.end)] == ["b", "a"]
-
-
-async def test_changed_services_are_heeded_where_they_run(services: ServiceCluster) -> None:
-    leadership = services.cluster.up["n1"].node.services
-    assert isinstance(leadership, leadership_module.TenureManager)
-    guard = services.guards["n1"]
-    changed = [evolve(each.config, stop_timeout=7.0) for each in guard.services]
-    await leadership.reconfigure(changed, guard.service)
-    assert [each.reloads for each in guard.services] == [1, 1]
-    assert [each.config.stop_timeout for each in guard.services] == [7.0, 7.0]
-    assert len(services.lives.lives) == 2, "nothing was restarted"
-
-
-async def test_other_services_begin_with_the_next_tenure(services: ServiceCluster) -> None:
-    cluster = services.cluster
-    made: list[str] = []
-
-    def make(name: str, config: ServiceConfig) -> Service:
-        made.append(name)
-        return services.guards[name].service(config)
-
-    for name in ("n1", "n2", "n3"):
-        leadership, guard = cluster.up[name].node.services, services.guards[name]
-        assert isinstance(leadership, leadership_module.TenureManager)
-        await leadership.reconfigure([guard.services[1].config], partial(make, name))
-    assert made == ["n2", "n3"], "the guard's client would take another for the one that runs"
-    assert len(cluster.up["n1"].node.status()["services"]) == 2, "these go on"
-    assert len(cluster.up["n2"].node.status()["services"]) == 1
-    await cluster.ask("n1", "transfer_leader", to="n2")
-    await cluster.until(lambda: [life.node for life in services.lives.running()] == ["n2"])
-    assert [each.service for each in services.lives.running()] == ["b"]
-    assert len(cluster.up["n1"].node.status()["services"]) == 2, "as it was when it led"
-    await cluster.ask("n2", "transfer_leader", to="n1")
-    await cluster.until(lambda: [life.node for life in services.lives.running()] == ["n1"])
-    assert [each.service for each in services.lives.running()] == ["b"]
-
-
-async def test_the_first_services_of_a_leader_begin_at_once(
-    nodes: Cluster, nursery: trio.Nursery
-) -> None:
-    services = ServiceCluster(nodes, nursery, names=())
-    await nodes.form("n1", "n2", "n3")
-    leadership, guard = nodes.up["n1"].node.services, services.guards["n1"]
-    assert isinstance(leadership, leadership_module.TenureManager)
-    config = CommandConfig(name="a", run=("true",))
-    guard.services.append(StubService(config, guard))
-    term = nodes.up["n1"].raft.term
-    await leadership.reconfigure([config], guard.service)
-    await nodes.until(services.lives.running)
-    assert [(life.node, life.term) for life in services.lives.running()] == [("n1", term)]
-    await nodes.ask("n1", "transfer_leader", to="n2")
-    assert not services.lives.running(), "they are stopped like all others"
-
-
-async def test_a_change_that_is_taken_back_never_begins(services: ServiceCluster) -> None:
-    cluster, guard = services.cluster, services.guards["n1"]
-    leadership = cluster.up["n1"].node.services
-    assert isinstance(leadership, leadership_module.TenureManager)
-    both = [each.config for each in guard.services]
-    await leadership.reconfigure(both[:1], guard.service)
-    await leadership.reconfigure(both, guard.service)
-    guard.vanish()
-    guard.return_()
-    await cluster.until(lambda: len(services.lives.running()) == 2)
-    assert {life.node for life in services.lives.running()} == {"n1"}
 
 
 async def test_a_leader_whose_service_fails_yields(services: ServiceCluster) -> None:

@@ -212,19 +212,39 @@ async def test_what_somebody_else_removes_has_failed(
             assert "something else has deleted" in (await app.failed()).message
 
 
-async def test_other_settings_wait_for_a_restart(tmp_path: Path) -> None:
-    config = sleeper(tmp_path / "pid")
+async def test_other_settings_or_another_script_need_a_restart(tmp_path: Path) -> None:
+    script, check = tmp_path / "app.sh", tmp_path / "check.sh"
+    script.write_text("exec sleep 100")
+    config = CommandConfig(name="app", run=("sh", str(script)), check=("sh", str(check)))
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard)
         app = guard.service(config)
         await app.start(TENURE)
-        app.set_config(evolve(config, stop_timeout=7.0))
-        with pytest.raises(ServiceFailed, match="still runs with its old settings") as caught:
-            await app.reload()
-        assert caught.value.hint == "run `nefia service restart app`"
+        assert app.adopt(evolve(config))
+        assert not app.adopt(evolve(config, stop_timeout=7.0))
+        check.write_text("true")
+        assert await app.refresh()
+        script.write_text("exec sleep 200")
+        assert not await app.refresh()
         await app.stop("planned")
+        assert guard.started == {}
         await app.start(TENURE)
-        await app.reload()
+        assert await app.refresh()
+
+
+async def test_a_changed_service_starts_once_its_earlier_run_is_gone(tmp_path: Path) -> None:
+    """The supervisor gives up on a stop at `stop_timeout`, while `on_demote` may still run."""
+    said = tmp_path / "said"
+    old = HookConfig(name="app", on_demote=("sh", "-c", f"sleep 0.2; echo demoted >> {said}"))
+    new = HookConfig(name="app", on_promote=("sh", "-c", f"echo promoted >> {said}"))
+    async with open_guard([old], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        first = guard.service(old)
+        await first.start(TENURE)
+        first.fence()
+        await guard.service(new).start(TENURE)
+        assert said.read_text().split() == ["demoted", "promoted"]
+        assert guard.started == {"app": new}
 
 
 async def test_a_guard_that_is_killed_is_followed_by_one_that_has_cleaned_up(

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 from structlog.testing import capture_logs
 
 from nefia.base.clock import TrioNodeClock
@@ -294,11 +295,8 @@ class FakeGuardService:
     def fence(self) -> None:
         self.calls.append("fence")
 
-    def set_config(self, config: ServiceConfig) -> None:
-        self.config = config
-
-    async def reload(self) -> None:
-        self.calls.append("reload")
+    async def refresh(self) -> bool:
+        return True
 
     def status(self) -> dict[str, Any]:
         return {"lease_in_kernel": self.has_lease} if self.is_asked else {}
@@ -364,7 +362,7 @@ async def test_a_tunnel_is_watched_while_it_runs(inner: FakeGuardService) -> Non
     assert (await tunnel.failed()).message == "it has ended"
     await tunnel.stop("so it is wanted")
     tunnel.fence()
-    assert inner.calls == ["start", "reload", "stop so it is wanted", "fence"]
+    assert inner.calls == ["start", "stop so it is wanted", "fence"]
 
 
 @simulated
@@ -407,15 +405,21 @@ async def test_without_a_lease_in_the_kernel_there_is_one_warning(
 
 
 @simulated
-async def test_a_tunnel_that_is_restarted_may_have_another_interface(
-    inner: FakeGuardService,
-) -> None:
-    tools = FakeTools()
-    tunnel = await started(inner, tools)
+async def test_only_the_endpoint_changes_without_a_restart(inner: FakeGuardService) -> None:
+    tunnel = await started(inner, FakeTools())
+    assert tunnel.adopt(evolve(tunnel.config, endpoint="vpn.example.com:51820"))
+    assert not tunnel.adopt(evolve(tunnel.config, keepalive=3.0))
+    assert (tunnel.config.endpoint, tunnel.config.keepalive) == ("vpn.example.com:51820", 7.5)
+
+
+@simulated
+async def test_a_changed_interface_section_needs_a_restart(inner: FakeGuardService) -> None:
+    tunnel = await started(inner, FakeTools())
     path = tunnel.config.config
-    tunnel.set_config(WireguardConfig(name="hub", config=path.rename(path.with_stem("wg1"))))
-    await tunnel.start(Tenure("n1", "c", 1, "it was elected"))
-    assert tools.told[-1].startswith("wg addconf wg1 ")
+    path.write_text(path.read_text() + "# A comment changes nothing.\n")
+    assert await tunnel.refresh()
+    path.write_text(path.read_text().replace("[Interface]\n", "[Interface]\nMTU = 1300\n"))
+    assert not await tunnel.refresh()
 
 
 @simulated

@@ -108,7 +108,7 @@ class LeaderPlacement:
     def _own(self) -> Eligibility:
         """This node's eligibility. A leader that runs all its services is not suspect."""
         own = self._replica.raft.eligibility.get(self._replica.raft.node_id, UNKNOWN)
-        if own.ability is Ability.SUSPECT and self._services().all_run:
+        if own.ability is Ability.SUSPECT and self._services().all_work:
             return Eligibility(Ability.FIT, own.priority)
         return own
 

@@ -36,8 +36,8 @@ class LeaderServices:
         return False
 
     @property
-    def all_run(self) -> bool:
-        """True if every service runs, except those that an operator has stopped."""
+    def all_work(self) -> bool:
+        """True if every service runs, except those that an operator stops, restarts or adds."""
         return True
 
     def status(self) -> list[dict[str, Any]]:

@@ -1,14 +1,14 @@
 """Checks if this node is eligible to lead, and reports that to `node.placement.member_health`.
 
 A node is eligible if its guard is available, the interfaces of its virtual IPs are up, the files,
-programs and units of its services are usable, and each `can_run` succeeds. The other conditions,
-such as a drain, are in the replicated state.
+programs and units of its services are usable, each `can_run` succeeds, and no hold on its services
+lasts. The other conditions, such as a drain, are in the replicated state.
 """
 
 from __future__ import annotations
 
+import math
 import os
-import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.services.checks.health import Health
 from nefia.services.interface import Guard
@@ -34,8 +35,9 @@ next node there."""
 FILES_SECONDS = 5.0
 """The pause between checks of files and units, and the time limit for checking files."""
 MAX_HUNG_THREADS = 2
-NEEDED_TO_START = ("run", "on_promote", "check")
-"""The keys of the commands without which a service never becomes ready."""
+HOLD_GRACE_SECONDS = 5.0
+"""Every `config push` holds the services for a moment, which must not move the leadership."""
+HOLD_CHECK_SECONDS = 1.0
 
 
 class EligibilityCheck:
@@ -53,6 +55,7 @@ class EligibilityCheck:
         self._clock = clock
         self._configs = configs
         self._guard = guard
+        self._has_seen_guard = False
         self._health = health
         self._reasons: dict[str, str] = {}
         """The latest result of each check: the reason why this node is not eligible, or ""."""
@@ -60,13 +63,16 @@ class EligibilityCheck:
         """The checks that have no result yet."""
         self._failures: dict[str, int] = {}
         """For each service whose `can_run` has ever succeeded, its failures in a row since."""
+        self._held_since = math.inf
         self._threads = trio.CapacityLimiter(MAX_HUNG_THREADS)
         self._reconfigured = trio.Event()
         member_health.update(is_examined=not member_health.own.may_lead)
 
-    def configure(self, configs: Sequence[ServiceConfig]) -> None:
+    def configure(self, configs: Sequence[ServiceConfig], guard: Guard | None) -> None:
         """Restart the checks for a new configuration."""
-        self._configs = configs
+        if guard is not self._guard:
+            self._has_seen_guard = False
+        self._configs, self._guard = configs, guard
         self._reconfigured.set()
 
     async def run(self) -> None:
@@ -87,7 +93,9 @@ class EligibilityCheck:
         if self._guard is not None:
             yield "guard", partial(self._watch_guard, self._guard)
         yield "links", self._watch_links
-        if files_of(self._configs) or programs_of(self._configs):
+        yield "hold", partial(self._repeat, "hold", self._lasting_hold, HOLD_CHECK_SECONDS)
+        commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
+        if files_of(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
             ask_systemd = partial(why_cannot_run, units)
@@ -108,15 +116,14 @@ class EligibilityCheck:
 
     async def _watch_guard(self, guard: Guard) -> None:
         while True:
-            seconds = (
-                GUARD_GRACE_SECONDS if self._member_health.own.is_examined else FIRST_GUARD_SECONDS
-            )
+            seconds = GUARD_GRACE_SECONDS if self._has_seen_guard else FIRST_GUARD_SECONDS
             with self._clock.deadline_scope(self._clock.now() + seconds) as grace:
                 await guard.available()
             while grace.cancelled_caught:  # The reason may change while the guard is away.
                 self._report("guard", f"its guard is not available: {guard.why_unavailable}")
                 with self._clock.deadline_scope(self._clock.now() + GUARD_GRACE_SECONDS) as grace:
                     await guard.available()
+            self._has_seen_guard = True
             self._report("guard", "")
             await guard.unavailable()
 
@@ -133,6 +140,11 @@ class EligibilityCheck:
         while True:
             self._report(what, await check())
             await sleep(self._clock, pause)
+
+    async def _lasting_hold(self) -> str:
+        hold, now = self._health.hold(), self._clock.now()
+        self._held_since = min(self._held_since, now) if hold else math.inf
+        return hold if now >= self._held_since + HOLD_GRACE_SECONDS else ""
 
     async def _can_run(self, config: ServiceConfig) -> str:
         """After a success, fewer failures in a row than `can_run_failures` do not count."""
@@ -163,14 +175,7 @@ def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
     return [value for value in values if isinstance(value, Path)]
 
 
-def programs_of(configs: Sequence[ServiceConfig]) -> list[str]:
-    """Return the first word of each needed command. Its other words may or may not be files."""
-    lines = (getattr(config, key, ()) for config in configs for key in NEEDED_TO_START)
-    return [line[0] for line in lines if line]
-
-
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
     """Return the problem with the first missing file or program, or ""."""
     found = [f"{path} cannot be read" for path in files_of(configs) if not os.access(path, os.R_OK)]
-    found += [f"{name} cannot be run" for name in programs_of(configs) if not shutil.which(name)]
-    return next(iter(found), "")
+    return next(iter(found or missing_programs(configs)), "")

@@ -32,7 +32,8 @@ NEW_LINK_SECONDS = 1.0
 class Health(HealthSource):
     """The health of this node's services. Start `run` in a nursery."""
 
-    def __init__(self, node_id: str, clock: NodeClock) -> None:
+    def __init__(self, node_id: str, clock: NodeClock, hold: Callable[[], str] = str) -> None:
+        self._hold = hold
         self.links = Links(clock)
         self.addresses = AddressMonitor(clock, self.links)
         self._node_id = node_id
@@ -96,6 +97,9 @@ class Health(HealthSource):
 
     def obstacle(self, config: Supervisable) -> str:
         return self._why_link_is_down(config) if isinstance(config, AddressConfig) else ""
+
+    def hold(self) -> str:
+        return self._hold()
 
     def _why_link_is_down(self, config: AddressConfig | WireguardConfig) -> str:
         if config.interface is None:

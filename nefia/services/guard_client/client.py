@@ -102,9 +102,10 @@ class GuardClient:
         """Set while there is a guard that runs nothing."""
         self._over_seq = 0
         """The `seq` that the awaited `Over` carries. An earlier one is out of date."""
-        self._services: dict[str, ExternalService] = {}
+        self.services: dict[str, ExternalService] = {}
+        """The service that was last started under each name, which gets the guard's messages."""
         self.started: dict[str, ServiceConfig] = {}
-        """The services that the guard was asked to run since its last `Over`, by name."""
+        """The services that the guard was asked to run and that may not be gone, by name."""
         self.undemoted: dict[str, Start] = {}
         """The hooks that the current guard has started and not stopped, by name."""
         self._unfinished: tuple[Start, ...] = ()
@@ -179,8 +180,7 @@ class GuardClient:
 
     def service(self, config: ServiceConfig) -> ExternalService:
         kind = UnitService if isinstance(config, SystemdConfig) else ExternalService
-        service = self._services[config.name] = kind(config, self)
-        return service
+        return kind(config, self)
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Set the configured services. The guard removes their leftovers once nothing runs."""
@@ -361,10 +361,11 @@ class GuardClient:
                 if seq == self._over_seq and self._loss is None:
                     self._unfinished = ()
                     self.started.clear()
+                    self.services.clear()
                     self._over.set()
                     self._set_available(True)
             case Failed(name, detail):
-                if service := self._services.get(name):
+                if service := self.services.get(name):
                     service.has_failed(detail)
             case Ending(reason, leaving):
                 self._handle_ending(reason, leaving)
@@ -389,7 +390,7 @@ class GuardClient:
         if self._is_fenced:
             self._expect_message_by(math.inf)  # In a tenure, the lease's end sets the deadline.
         for name, detail in statuses.services.items():
-            if service := self._services.get(name):
+            if service := self.services.get(name):
                 kind = service.config.kind
                 fences = fencing_status.describe(kind, detail, statuses.means, self._stop_budget)
                 service.detail = fences | detail

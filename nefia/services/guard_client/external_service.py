@@ -27,6 +27,7 @@ from nefia.guard.ipc import (
     ToGuard,
 )
 from nefia.guard.kinds.factory import removal_of, to_section
+from nefia.node.settings import script_digests
 from nefia.services import systemd_units
 from nefia.services.interface import Tenure
 from nefia.services.tunnel.hook_script import build_hook_script
@@ -37,12 +38,15 @@ POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""
 MAX_READS = 2
 """The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
+STARTS = ("run", "on_promote", "config")
+"""The keys whose scripts make up a running service. Those of checks are read anew each time."""
 
 
 class GuardLink(Protocol):
     """The part of `GuardClient` that its services use."""
 
     units: systemd_units.Units
+    services: dict[str, ExternalService]
     started: dict[str, ServiceConfig]
     undemoted: dict[str, Start]
 
@@ -60,8 +64,8 @@ class ExternalService:
         self.detail: dict[str, Any] = {}
         """The details from the guard's last `Statuses`."""
         self._guard = guard
-        self.started_with = config
-        """The configuration of the current run. A reload may have changed `config` since."""
+        self._scripts: dict[str, str] = {}
+        """The digests of the scripts that the current run was started with."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
@@ -69,8 +73,9 @@ class ExternalService:
     async def start(self, tenure: Tenure) -> None:
         self.detail = {}
         self._failed = trio.Event()
-        self.started_with = self._guard.started[self.config.name] = self.config
         try:
+            await self._take_name()
+            self._scripts = await self._read(script_digests, self.config, STARTS)
             start = Start(0, to_section(self.config), tenure.environment("leader"))
             start = replace(start, hub=await self._hub_facts(), account=await self._account())
             error = await self._start(start)
@@ -80,11 +85,21 @@ class ExternalService:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
         self._guard.send(Ask(self.config.name))
 
+    async def _take_name(self) -> None:
+        """Wait until an earlier run under this name is gone, since its stop may have timed out.
+
+        Until then `started` must describe that run, which is fenced by it if the guard dies.
+        """
+        if self.config.name in self._guard.started and (error := await self._stop("it restarts")):
+            raise ServiceFailed(error)
+        self._guard.started[self.config.name] = self.config
+        self._guard.services[self.config.name] = self
+
     async def _start(self, start: Start) -> str:
         """Have the guard start the service. Return the error, or ""."""
 
         def numbered(seq: int) -> Start:
-            if isinstance(self.started_with, HookConfig):
+            if isinstance(self.config, HookConfig):
                 self._guard.undemoted[self.config.name] = start
             return replace(start, seq=seq)
 
@@ -140,34 +155,38 @@ class ExternalService:
         while True:
             await self._guard.sleep(POLL_SECONDS)
             with suppress(OSError):
-                if is_gone(self.started_with):
+                if is_gone(self.config):
                     self.has_failed("something else has deleted its interface")
             if failure := self.detail.get("failure"):
                 self.has_failed(failure)
 
     async def stop(self, reason: str) -> None:
         try:
-            await self._guard.ask(lambda seq: Stop(seq, self.config.name, reason))
-            self._guard.undemoted.pop(self.config.name, None)
+            await self._stop(reason)
         except GuardLost:
             await self._guard.over()  # The lost guard stops it unasked, or the next guard does.
+
+    async def _stop(self, reason: str) -> str:
+        """Return "" once nothing is left of the service, or the refusal. Raises GuardLost."""
+        name = self.config.name
+        error = await self._guard.ask(lambda seq: Stop(seq, name, reason))
+        if not error:
+            self._guard.undemoted.pop(name, None)
+            self._guard.started.pop(name, None)
+        return error
 
     def fence(self) -> None:
         self._guard.send(Fence(self.config.name))
 
-    def set_config(self, config: ServiceConfig) -> None:
-        self.config = config
+    def adopt(self, config: ServiceConfig) -> bool:
+        return config == self.config
+
+    async def refresh(self) -> bool:
+        with trio.move_on_after(self.config.start_timeout):
+            return self._scripts == await self._read(script_digests, self.config, STARTS)
+        raise ServiceFailed(f"the scripts of {self.config.name} are on a disk that does not answer")
 
     async def reload(self) -> str | None:
-        if self.config != self.started_with:
-            raise ServiceFailed(
-                f"{self.config.name} still runs with its old settings, since a reload cannot "
-                "apply the changes in nefia.yaml",
-                hint=f"run `nefia service restart {self.config.name}`",
-            )
-        return await self._reload()
-
-    async def _reload(self) -> str | None:
         return f"a service of kind {self.config.kind} has nothing to reload"
 
     def status(self) -> dict[str, Any]:
@@ -183,8 +202,8 @@ class UnitService(ExternalService):
 
     @property
     def _unit(self) -> str:
-        assert isinstance(self.started_with, SystemdConfig)
-        return self.started_with.unit
+        assert isinstance(self.config, SystemdConfig)
+        return self.config.unit
 
     async def _start(self, start: Start) -> str:
         triggers = await self._guard.units.prepare(self._unit)
@@ -201,7 +220,7 @@ class UnitService(ExternalService):
     async def _monitor(self) -> None:
         self.has_failed(await self._guard.units.end_of(self._unit))
 
-    async def _reload(self) -> str | None:
+    async def reload(self) -> str | None:
         return await systemd_units.reload(self._unit)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import structlog
 import trio
+from attrs import fields_dict
 from trio.abc import Listener as StreamListener
 from trio.abc import Stream
 
@@ -18,6 +19,7 @@ from nefia.base.text import parse_address
 from nefia.config import ServiceConfig
 from nefia.config.parsing.reactor_files import Hosts
 from nefia.config.schema.reactor import AlertConfig, ExecConfig, ReactorConfig
+from nefia.config.schema.services import ServiceBase
 from nefia.node.node import Node
 from nefia.services.interface import Tenure
 from nefia.services.reactor.actions import AlertSender, Commands, Secrets, read_secrets
@@ -39,6 +41,8 @@ from nefia.state.commands import NewTask, PushTasks
 from nefia.state.records import Refusal, Task, TasksOutcome
 
 COUNTED = ("accepted", "repeated", "unmatched", "refused", "performed", "failed")
+RESTART_KEYS = ("listen", *(key for key in fields_dict(ServiceBase) if key.startswith("check")))
+"""The keys that a running Reactor, or its supervisor, has read once and for all."""
 
 _log = structlog.get_logger()
 
@@ -107,9 +111,17 @@ class Reactor:
             self._running.fence()
             self._running = None
 
-    def set_config(self, config: ServiceConfig) -> None:
-        assert isinstance(config, ReactorConfig)
+    def adopt(self, config: ServiceConfig) -> bool:
+        if not isinstance(config, ReactorConfig):
+            return False
+        if any(getattr(config, key) != getattr(self.config, key) for key in RESTART_KEYS):
+            return False
         self.config = config
+        return True
+
+    async def refresh(self) -> bool:
+        await self.reload()
+        return True
 
     async def reload(self) -> None:
         """Apply the rules, tokens, secrets and certificates of `config`. Connections stay open.
@@ -119,11 +131,6 @@ class Reactor:
         running, config = self._running, self.config
         if running is None:
             return
-        if config.listen != (before := running.listener.config.listen):
-            raise ServiceFailed(
-                f"the Reactor {config.name} still listens on {before or 'no address'}",
-                hint=f"run `nefia service restart {config.name}`",
-            )
         try:
             authenticator, secrets = await load_authenticator(config), await read_secrets(config)
         except NefiaError as error:

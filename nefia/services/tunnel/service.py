@@ -72,8 +72,6 @@ class Tunnel:
         assert isinstance(inner.config, WireguardConfig)
         self.config: WireguardConfig = inner.config
         self._inner = inner
-        self._first_endpoint = self.config.endpoint
-        """The guard keeps this `endpoint`, so that changing it restarts nothing."""
         self.store = store
         self._clock = clock
         self._run = run
@@ -324,15 +322,21 @@ class Tunnel:
         self._term = 0
         self._inner.fence()
 
-    def set_config(self, config: ServiceConfig) -> None:
-        assert isinstance(config, WireguardConfig)
+    def adopt(self, config: ServiceConfig) -> bool:
+        """`endpoint` is only for clients' configurations, so a change of it needs no restart."""
+        if not isinstance(config, WireguardConfig):
+            return False
+        if config != evolve(self.config, endpoint=config.endpoint):
+            return False
         self.config = config
-        # `endpoint` is only for clients' configurations, so a change needs no restart.
-        self._inner.set_config(evolve(config, endpoint=self._first_endpoint))
+        return True
+
+    async def refresh(self) -> bool:
+        await self.reload()
+        return not self._needs_restart and await self._inner.refresh()
 
     async def reload(self) -> None:
         """Apply the file's peers and private key. If that fails, the previous ones stay."""
-        await self._inner.reload()
         try:
             await self._with_timeout(self._reload_file)
         except (OSError, ValueError) as error:
