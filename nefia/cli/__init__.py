@@ -12,6 +12,7 @@ that it starts quickly. Heavy imports are therefore inside functions.
 """
 
 import gc
+import sys
 
 IMPORTED_OBJECTS = 100_000
 """The garbage collector's threshold, which exceeds what any command's imports allocate.
@@ -24,6 +25,10 @@ start-up time.
 def main() -> None:
     """Run the command in sys.argv and exit with its code."""
     gc.set_threshold(IMPORTED_OBJECTS)
+    if "daemon" in sys.argv[1:]:  # Before the imports, which take most of a daemon's start.
+        from nefia.daemon.startup import defer_reloads
+
+        defer_reloads()
     from nefia.cli.root import root
 
     root.main(prog_name="nefia")

@@ -1,22 +1,29 @@
-"""`nefia config`: check nefia.yaml."""
+"""`nefia config`: check nefia.yaml, and push its services to all members."""
 
 from __future__ import annotations
 
+import os
+import sys
 from contextlib import closing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from nefia.base.errors import Conflict, InvalidArgument, Permission, TLSFailed
+from nefia.base.text import without_controls
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import line, note
 
 if TYPE_CHECKING:
     from nefia.config import Config
 
+PUSH_SECONDS = 120.0
+"""The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
+
 
 @click.group(cls=Group)
 def config() -> None:
-    """Check the configuration file."""
+    """Check the configuration file, or push its services to all members."""
 
 
 @config.command()
@@ -36,11 +43,101 @@ def check(setup: Setup, file: str | None) -> None:
         note(sentence)
 
 
+@config.command()
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Check and show the changes, but make none.")
+@pass_setup
+def push(setup: Setup, yes: bool, dry_run: bool) -> None:
+    """Give all members this node's services, and the files that they name.
+
+    Every reachable member checks them first. The changes apply without a failover, and a member
+    that is down catches up when it returns. It needs root, mTLS and the operator key.
+    """
+    from nefia.config.push.bundle import KIND, SALT_BYTES, check_audience, digest_of, pack
+    from nefia.config.service_files import directory_of
+    from nefia.state.cluster.statements import encode_statement
+    from nefia.tls.operator_key import sign
+
+    config, salt = _load_for_push(setup), os.urandom(SALT_BYTES)
+    digest = digest_of(pack(config, salt))
+    cluster_id = setup.ask("status", timeout=None)["cluster_id"]
+
+    def ask(action: str, audience: str, version: int) -> dict[str, Any]:
+        statement = encode_statement(sign(directory_of(config), audience, KIND, version, digest))
+        return setup.ask(action, statement=statement, salt=salt.hex(), timeout=PUSH_SECONDS)
+
+    checked = ask("config_check", check_audience(cluster_id), 1)
+    _show_changes(config, checked)
+    if dry_run:
+        note("This was a dry run, so nothing was changed.")
+        return
+    if not yes:
+        _confirm()
+    try:
+        pushed = ask("config_push", cluster_id, checked["version"])
+    except KeyboardInterrupt:
+        note("\nInterrupted. The daemon goes on with the push if it has received it.")
+        raise
+    line(
+        f"Version {pushed['version']} is in force on {', '.join(pushed['installed']) or 'no node'}."
+    )
+    for name, reason in pushed["behind"].items():
+        note(without_controls(f"{name} starts no service until it has caught up: {reason}"))
+
+
+def _load_for_push(setup: Setup) -> Config:
+    from nefia.config.service_files import directory_of
+    from nefia.tls.operator_key import require_key
+
+    if os.geteuid() != 0:
+        raise Permission(
+            "only root may push, since a push chooses what the other nodes run as root",
+            hint="run the command with sudo",
+        )
+    config = setup.load_cluster()
+    if not config.cluster.tls_enabled:
+        raise TLSFailed(
+            "a push needs TLS, which is not enabled on this node",
+            hint="enable TLS as docs/certificates.md describes, or edit and reload each node",
+        )
+    require_key(directory_of(config))
+    return config
+
+
+def _show_changes(config: Config, checked: dict[str, Any]) -> None:
+    """Print each distinct list of changes once, below the nodes to which it applies."""
+    from nefia.config.service_files import files_of, is_inside
+
+    nodes: dict[tuple[str, ...], list[str]] = {}
+    for name, changes in checked["changes"].items():
+        nodes.setdefault(tuple(changes), []).append(name)
+    for changes, names in nodes.items():
+        line(without_controls(f"{', '.join(names)}:{'' if changes else ' no file changes'}"))
+        for change in changes:
+            line(without_controls(f"  {change}"))
+    if outside := [str(path) for path in files_of(config) if not is_inside(config, path)]:
+        note(f"Not copied, being outside the configuration directories: {', '.join(outside)}.")
+    if absent := ", ".join(checked["unreachable"]):
+        note(without_controls(f"Not checked, being unreachable: {absent}."))
+
+
+def _confirm() -> None:
+    if not sys.stdin.isatty():
+        raise InvalidArgument(
+            "the push needs confirmation, but stdin is not a terminal",
+            hint="add --yes to push anyway",
+        )
+    if not click.confirm("Push these changes?", err=True):
+        raise Conflict("the push was not confirmed")
+
+
 def note_lacking(config: Config) -> None:
     """Note missing programs, files and interfaces. They may appear later, so they are no errors."""
     from nefia.config.schema.services import AddressConfig
     from nefia.config.validation.programs import lacking, missing_hook_files
 
+    if not config.cluster.may_lead:
+        return
     if missing := lacking(config):
         note(
             f"The services need programs that this machine does not have: {', '.join(missing)}. "

@@ -25,6 +25,7 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
+from nefia.admin.actions import config as config_actions
 from nefia.admin.actions import statement
 from nefia.admin.actions.action import Action
 from nefia.admin.actions.cluster import overrides_checks
@@ -60,6 +61,7 @@ from nefia.daemon.runtime import (
     make_state_dir,
     tune_interpreter,
 )
+from nefia.daemon.startup import take_deferred_reload
 from nefia.net.acceptor import plaintext
 from nefia.net.dialer import look
 from nefia.net.handshake import ClusterClaim, LocalIdentity, tls_required
@@ -81,6 +83,8 @@ from nefia.storage.file_store import FileStore, open_store
 if TYPE_CHECKING:
     from nefia.daemon.http.server import HttpListener
     from nefia.daemon.invitations import Inviter
+    from nefia.daemon.push.receiver import Receiver
+    from nefia.daemon.push.sender import Sender
     from nefia.daemon.statements import Statements
     from nefia.services.interface import Guard
     from nefia.state.application import Host
@@ -187,9 +191,14 @@ class Daemon:
         self._service_factory: ServiceFactory | None = None
         self._reloader = Reloader()
         self._one_reload = trio.Lock()
+        self._started = trio.Event()
         self._rotation = self._set_up_tls(config.cluster)
         self._inviter = self._make_inviter() if self._rotation and config.path else None
         self._statements = self._make_statements()
+        self._receiver: Receiver | None = None
+        self._sender: Sender | None = None
+        if self._statements is not None and serve is None:
+            self._set_up_pushes(self._statements)
         self._http = self._make_http_listener(config.http.listen)
         self._dispatcher: Dispatcher | None = None
         self._requeuer = ClaimRequeuer(self.answer)
@@ -238,10 +247,24 @@ class Daemon:
 
         return Statements(self._config.path.absolute().parent, lambda: self.node)
 
+    def _set_up_pushes(self, statements: Statements) -> None:
+        from nefia.daemon.push.receiver import Receiver
+        from nefia.daemon.push.sender import Sender
+
+        parts = lambda: self._config, lambda: self.node, statements
+        self._receiver = Receiver(*parts, self._reload_services)
+        self._sender = Sender(*parts, self._receiver)
+
     def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
         if self._statements is None:
             return []
-        return [(statement.ACTIONS, statement.StatementActions(self._statements.commit))]
+        subjects: list[tuple[Sequence[Action], object]] = [
+            (statement.ACTIONS, statement.StatementActions(self._statements.commit))
+        ]
+        if (sender := self._sender) is not None:
+            handlers = config_actions.ConfigActions(sender.check, sender.push)
+            subjects.append((config_actions.ACTIONS, handlers))
+        return subjects
 
     def _make_http_listener(self, address: str | None) -> HttpListener | None:
         if address is None:
@@ -292,6 +315,7 @@ class Daemon:
             nursery.start_soon(self._rotation.run)
         if self._inviter is not None:
             nursery.start_soon(self._inviter.run)
+        self._started.set()
         _log.info("ready", admin_socket=str(socket_path))
 
     @asynccontextmanager
@@ -450,8 +474,9 @@ class Daemon:
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)
-                if self._statements is not None:
-                    nursery.start_soon(self._statements.run)
+                for part in (self._statements, self._receiver, self._sender):
+                    if part is not None:
+                        nursery.start_soon(part.run)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
                     nursery.start_soon(node.fence_proofs.listen, cluster.bind_addr)
@@ -513,6 +538,8 @@ class Daemon:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
             task_status.started()
             async with trio.open_nursery() as nursery:
+                if take_deferred_reload():
+                    nursery.start_soon(self._reload)
                 async for number in signals:
                     if number == signal.SIGHUP:
                         nursery.start_soon(self._reload)
@@ -525,19 +552,24 @@ class Daemon:
 
     async def _reload(self) -> None:
         """Reload certificates and the keys in `reload.RELOADABLE_KEYS`. Others need a restart."""
+        await self._started.wait()
         if self._rotation is not None:
             await self._rotation.reload("SIGHUP")
-        if self._one_reload.statistics().tasks_waiting:
-            return  # The reload that is already waiting will read the same file.
-        async with self._one_reload:
+        # A reload that is already waiting will read the same file.
+        if not self._one_reload.statistics().tasks_waiting:
             await self._reload_services()
 
-    async def _reload_services(self) -> None:
+    async def _reload_services(self) -> bool:
+        """Apply nefia.yaml, and return whether it was valid."""
+        async with self._one_reload:
+            return await self._apply_file()
+
+    async def _apply_file(self) -> bool:
         if self._config.path is None or self._service_factory is None:
-            return
+            return False
         reloaded = await self._reloader.read(self._config, has_guard=self._guard is not None)
         if reloaded is None:
-            return
+            return False
         self._config = reloaded.config
         if self._node is not None:
             self._node.member_health.update(priority=self._config.priority)
@@ -546,6 +578,7 @@ class Daemon:
         if self._node is not None:
             self._node.drift_monitor.update(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))
+        return True
 
     def _annotate(self, status: dict[str, Any]) -> None:
         """Add the state of certificates, connection tracking, virtual IPs and the last reload."""
@@ -554,6 +587,9 @@ class Daemon:
         warnings = [status.get("warning"), self._reloader.warning]
         if self._statements is not None:
             warnings.append(self._statements.warning)
+        if self._receiver is not None and (versions := self._receiver.versions()):
+            status["config_version"] = versions
+            warnings.append(self._receiver.warning)
         if self._service_factory is not None and (flows := self._service_factory.flows.status()):
             status["flows"] = flows
             warnings.append(self._service_factory.flows.warning)

@@ -16,6 +16,7 @@ import stat
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -39,9 +40,9 @@ from nefia.base.errors import (
 from nefia.base.streams import HandshakeLimiter, remote_name
 from nefia.base.text import format_address, format_second, parse_address, parse_node_id, printable
 from nefia.config import Config, load
-from nefia.config.parsing.reader import yaml_text
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
+from nefia.config.service_files import File, current_text, directory_of, files_of, read_files
 from nefia.node.node import Node
 from nefia.tls.certificates import (
     NODE_LIFETIME,
@@ -64,11 +65,20 @@ from nefia.tls.invitation import (
     requested_key,
     vouch_for,
 )
-from nefia.tls.keystore import CA_KEY, KEY, MODES, read_file, read_secret, write_file
+from nefia.tls.keystore import (
+    CA_KEY,
+    KEY,
+    MODES,
+    OPERATOR_PIN,
+    STATEMENTS,
+    read_file,
+    read_secret,
+    write_file,
+)
 from nefia.tls.openssl import ec, serialization
 
-FILE_NAME = "invitations.json"
-"""The name is the format's version. Another format needs another name: `invitations.2.json`."""
+FILE_NAME, FORMAT_1_NAME = "invitations.2.json", "invitations.json"
+"""The name is the format's version. Format 1 lacks `witness` and `sealed_key`."""
 PORTS_ABOVE = 50
 """The invitation port is this far above the Raft port: 9750 for 9700."""
 TOKEN_SECONDS = 3600.0
@@ -105,6 +115,9 @@ class Invitation:
     began: int = 0
     """When that machine's certificate became valid. Adding the node revokes earlier certificates
     for its id, such as those of an invitation that this one has replaced."""
+    witness: bool = False
+    sealed_key: str = field(default="", repr=False)
+    """The operator key, which only the holder of the whole token can decrypt, or empty."""
 
     @property
     def is_expired(self) -> bool:
@@ -156,7 +169,8 @@ class Inviter:
         self._node = node
         self._files = tls_files(config.cluster)
         self._path = config.state_dir / FILE_NAME
-        self._invitations = _read(self._path)
+        self._old_path = config.state_dir / FORMAT_1_NAME
+        self._invitations = _read(self._path if self._path.exists() else self._old_path)
         self._changed = trio.Event()
         self._address = ""
         """The address of the invitation port, or empty while it is closed."""
@@ -171,7 +185,9 @@ class Inviter:
             await self._add_joined_nodes()
             await self._wait_for_change()
 
-    async def invite(self, node_id: str) -> dict[str, Any]:
+    async def invite(
+        self, node_id: str, witness: bool = False, sealed_key: str = ""
+    ) -> dict[str, Any]:
         """Create an invitation, and return the result of the admin action `invite`.
 
         Raises AlreadyMember, InvalidArgument, Overloaded, and TLSFailed without the CA key or a
@@ -189,6 +205,7 @@ class Inviter:
         [certificate] = parse_certificates(authority.certificate)
         token, until = Token.make(certificate), time.time() + TOKEN_SECONDS
         invitation = Invitation(node_id, token.secret.hex(), until, user=caller_user())
+        invitation.witness, invitation.sealed_key = witness, "" if witness else sealed_key
         replaces_a_used_one = any(each.key for each in self._invitations if each.node_id == node_id)
         self._invitations = [*others, invitation]
         await self._save()
@@ -243,6 +260,8 @@ class Inviter:
         content = json.dumps([asdict(each) for each in self._invitations]).encode()
         try:
             await _in_thread(write_file, self._path, content, MODES[KEY])
+            with suppress(OSError):
+                await _in_thread(self._old_path.unlink)
         except Permission as error:
             _log.warning("invitations_not_kept", reason=error.message)
         self._notify()
@@ -363,10 +382,12 @@ class Inviter:
         path = self._config.path
         assert path is not None, "only the file of a daemon names certificates"
         environ, is_root = os.environ, os.geteuid() == 0
-        load(path, state_dir=str(self._config.state_dir), environ=environ, is_root=is_root)
-        text = yaml_text(path.read_bytes())
-        shared, paths = untrusted(lambda: shared_part(text, path.absolute().parent))
-        files = [_packed(each) for each in paths]
+        config = load(path, state_dir=str(self._config.state_dir), environ=environ, is_root=is_root)
+        text, directory = current_text(config), directory_of(config)
+        shared = untrusted(lambda: shared_part(text, directory, for_witness=invitation.witness))
+        copied = {} if invitation.witness else read_files(config, files_of(config))
+        files = [_packed(*each) for each in copied.items()]
+        trust = [directory / name for name in (OPERATOR_PIN, STATEMENTS)]
         if sum(len(each["content"]) for each in files) > MAX_SENT_FILES_BYTES:
             raise Overloaded(f"the services' files are larger than {MAX_SENT_FILES_BYTES} bytes")
         began = datetime.fromtimestamp(invitation.began, UTC)
@@ -386,6 +407,8 @@ class Inviter:
                 "shared": shared,
                 "shared_mode": _remote_mode(path.stat().st_mode),
                 "files": files,
+                "trust": {each.name: read_file(each).decode() for each in trust if each.exists()},
+                "sealed_key": invitation.sealed_key,
             }
         )
 
@@ -451,20 +474,18 @@ def _read(path: Path) -> list[Invitation]:
         return []
 
 
-def _packed(path: Path) -> dict[str, Any]:
+def _packed(path: Path, file: File) -> dict[str, Any]:
     """Encode a file for the new machine."""
-    with path.open("rb") as file:
-        content, mode = file.read(MAX_SENT_FILES_BYTES), os.fstat(file.fileno()).st_mode
     return {
         "path": str(path),
-        "content": b64encode(content).decode(),
-        "mode": _remote_mode(mode),
+        "content": b64encode(file.content).decode(),
+        "mode": _remote_mode(file.mode),
     }
 
 
 def _remote_mode(mode: int) -> int:
     """Return the file's mode on the new machine: private, unless everybody may read it here."""
-    return 0o644 if mode & stat.S_IROTH else 0o600
+    return 0o600 | mode & (0o755 if mode & stat.S_IROTH else 0o700)
 
 
 async def _send(tls: trio.SSLStream[trio.SocketStream], message: dict[str, Any]) -> None:

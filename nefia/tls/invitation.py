@@ -11,6 +11,9 @@ TLS 1.3, with one JSON object a line:
 3. The answer carries an HMAC too. Otherwise any holder of a certificate from that CA, such as a web
    server, could make the new machine run commands of its choice.
 
+The operator key travels encrypted (`seal_key`). `nefia cluster invite` reads it as root, and itself
+appends the passphrase to the token. So neither the daemon nor a user of its socket can obtain it.
+
 The module uses no sockets, files or clocks.
 """
 
@@ -36,10 +39,11 @@ from nefia.tls.certificates import (
     why_not_node_certificate,
 )
 from nefia.tls.credentials import trust_store, verify_chain
-from nefia.tls.openssl import crypto, ec, hashes, serialization, x509
+from nefia.tls.openssl import crypto, ec, ed25519, hashes, serialization, x509
 
 SECRET_BYTES = 16
 FINGERPRINT_BYTES = 32
+PASSPHRASE_BYTES = 18
 MAX_QUESTION_BYTES = 16 * 1024
 MAX_GREETING_BYTES = 256 * 1024
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
@@ -59,6 +63,8 @@ class Token:
     secret: bytes = field(repr=False)
     ca_fingerprint: bytes
     """The SHA-256 of the CA certificate."""
+    passphrase: bytes = field(default=b"", repr=False)
+    """Decrypts the operator key, if the invitation brings it. No daemon knows it."""
 
     @classmethod
     def make(cls, ca: x509.Certificate) -> Token:
@@ -74,15 +80,42 @@ class Token:
             decoded = urlsafe_b64decode(text.rpartition("--token")[2].encode("ascii", "ignore"))
         except ValueError:
             decoded = b""
-        if len(decoded) != SECRET_BYTES + FINGERPRINT_BYTES:
-            raise InvalidArgument(
-                "the token is incomplete or garbled",
-                hint="copy the whole line that `nefia cluster invite` printed",
-            )
-        return cls(decoded[:SECRET_BYTES], decoded[SECRET_BYTES:])
+        end = SECRET_BYTES + FINGERPRINT_BYTES
+        if len(decoded) not in (end, end + PASSPHRASE_BYTES):
+            raise _garbled()
+        return cls(decoded[:SECRET_BYTES], decoded[SECRET_BYTES:end], decoded[end:])
 
     def __str__(self) -> str:
-        return urlsafe_b64encode(self.secret + self.ca_fingerprint).decode()
+        return urlsafe_b64encode(self.secret + self.ca_fingerprint + self.passphrase).decode()
+
+
+def _garbled() -> InvalidArgument:
+    return InvalidArgument(
+        "the token is incomplete or garbled",
+        hint="copy the whole line that `nefia cluster invite` printed",
+    )
+
+
+def seal_key(key: ed25519.Ed25519PrivateKey) -> tuple[str, bytes]:
+    """Return the operator key as encrypted PEM, and its random passphrase."""
+    passphrase = secrets.token_bytes(PASSPHRASE_BYTES)
+    encryption = serialization.BestAvailableEncryption(passphrase.hex().encode())
+    pem = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption
+    )
+    return pem.decode(), passphrase
+
+
+def unseal_key(sealed: str, token: Token) -> ed25519.Ed25519PrivateKey:
+    """Undo `seal_key`. Raises InvalidArgument if the token lacks the right passphrase."""
+    password = token.passphrase.hex().encode()
+    try:
+        key = untrusted(partial(serialization.load_pem_private_key, sealed.encode(), password))
+    except ValueError:
+        raise _garbled() from None
+    if not isinstance(key, ed25519.Ed25519PrivateKey):
+        raise _garbled()
+    return key
 
 
 def prove(secret: bytes, purpose: bytes, *parts: bytes) -> str:

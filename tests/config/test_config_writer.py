@@ -45,8 +45,7 @@ def test_a_file_without_a_cluster_gets_one() -> None:
 
 
 def test_others_get_what_all_nodes_have_alike() -> None:
-    shared, files = shared_part(WRITTEN, Path("/opt/hub"))
-    assert files == [Path("/opt/hub/wg0.conf"), Path("/etc/nefia/token")]
+    shared = shared_part(WRITTEN, Path("/opt/hub"))
     for line in (
         "session_ttl_minutes: 60",
         '    leader_lease: "400ms"  # short',
@@ -56,12 +55,11 @@ def test_others_get_what_all_nodes_have_alike() -> None:
         assert line in shared.splitlines()
     for own in ("state_dir", "node_id", "enabled"):
         assert own not in shared
-    assert shared_part("cluster:\n  node_id: a\n", Path("/")) == ("", [])
+    assert shared_part("cluster:\n  node_id: a\n", Path("/")) == ""
 
 
 def test_others_get_the_secrets_of_webhooks() -> None:
     alert = "{action: alert, secret_file: hook}"
     text = f"{WRITTEN}  rules:\n  - {{name: a, do: [{alert}, {alert}]}}\n"
-    shared, files = shared_part(text, Path("/opt/hub"))
-    assert files[2:] == [Path("/opt/hub/hook")]
+    shared = shared_part(text, Path("/opt/hub"))
     assert shared.count("/opt/hub/hook") == 2

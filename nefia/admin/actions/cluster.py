@@ -25,6 +25,7 @@ from nefia.admin.parameters import (
     Parameter,
     ParameterKind,
     one_of,
+    text_up_to,
     whole_number,
 )
 from nefia.admin.protocol import AdminRequest, Stream
@@ -42,11 +43,12 @@ STATUSES_PER_ROUND = 16
 have their own queue, so that a load balancer's probe never waits behind lists."""
 MAX_SECOND = 2**33
 """The latest time that `first_second` accepts, in the year 2242."""
+MAX_SEALED_KEY_CHARACTERS = 1024
 TOPICS = ("role", "leader", "membership", "service", "queue", "session")
 """The kinds of events that `watch` reports."""
 
-Invite: TypeAlias = Callable[[str], Awaitable[dict[str, Any]]]
-"""Creates an invitation for the node with the given id, and returns the result of `invite`."""
+Invite: TypeAlias = Callable[[str, bool, str], Awaitable[dict[str, Any]]]
+"""Takes the parameters of the action `invite`, and returns its result."""
 
 _MEMBER_ID = Parameter("id", NAME, "The id of the member.")
 _NEW_NODE_ID = Parameter("id", NAME, "The id of the new node.")
@@ -166,7 +168,24 @@ class ClusterActions:
         confirmed = await self._node.duplicates.confirm() if force else ""
         return {"cluster_id": confirmed or await self._node.bootstrapper.bootstrap(force=force)}
 
-    @action(Access.NODE, _NEW_NODE_ID, result='`{"address", "token", "expires_at"}`')
+    @action(
+        Access.NODE,
+        _NEW_NODE_ID,
+        Parameter(
+            "witness",
+            BOOLEAN,
+            "Invite a witness, which gets no services, none of their files and no operator key.",
+            default=False,
+        ),
+        Parameter(
+            "sealed_key",
+            text_up_to(MAX_SEALED_KEY_CHARACTERS),
+            "Set by `nefia cluster invite`: the operator key for the new node, encrypted with a "
+            "secret that the command appends to the token.",
+            default="",
+        ),
+        result='`{"address", "token", "expires_at"}`',
+    )
     async def invite(self, request: AdminRequest) -> dict[str, Any]:
         """Create a token with which a new machine can join within an hour, by `nefia cluster join
         ADDRESS --token TOKEN`. It needs TLS, and the CA key on this member."""
@@ -175,7 +194,8 @@ class ClusterActions:
                 "invitations need TLS, which is not enabled on this node",
                 hint="use nefia cluster add-peer, or enable TLS as docs/certificates.md describes",
             )
-        return await self._invite(request.params.id)
+        params = request.params
+        return await self._invite(params.id, params.witness, params.sealed_key)
 
     @action(
         Access.MEMBERS,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import sys
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
@@ -14,16 +15,35 @@ from typing import TYPE_CHECKING
 import click
 
 from nefia.base.encodings import decode_text
-from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, Permission
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    InvalidConfiguration,
+    NefiaError,
+    Permission,
+)
 from nefia.base.text import format_address, parse_address
 from nefia.cli.cluster.join_client import Answer, ask
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import argument_or_option, timeout_option
 from nefia.cli.output import line, note
-from nefia.tls.keystore import CA, CERT, KEY, MODES, read_secret, tls_paths, write_file, write_files
+from nefia.tls.keystore import (
+    CA,
+    CERT,
+    KEY,
+    MODES,
+    OPERATOR_KEY,
+    OPERATOR_PIN,
+    STATEMENTS,
+    read_secret,
+    tls_paths,
+    write_file,
+    write_files,
+)
 
 if TYPE_CHECKING:
+    from nefia.tls.invitation import Token
     from nefia.tls.openssl import ec
 
 
@@ -35,20 +55,51 @@ HEADING = "# Written by nefia cluster join; raft: and services: are those of the
 
 @click.command(cls=NefiaCommand)
 @argument_or_option("id", "The new node's id.", key="node_id")
+@click.option(
+    "--witness",
+    is_flag=True,
+    help="Invite a witness. It votes, but gets no services, files or operator key.",
+)
 @timeout_option
 @pass_setup
-def invite(setup: Setup, node_id: str, timeout: float | None) -> None:
+def invite(setup: Setup, node_id: str, witness: bool, timeout: float | None) -> None:
     """Print the command with which a new machine joins.
 
     It is valid for one hour. Run this on a member that has the CA key, such as the one where `init
     --tls` ran.
     """
-    invited = setup.ask("invite", id=node_id, timeout=timeout)
-    line(f"nefia cluster join {invited['address']} --token {invited['token']}")
+    from attrs import evolve
+
+    from nefia.tls.invitation import Token
+
+    sealed, passphrase = (None, b"") if witness else _sealed_operator_key(setup)
+    invited = setup.ask(
+        "invite", id=node_id, witness=witness or None, sealed_key=sealed, timeout=timeout
+    )
+    token = evolve(Token.parse(invited["token"]), passphrase=passphrase)
+    line(f"nefia cluster join {invited['address']} --token {token}")
     note(
         f"Run it on the machine that will be {node_id}, before {invited['expires_at']}, then "
         "start nefia there. Anyone with this line can join in its place, so send it securely."
     )
+
+
+def _sealed_operator_key(setup: Setup) -> tuple[str | None, bytes]:
+    """Return the encrypted operator key and its passphrase, if this user may pass the key on."""
+    from nefia.config import find_config
+    from nefia.tls.invitation import seal_key
+    from nefia.tls.operator_key import require_key
+
+    path = find_config(setup.config, os.environ)
+    if path is None or not os.path.exists(path.with_name(OPERATOR_PIN)):
+        return None, b""
+    try:
+        if setup.state_dir and not (setup.config or os.environ.get("NEFIA_CONFIG")):
+            raise InvalidArgument("--state-dir without --config may name another cluster's daemon")
+        return seal_key(require_key(path.absolute().parent))
+    except NefiaError as error:
+        note(f"The new node gets no operator key, so it cannot push: {error.message}.")
+        return None, b""
 
 
 @click.command(cls=NefiaCommand)
@@ -69,7 +120,8 @@ def invite(setup: Setup, node_id: str, timeout: float | None) -> None:
 def join(setup: Setup, address: str, token: str | None, addr: str | None) -> None:
     """Join an mTLS cluster that has invited this machine.
 
-    Writes this node's key, its certificate, nefia.yaml, and the files that the services need.
+    Writes this node's key, its certificate, nefia.yaml, the files that the services need, and the
+    operator key.
     """
     from nefia.config import place_of_config
     from nefia.tls.invitation import Token
@@ -86,7 +138,7 @@ def join(setup: Setup, address: str, token: str | None, addr: str | None) -> Non
     _require_safe(own)
     key = _own_key(config.with_name(PENDING_KEY))
     answer, own_address = ask(address, given, key, addr)
-    _write_files(answer, config, own_address, setup.state_dir)
+    _write_files(answer, given, config, own_address, setup.state_dir)
     line(f"This machine is {answer['node_id']} of the cluster {answer['cluster_id']}.")
     _check(setup, config)
     note(
@@ -159,16 +211,23 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-def _write_files(answer: Answer, config: Path, address: str, state_dir: str | None) -> None:
+def _write_files(
+    answer: Answer, token: Token, config: Path, address: str, state_dir: str | None
+) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
     from nefia.config.parsing.writer import with_cluster
 
     files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in answer["files"]}
+    for name, content in _operator_files(answer, token).items():
+        files[config.with_name(name)] = content, MODES[name]
     others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]
     _require_free(others + _foreign_data(answer["cluster_id"], state_dir))
     _require_safe(files)
     for path, (content, mode) in files.items():
         if not path.exists():
+            if mode & stat.S_IROTH:  # A service's own user must reach its script.
+                with suppress(OSError):
+                    path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
             write_file(path, content, mode)
             line(f"Wrote {path}.")
     directory = config.parent
@@ -189,6 +248,20 @@ def _write_files(answer: Answer, config: Path, address: str, state_dir: str | No
     text = with_cluster(answer["shared"], values, state)
     write_file(config, (HEADING + text).encode(), answer["shared_mode"])
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
+
+
+def _operator_files(answer: Answer, token: Token) -> dict[str, bytes]:
+    """Return the pinned key, what it has signed so far, and the key itself if it was sent."""
+    from nefia.tls.certificates import private_key_pem
+    from nefia.tls.invitation import unseal_key
+    from nefia.tls.operator_key import pin_of
+
+    trust = answer.get("trust", {})
+    files = {name: trust[name].encode() for name in (OPERATOR_PIN, STATEMENTS) if name in trust}
+    if sealed := answer.get("sealed_key"):
+        key = unseal_key(sealed, token)
+        files |= {OPERATOR_KEY: private_key_pem(key), OPERATOR_PIN: pin_of(key.public_key())}
+    return files
 
 
 def _foreign_data(cluster_id: str, state_dir: str | None) -> list[str]:

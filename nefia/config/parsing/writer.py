@@ -5,14 +5,14 @@ The functions take and return text. ruamel.yaml preserves comments, quotes and t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from nefia.base.encodings import decode_text
-from nefia.config.schema.keys import PATH, Items, Variants, settings_of
-from nefia.config.schema.top_level import KINDS
+from nefia.config.schema.keys import PATH, Items, Section, Variants, settings_of
+from nefia.config.schema.top_level import Config
 
 if TYPE_CHECKING:
     from ruamel.yaml import YAML
@@ -31,30 +31,30 @@ LONG_LINE = 4096
 
 def with_cluster(text: str, values: Mapping[str, Any], state_dir: Path | None = None) -> str:
     """Return `text` with `values` set in its `cluster:` section."""
-    yaml, document = _load(text)
+    yaml, document = load_document(text)
     if state_dir is not None:
         document.insert(0, "state_dir", str(state_dir))
     cluster = document.get("cluster")
     if not cluster:
         document.insert(0, "cluster", dict(values))
-        return _dump(yaml, document)
+        return dump(yaml, document)
     for key, value in values.items():
         if key in cluster:
             cluster[key] = value
         else:  # Not at the end, where a comment about the next section may follow the last key.
             cluster.insert(len(cluster) - 1, key, value)
-    return _dump(yaml, document)
+    return dump(yaml, document)
 
 
 def with_services(text: str, services: Sequence[Mapping[str, Any]]) -> str:
     """Return `text` with `services` appended to its list of services."""
-    yaml, document = _load(text)
+    yaml, document = load_document(text)
     if not document.get("services"):
         document["services"] = []
     document["services"].extend(map(dict, services))
     # ruamel.yaml drops the comments of a file that has nothing else.
     comments = f"{text.rstrip()}\n\n" if text.strip() and has_only_comments(text.encode()) else ""
-    return comments + _dump(yaml, document)
+    return comments + dump(yaml, document)
 
 
 def has_only_comments(content: bytes) -> bool:
@@ -63,43 +63,54 @@ def has_only_comments(content: bytes) -> bool:
     return all(line.startswith("#") for line in lines if line)
 
 
-def shared_part(text: str, directory: Path) -> tuple[str, list[Path]]:
-    """Return the part of a member's nefia.yaml that a new node needs, and the files it names.
+def shared_part(text: str, directory: Path, *, for_witness: bool = False) -> str:
+    """Return the part of a member's nefia.yaml that a new node needs. A witness needs no services.
 
     Relative paths are resolved against `directory`, the directory of the file.
     """
-    yaml, document = _load(text)
+    yaml, document = load_document(with_paths(text, lambda path: str(directory / path)))
     raft = document.get("cluster", {}).get("raft")
+    cluster = ({"may_lead": False} if for_witness else {}) | ({"raft": raft} if raft else {})
     for key in [*document]:
-        if key not in SHARED_KEYS:
+        if key not in SHARED_KEYS or (for_witness and key == "services"):
             del document[key]
-    files: list[Path] = []
-    for service in document.get("services") or []:
-        for section, key in _paths_in(service, KINDS[service["kind"]]):
-            files.append(directory / section[key])
-            section[key] = str(files[-1])
-    if raft:
-        document.insert(0, "cluster", {"raft": raft})
-    return _dump(yaml, document) if document else "", [*dict.fromkeys(files)]
+    if cluster:
+        document.insert(0, "cluster", cluster)
+    return dump(yaml, document) if document else ""
+
+
+def with_paths(text: str, moved: Callable[[str], str]) -> str:
+    """Return `text` with `moved` applied to each path in it. Invalid sections stay as they are."""
+    yaml, document = load_document(text)
+    # An alias makes one section appear twice, but its paths must move only once.
+    places = {(id(section), key): (section, key) for section, key in _paths_in(document, Config)}
+    for section, key, path in [(s, key, s[key]) for s, key in places.values()]:
+        section[key] = moved(path)
+    return dump(yaml, document)
 
 
 def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
     """Yield the mapping and the key of each path in a section of class `of`, recursively."""
-    for key, setting in settings_of(of).items():
-        if not section.get(key):
-            continue
+    for key, setting in settings_of(of).items() if isinstance(section, dict) else ():
+        value = section.get(key)
+        items = (
+            [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
+        )
         match setting.kind:
+            case Section(inner):
+                yield from _paths_in(value, inner)
             case Items(inner):
-                for item in section[key]:
+                for item in items:
                     yield from _paths_in(item, inner)
             case Variants(by, classes):
-                for item in section[key]:
-                    yield from _paths_in(item, classes[item[by]])
-            case kind if kind.description == PATH.description:
+                for item in items:
+                    if variant := classes.get(str(item.get(by))):
+                        yield from _paths_in(item, variant)
+            case kind if kind.description == PATH.description and value and isinstance(value, str):
                 yield section, key
 
 
-def _load(text: str) -> tuple[YAML, Any]:
+def load_document(text: str) -> tuple[YAML, Any]:
     """Return a parser that indents lists as `text` does, and the parsed document."""
     from ruamel.yaml import YAML
     from ruamel.yaml.comments import CommentedMap
@@ -115,7 +126,7 @@ def _load(text: str) -> tuple[YAML, Any]:
     return yaml, yaml.load(text) or CommentedMap()
 
 
-def _dump(yaml: YAML, document: Any) -> str:
+def dump(yaml: YAML, document: Any) -> str:
     written = StringIO()
     yaml.dump(document, written)
     return written.getvalue()

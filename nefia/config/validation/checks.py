@@ -36,6 +36,8 @@ from nefia.config.validation.wireguard import check_tunnels
 def check(config: Config, report: Report, *, is_root: bool) -> None:
     """Add the findings of all checks to `report`. `is_root` says whether root runs the daemon."""
     for find in (*CHECKS, *(AS_ROOT if is_root else AS_OTHER_USER)):
+        if find in OF_SERVICE_HOSTS and not config.cluster.may_lead:
+            continue
         # Filter before adding, since one check may have several findings for one key.
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:
@@ -93,3 +95,5 @@ CHECKS: tuple[Callable[[Config], Iterator[Finding]], ...] = (
     check_rules,
 )
 AS_ROOT, AS_OTHER_USER = (check_accounts, check_ownership), (check_no_accounts,)
+OF_SERVICE_HOSTS = (check_tunnels, check_reactor_files, check_accounts, check_no_accounts)
+"""The checks of files, programs and users that a witness does not need, since it runs nothing."""

@@ -60,7 +60,7 @@ def missing_hook_files(config: Config) -> list[str]:
     from nefia.config.tunnel.references import files_read_by_hooks
 
     tunnels = [each for each in config.services if isinstance(each, WireguardConfig)]
-    paths = {p for t in tunnels for p in files_read_by_hooks(_hooks_of(t.config), t.interface)}
+    paths = {p for t in tunnels for p in files_read_by_hooks(hooks_of(t.config), t.interface)}
     return sorted(path for path in paths if not os.path.exists(path))
 
 
@@ -76,7 +76,7 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
             yield name, getattr(service, name)
     match service:
         case WireguardConfig():
-            yield from (("config", ("sh", "-c", hook)) for hook in _hooks_of(service.config))
+            yield from (("config", ("sh", "-c", hook)) for hook in hooks_of(service.config))
         case ReactorConfig():
             for number, rule in enumerate(service.rules):
                 for action in rule.do:
@@ -85,7 +85,7 @@ def _command_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
                         yield f"rules[{number}].do", plain
 
 
-def _hooks_of(tunnel: Path) -> tuple[str, ...]:
+def hooks_of(tunnel: Path) -> tuple[str, ...]:
     """Return the hooks in a wg-quick file."""
     from nefia.config.tunnel.wg_quick import read_tunnel_file
 

@@ -1,0 +1,174 @@
+"""Replaces the `services:` of a nefia.yaml with those of another node, for `config push`.
+
+Everything outside that block stays as it is, byte for byte. Inside it, the node keeps its comments
+and its interface names. The functions take and return text, and raise ruamel.yaml's errors.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from itertools import pairwise
+from textwrap import indent
+from typing import Any
+
+from ruamel.yaml import YAML
+from ruamel.yaml.error import YAMLError
+
+from nefia.config.parsing.writer import dump, load_document
+
+OWN_KEYS = ("interface", "flows_interface")
+"""The keys of a service that may differ between nodes."""
+
+_ITEM = re.compile(r"( *)-(\s|$)")
+
+
+def services_in(text: str) -> list[dict[str, Any]]:
+    """Return the services as plain values, with aliases and merge keys expanded."""
+    services: list[dict[str, Any]] = _plain(_parse(text).get("services") or [])
+    return services
+
+
+def services_block(text: str) -> str:
+    """Return a document with only the `services:` of `text`."""
+    _, block, _ = _split(text)
+    with suppress(YAMLError):  # The block may use an anchor outside it.
+        if services_in(block) == services_in(text):
+            return block
+    return _written(services_in(text))
+
+
+def with_services_of(text: str, block: str) -> str:
+    """Return `text` with the services of `block`, which is a result of `services_block`."""
+    own = {each.get("name"): each for each in services_in(text)}
+    wanted = [_with_own_keys(each, own.get(each["name"], {})) for each in services_in(block)]
+    if wanted == services_in(text):
+        return text
+    before, old, after = _split(text)
+    with suppress(YAMLError, ValueError):
+        merged = before + _merged(old, block, wanted) + after
+        if services_in(merged) == wanted and _others(merged) == _others(text):
+            return merged
+    # Flow style and aliases cannot be edited service by service.
+    if block and services_in(block) == wanted and _is_block_style(text) and _is_block_style(block):
+        return before + block + after
+    if _is_block_style(text):
+        return before + _written(wanted) + after
+    yaml, document = load_document(text)
+    document["services"] = wanted
+    return dump(yaml, document)
+
+
+def _with_own_keys(service: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
+    if own.get("kind") != service["kind"]:
+        return service
+    kept = {key: own[key] for key in OWN_KEYS if key in own}
+    if not service.get("flows"):
+        kept.pop("flows_interface", None)
+    elif not own.get("flows") and "flows_interface" in service:
+        kept["flows_interface"] = service["flows_interface"]
+    return {key: value for key, value in service.items() if key not in OWN_KEYS} | kept
+
+
+def _merged(old: str, new: str, wanted: list[dict[str, Any]]) -> str:
+    """Return a block with the wanted services, each in the node's own text if it has one."""
+    heading, margin, items = _items(old if services_in(old) else new)
+    items = _items(new)[2] | items
+    if {each["name"] for each in wanted} - items.keys():
+        raise ValueError("the list is in flow style")
+    return heading + "".join(indent(_edited(items[s["name"]], s), margin) for s in wanted)
+
+
+def _items(block: str) -> tuple[str, str, dict[str, str]]:
+    """Split a block into its heading, the list's indentation, and each service's text by name.
+
+    A service's text begins with the comments above it, and is not indented.
+    """
+    lines = block.splitlines(keepends=True)
+    dashes = [(n, found[1]) for n, line in enumerate(lines) if (found := _ITEM.match(line))]
+    margin = dashes[0][1] if dashes else ""
+    starts = [_above_comments(lines, number) for number, its in dashes if its == margin]
+    texts = [
+        "".join(line.removeprefix(margin) for line in lines[first:end])
+        for first, end in pairwise([*starts, len(lines)])
+    ]
+    heading = "".join(lines[: starts[0]]) if starts else block
+    return heading, margin, {services_in(f"services:\n{it}")[0].get("name", ""): it for it in texts}
+
+
+def _edited(item: str, wanted: dict[str, Any]) -> str:
+    """Return the text of one service with the wanted values, and with its comments."""
+    yaml, document = load_document(f"services:\n{item}")
+    if _plain(document["services"][0]) == wanted:
+        return item
+    _update(document["services"][0], wanted)
+    return _items(dump(yaml, document))[2][wanted["name"]]
+
+
+def _update(own: Any, wanted: Any) -> Any:
+    """Change a parsed value in place where that is possible, since it carries the comments."""
+    if isinstance(own, dict) and isinstance(wanted, dict):
+        for key in own.keys() - wanted.keys():
+            del own[key]
+        for key, value in wanted.items():
+            own[key] = _update(own.get(key), value)
+    elif isinstance(own, list) and isinstance(wanted, list):
+        while len(own) > len(wanted):
+            own.pop()
+        for number, value in enumerate(wanted[: len(own)]):
+            own[number] = _update(own[number], value)
+        own.extend(wanted[len(own) :])
+    elif type(_plain(own)) is not type(wanted) or own != wanted:
+        return wanted
+    return own
+
+
+def _split(text: str) -> tuple[str, str, str]:
+    """Return the text before the `services:` block, the block, and the text after it."""
+    text += "" if text.endswith("\n") or not text else "\n"
+    lines = text.splitlines(keepends=True)
+    root = YAML(pure=True).compose(text)
+    keys = [key for key, _ in root.value] if root is not None else []
+    for key, following in pairwise([*keys, None]):
+        if key is not None and key.value == "services":
+            first = key.start_mark.line
+            end = _above_comments(lines, following.start_mark.line if following else len(lines))
+            return "".join(lines[:first]), "".join(lines[first:end]), "".join(lines[end:])
+    return text, "", ""
+
+
+def _above_comments(lines: list[str], number: int) -> int:
+    """Return where the comments and empty lines directly above line `number` begin."""
+    while number and lines[number - 1].lstrip()[:1] in ("", "#"):
+        number -= 1
+    return number
+
+
+def _is_block_style(text: str) -> bool:
+    root = YAML(pure=True).compose(text)
+    return root is None or not (root.flow_style or root.start_mark.column)
+
+
+def _written(services: list[dict[str, Any]]) -> str:
+    yaml, document = load_document("")
+    document["services"] = services
+    return dump(yaml, document)
+
+
+def _others(text: str) -> dict[str, Any]:
+    return {key: _plain(value) for key, value in _parse(text).items() if key != "services"}
+
+
+def _parse(text: str) -> dict[str, Any]:
+    yaml = YAML(pure=True)
+    yaml.composer.warn_double_anchors = False
+    document = yaml.load(text)
+    return document if isinstance(document, dict) else {}
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_plain(key): _plain(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    return str(value) if isinstance(value, str) else value

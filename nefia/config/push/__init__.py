@@ -1,0 +1,9 @@
+"""The files of `nefia config push`. `nefia.daemon.push` has the protocol between the members.
+
+* `bundle` packs a node's services and their files.
+* `plan` works out what a bundle would write on this node, and validates the result.
+* `changes` describes that for the operator, without secrets.
+* `store` keeps bundles on disk, and installs a plan so that a crash leaves no half of it.
+
+All of it blocks on the disk, so the daemon calls it in a thread.
+"""

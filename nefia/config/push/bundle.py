@@ -1,0 +1,88 @@
+"""A bundle: one node's `services:` and their files, in the form in which members exchange them."""
+
+from __future__ import annotations
+
+import os
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from nefia.base.errors import InvalidConfiguration, NewerFormat, TooLarge
+from nefia.base.text import format_size
+from nefia.config.parsing.services_block import services_block
+from nefia.config.schema.top_level import Config
+from nefia.config.service_files import (
+    MAX_FILE_BYTES,
+    File,
+    current_text,
+    directory_of,
+    files_of,
+    is_inside,
+    read_files,
+)
+from nefia.config.validation.ownership import why_not_root_only
+
+KIND = "config"
+"""The kind of the signed statement whose body is a bundle's digest."""
+FORMAT = 1
+MAX_BUNDLE_BYTES = MAX_FILE_BYTES
+SALT_BYTES = 16
+
+
+class Bundle(msgspec.Struct, frozen=True):
+    salt: bytes
+    """Random bytes. Without them, the digest in the log would let a witness test guessed tokens."""
+    directory: str
+    """The sender's configuration directory. Paths below it move below that of each receiver."""
+    services: str
+    """A YAML document with only `services:`."""
+    files: dict[str, File]
+    """The files by their absolute paths on the sender."""
+
+    def encode(self) -> bytes:
+        return bytes([FORMAT]) + msgspec.msgpack.encode(self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Bundle:
+        """Decode a bundle whose signed digest has been verified. Raises NewerFormat."""
+        if data[0] != FORMAT:
+            raise NewerFormat(
+                f"the pushed files have format {data[0]}, and this nefia knows {FORMAT}",
+                hint="upgrade nefia on this node",
+            )
+        return msgspec.msgpack.decode(data[1:], type=cls)
+
+
+def check_audience(cluster_id: str) -> str:
+    """Return what a check is signed for, in place of the cluster's id.
+
+    A check is signed before the operator has confirmed the push, so it must not pass for one.
+    """
+    return f"check of {cluster_id}"
+
+
+def digest_of(data: bytes) -> bytes:
+    return sha256(data).digest()
+
+
+def pack(config: Config, salt: bytes) -> bytes:
+    """Return the encoded bundle of a validated configuration. Equal files give equal bytes.
+
+    Raises InvalidConfiguration, Permission and TooLarge.
+    """
+    paths = [Path(os.path.abspath(each)) for each in files_of(config) if is_inside(config, each)]
+    for path in paths:
+        if os.geteuid() == 0 and (why := why_not_root_only(path)):
+            raise InvalidConfiguration(f"{why}: anyone who can change it can choose what is pushed")
+    files = read_files(config, paths)
+    services = services_block(current_text(config))
+    named = {str(path): file for path, file in files.items()}
+    data = Bundle(salt, str(directory_of(config)), services, named).encode()
+    if len(data) > MAX_BUNDLE_BYTES:
+        raise TooLarge(
+            f"the services' files are larger than {format_size(MAX_BUNDLE_BYTES)} together",
+            hint="keep large programs outside the configuration directory, and install them on "
+            "each node",
+        )
+    return data

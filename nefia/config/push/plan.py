@@ -1,0 +1,153 @@
+"""Works out what a bundle would write on this node, and validates the result before any write."""
+
+from __future__ import annotations
+
+import grp
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import frozen
+from ruamel.yaml.error import YAMLError
+
+from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config.loader import load
+from nefia.config.parsing.services_block import with_services_of
+from nefia.config.parsing.writer import with_paths
+from nefia.config.push.bundle import Bundle
+from nefia.config.schema.top_level import Config
+from nefia.config.service_files import (
+    COPIED_MODE,
+    WIREGUARD_DIRECTORY,
+    File,
+    current_text,
+    directory_of,
+    is_inside,
+    is_own,
+)
+from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.programs import lacking, missing_hook_files
+
+TRIAL_DIRECTORY = "push-check"
+"""A directory in the state directory, which has the new files while they are validated."""
+
+
+@frozen
+class Plan:
+    """This node's configuration with a bundle in force."""
+
+    text: str
+    """The text of nefia.yaml."""
+    files: dict[Path, File]
+    """The services' files, by their paths on this node."""
+
+    @classmethod
+    def of(cls, config: Config, bundle: Bundle) -> Plan:
+        """Merge `bundle` into the node's current nefia.yaml. Raises NefiaError."""
+        here = f"{directory_of(config)}/"
+        there = re.compile(r"(?<![\w./-])" + re.escape(f"{bundle.directory}/"))
+        files = {
+            Path(there.sub(lambda _: here, path, count=1)): File(
+                file.content, file.mode & COPIED_MODE, file.group
+            )
+            for path, file in bundle.files.items()
+        }
+        services = there.sub(lambda _: here, bundle.services)
+        try:
+            return cls(with_services_of(current_text(config), services), files)
+        except (YAMLError, TypeError, AttributeError):
+            # The parser's own message would quote a line, which may hold a secret.
+            _load(config, config.path)
+            raise InvalidConfiguration(
+                f"the services cannot be merged into {config.path}",
+                hint="use no YAML anchors across the boundary of services:",
+            ) from None
+
+    def writes(self, config: Config) -> dict[Path, File]:
+        """Return the files that differ from the plan, by their real paths. Raises NefiaError."""
+        assert config.path is not None
+        changed = {path: file for path, file in self.files.items() if current(path) != file}
+        for path, file in changed.items():
+            if why := _why_forbidden(config, path, file):
+                raise Permission(why)
+        if self.text != current_text(config) and (own := current(config.path)):
+            changed[config.path] = File(self.text.encode(), own.mode, own.group)
+        real = {Path(os.path.realpath(path)): file for path, file in changed.items()}
+        for path in real:
+            _require_writable(path)
+        return real
+
+    def validate(self, config: Config) -> tuple[Config, list[str]]:
+        """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration.
+
+        Returns the result, and the programs and files that it needs and this machine lacks.
+        """
+        assert config.path is not None
+        trial, directory = config.state_dir.absolute() / TRIAL_DIRECTORY, directory_of(config)
+
+        def copy_of(path: Path) -> Path:
+            return trial / path.relative_to("/")
+
+        def moved(named: str) -> str:
+            path = Path(os.path.abspath(directory / named))
+            return str(copy_of(path) if path in self.files else directory / named)
+
+        draft = directory / config.path.name
+        files = self.files | {draft: File(with_paths(self.text, moved).encode(), 0o600)}
+        shutil.rmtree(trial, ignore_errors=True)
+        try:
+            for path, file in files.items():
+                for parent in reversed(copy_of(path).parents):
+                    if parent.is_relative_to(trial):
+                        parent.mkdir(mode=0o700, exist_ok=True)
+                copy_of(path).write_bytes(file.content)
+                copy_of(path).chmod(file.mode)
+            loaded = _load(config, copy_of(draft))
+            needed = [*lacking(loaded), *missing_hook_files(loaded)]
+            return loaded, [each for each in needed if Path(each) not in self.files]
+        except InvalidConfiguration as error:
+            raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
+        except OSError as error:
+            raise Permission(f"{trial} cannot be written: {error.strerror}") from None
+        finally:
+            shutil.rmtree(trial, ignore_errors=True)
+
+
+def current(path: Path) -> File | None:
+    """Return the file that is at `path` now, if it can be read."""
+    with suppress(OSError):
+        return File.read(path) if path.is_file() else None
+    return None
+
+
+def _load(config: Config, path: Path | None) -> Config:
+    assert path is not None
+    return load(path, state_dir=str(config.state_dir), environ={}, is_root=os.geteuid() == 0)
+
+
+def _why_forbidden(config: Config, path: Path, file: File) -> str | None:
+    """Return why a push may not write `file` to `path`. A signature does not lift these limits."""
+    if not path.is_absolute() or not is_inside(config, path):
+        return f"{path} leads outside {directory_of(config)} and {WIREGUARD_DIRECTORY}"
+    if is_own(config, path):
+        return f"{path} belongs to this node alone, so a push never writes it"
+    if path.exists() and not path.is_file():
+        return f"{path} is not a regular file"
+    try:
+        _ = file.group and grp.getgrnam(file.group)
+    except KeyError:
+        return f'{path} belongs to the group "{file.group}", which this machine lacks; create it'
+    directory = Path(os.path.realpath(path)).parent
+    return why_not_root_only(directory, is_made_by_us=True) if os.geteuid() == 0 else None
+
+
+def _require_writable(path: Path) -> None:
+    directory = next(each for each in path.parents if each.exists())
+    if not (directory.is_dir() and os.access(directory, os.W_OK)):
+        raise Permission(
+            f"the daemon cannot write {path}, since {directory} is read-only for it",
+            hint=f"create {path.parent} if it is missing, make sure that ReadWritePaths= of "
+            "nefia.service covers it, and restart nefia",
+        )

@@ -1,0 +1,144 @@
+"""Finds the files that the services name, which `join`, `config push` and `backup` copy."""
+
+from __future__ import annotations
+
+import grp
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import frozen
+
+from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config.parsing.reader import yaml_text
+from nefia.config.report import Report
+from nefia.config.schema.keys import values_of
+from nefia.config.schema.services import WireguardConfig
+from nefia.config.schema.top_level import Config, ServiceConfig
+from nefia.config.tunnel.references import files_read_by_hooks
+from nefia.config.validation.programs import hooks_of, programs_run_by
+from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY
+
+WIREGUARD_DIRECTORY = Path("/etc/wireguard")
+PRIVATE_KEYS = (KEY, CA_KEY, OPERATOR_KEY)
+MAX_FILE_BYTES = 16 * 1024 * 1024
+COPIED_MODE = 0o755
+"""The permissions that a copy may have: only its owner writes it, and it is never setuid."""
+
+
+@frozen
+class File:
+    """A file as it is copied to another node."""
+
+    content: bytes
+    mode: int
+    group: str = ""
+    """The group that alone may read the file beside its owner, or "" if there is none."""
+
+    @classmethod
+    def read(cls, path: Path) -> File:
+        """Raises OSError. A larger file is cut just above the limit, which callers notice."""
+        with path.open("rb") as file:
+            content, found = file.read(MAX_FILE_BYTES + 1), os.fstat(file.fileno())
+        mode = found.st_mode & COPIED_MODE
+        if found.st_gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
+            return cls(content, mode)
+        try:
+            return cls(content, mode, grp.getgrgid(found.st_gid).gr_name)
+        except KeyError:
+            return cls(content, mode & stat.S_IRWXU)
+
+
+def directory_of(config: Config) -> Path:
+    """Return nefia's configuration directory, which is that of nefia.yaml."""
+    assert config.path is not None, "only a configuration from a file has a directory"
+    return Path(os.path.abspath(config.path)).parent
+
+
+def current_text(config: Config) -> str:
+    """Return the text that nefia.yaml has now. Raises NefiaError."""
+    assert config.path is not None
+    try:
+        return yaml_text(config.path.read_bytes())
+    except (OSError, ValueError) as error:
+        Report(config.path).fail(f"cannot be read: {getattr(error, 'strerror', error)}")
+
+
+def files_of(config: Config) -> list[Path]:
+    """Return the services' files, without those that belong to this node alone.
+
+    These are the files in keys such as `config` and `token_file`, wherever they are. Scripts, and
+    the files that commands and hooks name, count only below the configuration directories.
+    """
+    found: list[Path] = []
+    for service in config.services:
+        found += [value for _, value in values_of(service) if isinstance(value, Path)]
+        named = (Path(word) for word in _words_of(service) if os.path.isabs(word))
+        found += [path for path in named if os.path.isfile(path) and is_inside(config, path)]
+    return [path for path in dict.fromkeys(found) if not is_own(config, path)]
+
+
+def _words_of(service: ServiceConfig) -> Iterator[str]:
+    """Yield the words of a service that may be paths: programs, arguments and variables."""
+    yield from (word for _, word in programs_run_by(service))
+    yield from (value for _, value in service.env)
+    for _, value in values_of(service):
+        for word in value if isinstance(value, tuple) else ():
+            if isinstance(word, str):
+                yield word.partition("=")[2] if word.startswith("-") else word
+    if isinstance(service, WireguardConfig):
+        yield from sorted(files_read_by_hooks(hooks_of(service.config), service.interface))
+
+
+def is_inside(config: Config, path: Path) -> bool:
+    """Return whether `path` leads below nefia's or WireGuard's configuration directory."""
+    parents = _real(path).parents
+    return _real(directory_of(config)) in parents or _real(WIREGUARD_DIRECTORY) in parents
+
+
+def is_own(config: Config, path: Path) -> bool:
+    """Return whether `path` leads to this node's identity, trust, settings or data."""
+    directory, real, cluster = _real(directory_of(config)), _real(path), config.cluster
+    files = [config.path, cluster.tls_cert_file, cluster.tls_key_file, cluster.tls_ca_file]
+    files += _key_files(config)
+    trees = [_real(each) for each in (config.state_dir, config.data_dir)]
+    return (
+        real in [_real(each) for each in files if each is not None]
+        or any(tree in real.parents and not directory.is_relative_to(tree) for tree in trees)
+        or real.name in MODES
+        # nefia's temporary files and its record of pushes have hidden names.
+        or (directory in real.parents and real.relative_to(directory).parts[0].startswith("."))
+    )
+
+
+def read_files(config: Config, paths: Iterable[Path]) -> dict[Path, File]:
+    """Read files for another node.
+
+    Raises Permission, and InvalidConfiguration if one holds the node's, CA's or operator's key.
+    """
+    try:
+        files = {path: File.read(path) for path in paths}
+    except OSError as error:
+        raise Permission(f"{error.filename} cannot be read: {error.strerror}") from None
+    for key_file in _key_files(config):
+        with suppress(OSError):
+            key = key_file.read_bytes().strip()
+            for path in (path for path, file in files.items() if key and key in file.content):
+                raise InvalidConfiguration(
+                    f"{path} holds the key of {key_file}, which must not leave this node",
+                    hint="give the service a key of its own",
+                )
+    return files
+
+
+def _key_files(config: Config) -> list[Path]:
+    cluster = config.cluster
+    files = [directory_of(config) / name for name in PRIVATE_KEYS]
+    files += [cluster.tls_key_file] if cluster.tls_key_file else []
+    return files + ([cluster.tls_ca_file.with_name(CA_KEY)] if cluster.tls_ca_file else [])
+
+
+def _real(path: Path) -> Path:
+    return Path(os.path.realpath(path))

@@ -1,0 +1,16 @@
+"""`nefia config push`: gives all members one node's services and their files.
+
+The command signs the digest of a bundle (`nefia.config.push`) with the operator key, and hands the
+statement to its own daemon, which packs the same bundle. The daemon never holds the key, and the
+command never signs or writes anything that the daemon has supplied. Then (`sender`):
+
+1. **Check.** Each reachable member fetches the bundle, validates it, and says what would change.
+2. **Store.** After the operator's confirmation, each fetches it again and makes it durable.
+3. **Commit.** Once a majority of the voters that are not witnesses has it, the statement goes into
+   the log (`nefia.daemon.statements`). From here on the push does not depend on its sender.
+4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
+   writes the files and reloads (`receiver`). Until then it starts no service.
+
+Every member verifies the signature and the digest itself, at each step. `messages` has the requests
+between members, which belong to feature level 3.
+"""

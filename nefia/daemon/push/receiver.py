@@ -1,0 +1,279 @@
+"""Keeps this node's files at the cluster's version, and answers the other members' requests."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import TypeVar, assert_never
+
+import structlog
+import trio
+
+from nefia.base.errors import (
+    Conflict,
+    InvalidConfiguration,
+    NefiaError,
+    NotFound,
+    Permission,
+)
+from nefia.config import Config
+from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of
+from nefia.config.push.changes import describe
+from nefia.config.push.plan import Plan, current
+from nefia.config.push.store import PushStore, Version
+from nefia.config.service_files import current_text
+from nefia.daemon.push import messages
+from nefia.daemon.push.messages import CHUNK_BYTES, Answer, Await, Check, Fetch, Request, Store
+from nefia.daemon.push.requirements import new_obstacles
+from nefia.daemon.statements import Statements
+from nefia.node.node import Node
+from nefia.state.records import Statement
+from nefia.tls.operator_key import require_signed
+
+FETCH_SECONDS = 10.0
+"""The time limit for one chunk of a bundle."""
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 5.0
+AWAIT_SECONDS = 15.0
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("nefia.push")
+
+
+def version_of(statement: Statement | None) -> Version:
+    return Version(statement.version, statement.body) if statement else Version()
+
+
+class Receiver:
+    """One daemon's side of pushes. `node` raises NefiaError while none runs.
+
+    `config` returns the running configuration. `reload` applies nefia.yaml, and returns whether it
+    was valid.
+    """
+
+    def __init__(
+        self,
+        config: Callable[[], Config],
+        node: Callable[[], Node],
+        statements: Statements,
+        reload: Callable[[], Awaitable[bool]],
+    ) -> None:
+        path = config().path
+        assert path is not None
+        self.store = PushStore(path)
+        self.in_force = self.store.installed()
+        """The version whose files are installed and loaded."""
+        self.offered: dict[bytes, bytes] = {}
+        """The bundles that this node is having checked, by digest. They are not on disk."""
+        self._config = config
+        self._node = node
+        self._statements = statements
+        self._reload = reload
+        self._problem = ""
+        """Why the last attempt to catch up has failed."""
+        self._attempted = trio.Event()
+        """Set and replaced after each such attempt."""
+        self._disk = trio.CapacityLimiter(1)
+
+    async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
+        """Run `function` in a thread. One runs at a time, even if its caller was cancelled."""
+        return await trio.to_thread.run_sync(
+            function, *arguments, abandon_on_cancel=True, limiter=self._disk
+        )
+
+    # This node's version.
+
+    def _wanted(self) -> Version:
+        """Return the newest known version. An unverified one counts, since it may be genuine."""
+        known = self._statements.committed(KIND), self._statements.accepted(KIND)
+        return max(map(version_of, known), key=lambda version: version.number)
+
+    def why_behind(self) -> str:
+        """Return why this node may start no service, or "". It follows the applied state."""
+        try:
+            wanted = self._wanted()
+        except NefiaError as error:
+            return error.message
+        if not wanted.number or wanted == self.in_force or not self._node().may_lead:
+            return ""
+        problem = f": {self._problem}" if self._problem else ""
+        return f"it lacks version {wanted.number} of the pushed configuration{problem}"
+
+    @property
+    def warning(self) -> str:
+        return f"this node starts no service, since {self.why_behind()}" if self._problem else ""
+
+    def versions(self) -> dict[str, int]:
+        """Return the status field `config_version`: empty before a push, and on a witness."""
+        with suppress(NefiaError):
+            if (wanted := self._wanted().number) and self._node().may_lead:
+                return {"cluster": wanted, "node": self.in_force.number}
+        return {}
+
+    async def run(self) -> None:
+        """Answer requests and catch up, until cancelled. It must run in the nursery of the node."""
+        node, pause = self._node(), FIRST_RETRY_SECONDS
+        node.responders |= {bytes([kind]): self._respond for kind in messages.REQUEST_TYPES}
+        while not node.cluster_id:  # The statements from `join` count once the node is added.
+            await node.replica.changed.wait()
+        while node.may_lead:
+            version = version_of(self._statements.accepted(KIND))
+            if not version.number or version == self.in_force:
+                pause = FIRST_RETRY_SECONDS
+                await self._statements.wait_for_change()
+            elif not await self._catch_up(version):
+                with trio.move_on_after(pause):
+                    await self._statements.wait_for_change()
+                pause = min(2 * pause, MAX_RETRY_SECONDS)
+
+    async def _catch_up(self, version: Version) -> bool:
+        try:
+            data = await self._obtain(version, filter(self._is_server, self.connected()))
+            await self.on_disk(self._install, self._config(), version, data)
+            if not await self._reload():
+                raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
+        except NefiaError as error:
+            problem = "; ".join(filter(None, (error.message.partition("\n")[0], error.hint)))
+            if problem != self._problem:
+                _log.warning("push_not_installed", version=version.number, reason=problem)
+            self._problem = problem
+        else:
+            self.in_force, self._problem = version, ""
+            _log.info("push_installed", version=version.number)
+        self._attempted.set()
+        self._attempted = trio.Event()
+        return not self._problem
+
+    def _install(self, config: Config, version: Version, data: bytes) -> None:
+        """Write the files, unless they are invalid here: the daemon would not start again."""
+        plan = Plan.of(config, Bundle.decode(data))
+        writes = plan.writes(config)
+        plan.validate(config)
+        self.store.install(version, writes)
+
+    # Bundles.
+
+    def connected(self) -> list[str]:
+        """Return the members to which this node has a connection."""
+        return [each["id"] for each in self._node().status()["peers"] if each["connected"]]
+
+    def _is_server(self, node_id: str) -> bool:
+        report = self._node().member_health.report_of(node_id)
+        return report is not None and report.may_lead
+
+    async def _obtain(self, version: Version, sources: Iterable[str]) -> bytes:
+        """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
+        if data := await self.on_disk(self._stored, version):
+            return data
+        data = await self._fetch(version, sources)
+        await self.on_disk(self.store.keep, version, data)
+        return data
+
+    def _stored(self, version: Version) -> bytes | None:
+        data = self.store.bundle(version)
+        return data if data and digest_of(data) == version.digest else None
+
+    async def _fetch(self, version: Version, sources: Iterable[str]) -> bytes:
+        """Return a bundle from the first source that has it whole. Raises NotFound."""
+        if data := self.offered.get(version.digest):
+            return data
+        reasons = []
+        for peer in sources:
+            try:
+                return await self._fetch_from(peer, version)
+            except NefiaError as error:
+                reasons.append(f"{peer}: {error.message}")
+        raise NotFound(
+            f"no reachable member has sent the files ({'; '.join(reasons) or 'none is connected'})",
+            hint="start a member that has them, or run nefia config push again",
+        )
+
+    async def _fetch_from(self, peer: str, version: Version) -> bytes:
+        data = b""
+        for offset in range(0, MAX_BUNDLE_BYTES + 1, CHUNK_BYTES):
+            request = Fetch(version.number, version.digest, offset)
+            chunk = (await messages.ask(self._node(), peer, request, FETCH_SECONDS)).data
+            data += chunk
+            if len(chunk) < CHUNK_BYTES:
+                break
+        if await self.on_disk(digest_of, data) != version.digest:
+            raise Permission("its files are not those that the operator has signed")
+        return data
+
+    # Requests.
+
+    async def _respond(self, peer: str, request: bytes) -> bytes:
+        try:
+            answer = await self.perform(peer, messages.REQUESTS.decode(request))
+        except NefiaError as error:
+            answer = Answer.of(error)
+        return messages.ANSWERS.encode(answer)
+
+    async def perform(self, peer: str, request: Request) -> Answer:
+        """Perform the request of a member, which may be this node. Raises NefiaError."""
+        match request:
+            case Check(statement) | Store(statement):
+                await self.verify(statement, is_check=isinstance(request, Check))
+                if not self._node().may_lead:
+                    return Answer(is_witness=True)
+                if isinstance(request, Check):
+                    return await self._check(peer, version_of(statement))
+                return await self._keep(peer, version_of(statement))
+            case Fetch(number, digest, offset):
+                return await self._send(peer, Version(number, digest), offset)
+            case Await(number):
+                return await self._await(number)
+            case _:
+                assert_never(request)
+
+    async def verify(self, statement: Statement, *, is_check: bool) -> None:
+        """Raise NefiaError unless the pinned key has signed `statement` for this purpose."""
+        if statement.kind != KIND:
+            raise Permission("the statement was not signed as a configuration")
+        cluster_id = self._node().cluster_id
+        audience = check_audience(cluster_id) if is_check else cluster_id
+        await self.on_disk(require_signed, self._statements.directory, audience, statement)
+
+    async def _check(self, peer: str, version: Version) -> Answer:
+        data = await self._fetch(version, [peer])
+        is_sender = peer == self._config().node_id
+        lines = await self.on_disk(self._review, self._config(), data, is_sender)
+        return Answer(lines=tuple(lines))
+
+    def _review(self, config: Config, data: bytes, is_sender: bool) -> list[str]:
+        """Validate a bundle, and return what it would change. Raises NefiaError."""
+        plan = Plan.of(config, Bundle.decode(data))
+        plan.writes(config)
+        loaded, lacking = plan.validate(config)
+        if obstacles := new_obstacles(config, loaded, lacking):
+            raise InvalidConfiguration("\n".join(obstacles))
+        # The sender's files are the new ones already, so its last version shows the difference.
+        if is_sender and (last := self._stored(self.in_force)):
+            return describe(Plan.of(config, Bundle.decode(last)), plan)
+        files = {path: file for path in plan.files if (file := current(path))}
+        return describe(Plan(current_text(config), files), plan)
+
+    async def _keep(self, peer: str, version: Version) -> Answer:
+        accepted = version_of(self._statements.accepted(KIND))
+        if version.number <= accepted.number and version != accepted:
+            raise Conflict(
+                f"version {accepted.number} has been pushed meanwhile",
+                hint="check this node's files, and run the command again",
+            )
+        await self._obtain(version, [peer])
+        return Answer()
+
+    async def _send(self, peer: str, version: Version, offset: int) -> Answer:
+        if not self._is_server(peer):
+            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
+        data = self.offered.get(version.digest) or await self.on_disk(self.store.bundle, version)
+        if data is None:
+            raise NotFound("it does not have them")
+        return Answer(data=data[offset:][:CHUNK_BYTES])
+
+    async def _await(self, number: int) -> Answer:
+        with trio.move_on_after(AWAIT_SECONDS):
+            while self._node().may_lead and self.in_force.number < number:
+                await self._attempted.wait()
+            return Answer(is_witness=not self._node().may_lead)
+        raise Conflict(self._problem or self._statements.warning or "it has not caught up yet")

@@ -1,0 +1,269 @@
+"""Takes a push through its steps, on the node where the operator has run the command."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+import structlog
+import trio
+
+from nefia.base.caller import describe_caller
+from nefia.base.errors import (
+    Conflict,
+    InvalidConfiguration,
+    NefiaError,
+    NewerFormat,
+    NoLeader,
+    NoQuorum,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    PeerUnreachable,
+    ShuttingDown,
+)
+from nefia.config import Config, load
+from nefia.config.push.bundle import KIND, digest_of, pack
+from nefia.daemon.push import messages
+from nefia.daemon.push.messages import Answer, Await, Check, Request, Store
+from nefia.daemon.push.receiver import AWAIT_SECONDS, Receiver, version_of
+from nefia.daemon.statements import Statements
+from nefia.node.node import Node
+from nefia.state.cluster.statements import decode_statement, encode_statement
+from nefia.state.commands import PutStatement
+from nefia.state.records import Statement
+
+STEP_SECONDS = AWAIT_SECONDS + 5.0
+"""How long a member may take for one request, and the cluster to elect a leader for the commit."""
+RETRY_SECONDS = 0.5
+RESUME_SECONDS = 600
+"""For this long after its confirmation, an interrupted push continues by itself. Later it would
+surprise the operator."""
+TRANSIENT = (NoLeader, NoQuorum, NotLeader, OutcomeUnknown, Overloaded, ShuttingDown)
+UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
+
+Answers: TypeAlias = Mapping[str, Answer | NefiaError]
+
+_log = structlog.get_logger("nefia.push")
+
+
+class Sender:
+    """Performs the admin actions of a push. The arguments are as for `Receiver`."""
+
+    def __init__(
+        self,
+        config: Callable[[], Config],
+        node: Callable[[], Node],
+        statements: Statements,
+        receiver: Receiver,
+    ) -> None:
+        self._config = config
+        self._node = node
+        self._statements = statements
+        self._receiver = receiver
+        self._one_push = trio.Lock()
+        self._interrupted = trio.Event()
+
+    async def check(self, statement: Statement, salt: bytes) -> dict[str, Any]:
+        """Have all reachable members check this node's files. Raises NefiaError if any refuses."""
+        self._require_ready()
+        async with self._one_push:
+            await self._receiver.verify(statement, is_check=True)
+            data = await self._receiver.on_disk(_pack, self._config(), statement, salt)
+            self._receiver.offered[statement.body] = data
+            try:
+                answers = await self._ask_all(Check(statement))
+            finally:
+                del self._receiver.offered[statement.body]
+        refusals = {
+            name: each
+            for name, each in answers.items()
+            if isinstance(each, NefiaError) and not isinstance(each, UNREACHABLE)
+        }
+        if refusals:
+            raise InvalidConfiguration(
+                f"the push is refused by {', '.join(refusals)}:\n{_listed(refusals)}",
+                hint="fix that, and run the command again",
+            )
+        self._require_majority(answers)
+        return {
+            "version": self._statements.next_version(KIND),
+            "changes": {name: [*each.lines] for name, each in _servers(answers).items()},
+            "unreachable": [name for name, each in answers.items() if isinstance(each, NefiaError)],
+        }
+
+    async def push(self, statement: Statement, salt: bytes) -> dict[str, Any]:
+        """Store and commit this node's files, and wait for the members. Raises NefiaError."""
+        self._require_ready()
+        receiver, version = self._receiver, version_of(statement)
+        async with self._one_push:
+            await receiver.verify(statement, is_check=False)
+            data = await receiver.on_disk(_pack, self._config(), statement, salt)
+            _log.info("push_begins", version=version.number, by=describe_caller("this node"))
+            await receiver.on_disk(receiver.store.keep, version, data)
+            try:
+                await self._set_pending(statement)
+                await self._store_and_commit(statement)
+            except OutcomeUnknown:
+                raise
+            except NefiaError:
+                await self._set_pending(None)
+                raise
+            else:
+                await self._set_pending(None)
+            finally:
+                self._interrupted.set()  # `run` finishes whatever is still pending.
+        answers = await self._ask_all(Await(version.number))
+        return {
+            "version": version.number,
+            "installed": [*_servers(answers)],
+            "behind": {
+                n: each.message for n, each in answers.items() if isinstance(each, NefiaError)
+            },
+        }
+
+    async def run(self) -> None:
+        """Finish a confirmed push that a crash or an error has interrupted, until cancelled."""
+        while True:
+            self._interrupted = trio.Event()
+            async with self._one_push:
+                is_over = await self._resume()
+            with trio.move_on_after(math.inf if is_over else RETRY_SECONDS):
+                await self._interrupted.wait()
+
+    async def _resume(self) -> bool:
+        """Make one attempt at the pending push, and return whether none is left."""
+        receiver = self._receiver
+        if (pending := await receiver.on_disk(receiver.store.pending)) is None:
+            return True
+        try:
+            statement = decode_statement(pending.decode(errors="replace"))
+            is_needed = statement.version >= self._statements.next_version(KIND)
+            if is_needed and abs(time.time() - statement.signed_s) < RESUME_SECONDS:
+                await self._store_and_commit(statement)
+        except (*TRANSIENT, NewerFormat):  # The feature level is unknown until there is a leader.
+            return False
+        except NefiaError as error:
+            _log.warning("push_abandoned", reason=error.message)
+        await self._set_pending(None)
+        return True
+
+    async def _set_pending(self, statement: Statement | None) -> None:
+        receiver = self._receiver
+        if statement is not None:
+            await receiver.on_disk(receiver.store.set_pending, encode_statement(statement).encode())
+            return
+        with suppress(NefiaError):  # It expires by itself.
+            await receiver.on_disk(receiver.store.set_pending, None)
+
+    async def _store_and_commit(self, statement: Statement) -> None:
+        self._require_level()
+        answers = await self._ask_all(Store(statement))
+        if conflict := next((it for it in answers.values() if isinstance(it, Conflict)), None):
+            raise conflict
+        self._require_majority(answers)
+        _log.info("push_stored", version=statement.version, members=[*_servers(answers)])
+        deadline = trio.current_time() + STEP_SECONDS
+        while True:
+            try:
+                await self._statements.submit(statement)  # Repeating it is harmless.
+            except TRANSIENT as error:
+                if trio.current_time() >= deadline:
+                    raise OutcomeUnknown(
+                        f"version {statement.version} is not committed yet: {error.message}",
+                        hint=f"this node keeps trying for {RESUME_SECONDS // 60} minutes; "
+                        "nefia cluster status -o json shows config_version",
+                    ) from None
+                await trio.sleep(RETRY_SECONDS)
+            else:
+                _log.info("push_committed", version=statement.version)
+                return
+
+    def _require_ready(self) -> None:
+        node = self._node()
+        node.replica.require_member()
+        if not node.may_lead:
+            raise Conflict(
+                "this node is a witness, which has no services to push",
+                hint="run the command on a node that may lead",
+            )
+        if node.replica.raft.leader_id is None:
+            raise node.replica.not_leader()
+        self._require_level()
+
+    def _require_level(self) -> None:
+        if self._node().replica.feature_level < PutStatement.level:
+            raise NewerFormat(
+                "a member runs a version of nefia that does not know config push",
+                hint="upgrade all members first; nefia cluster members -o wide has their versions",
+            )
+
+    def _require_majority(self, answers: Answers) -> None:
+        """Raise NoQuorum unless a majority of the voters that are not witnesses has answered.
+
+        A member that has not said whether it is a witness counts as none.
+        """
+        node = self._node()
+        voters = node.replica.raft.log.configuration.voters
+        reports = {name: node.member_health.report_of(name) for name in voters}
+        servers = {name for name, report in reports.items() if report is None or report.may_lead}
+        if 2 * len(servers & _servers(answers).keys()) <= len(servers):
+            failed = {n: it for n, it in answers.items() if isinstance(it, NefiaError)}
+            raise NoQuorum(
+                f"a push needs {len(servers) // 2 + 1} of the {len(servers)} voters that are not "
+                f"witnesses, so that its files outlive a failure:\n{_listed(failed)}",
+                hint="bring those nodes back or remove them, and run the command again",
+            )
+
+    async def _ask_all(self, request: Request) -> Answers:
+        """Send `request` to all members at once, including this node."""
+        node = self._node()
+        own_id = node.replica.raft.node_id
+        connected = self._receiver.connected()
+        answers: dict[str, Answer | NefiaError] = {}
+
+        async def ask(name: str) -> None:
+            try:
+                if name == own_id:
+                    answers[name] = await self._receiver.perform(name, request)
+                elif name in connected:
+                    answers[name] = await messages.ask(node, name, request, STEP_SECONDS)
+                else:
+                    raise PeerUnreachable("it is not reachable")
+            except NefiaError as error:
+                answers[name] = error
+
+        async with trio.open_nursery() as nursery:
+            for name in node.replica.raft.log.configuration.ids:
+                nursery.start_soon(ask, name)
+        return dict(sorted(answers.items()))
+
+
+def _pack(running: Config, statement: Statement, salt: bytes) -> bytes:
+    """Pack the bundle that the command has signed. Raises NefiaError."""
+    assert running.path is not None
+    is_root = os.geteuid() == 0
+    data = pack(
+        load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root), salt
+    )
+    if digest_of(data) != statement.body:
+        raise Conflict(
+            f"the command has signed other files than those of the daemon's {running.path}",
+            hint="they were edited meanwhile, or --config names another file; run it again",
+        )
+    return data
+
+
+def _servers(answers: Answers) -> dict[str, Answer]:
+    return {n: it for n, it in answers.items() if isinstance(it, Answer) and not it.is_witness}
+
+
+def _listed(errors: Mapping[str, NefiaError]) -> str:
+    def lines(error: NefiaError) -> Iterable[str]:
+        return (error.message + (f"; {error.hint}" if error.hint else "")).splitlines()
+
+    return "\n".join(f"  {name}: {line}" for name, error in errors.items() for line in lines(error))
