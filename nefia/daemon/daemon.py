@@ -289,8 +289,13 @@ class Daemon:
     async def opened(self) -> AsyncIterator[trio.Nursery]:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
-        async with self._open_guard() as self._guard, trio.open_nursery() as nursery:
-            yield nursery
+        async with trio.open_nursery() as self._guard_nursery:
+            await self._open_guard()
+            if self._guard is None:
+                await remove_gates(self._config.state_dir)
+            async with trio.open_nursery() as nursery:
+                yield nursery
+            self._guard_nursery.cancel_scope.cancel()
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start all parts, and return when the node answers requests. Raises NefiaError."""
@@ -318,20 +323,19 @@ class Daemon:
         self._started.set()
         _log.info("ready", admin_socket=str(socket_path))
 
-    @asynccontextmanager
-    async def _open_guard(self) -> AsyncIterator[Guard | None]:
-        """Connect to the guard if a service needs one. It outlives restarts of the node."""
-        services = self._config.services
-        if not any(each.kind in EXTERNAL_KINDS for each in services):
-            await remove_gates(self._config.state_dir)
-            yield None
-            return
+    async def _open_guard(self) -> None:
+        """Connect to the guard once a service needs one. It outlives restarts of the node."""
+        if self._guard is None and any(s.kind in EXTERNAL_KINDS for s in self._config.services):
+            self._guard = await self._guard_nursery.start(self._keep_guard)
+
+    async def _keep_guard(self, task_status: trio.TaskStatus[Guard]) -> None:
         from nefia.guard import NODE_ID
         from nefia.services.guard_client.client import open_guard
 
-        names = {NODE_ID: self._config.node_id}
-        async with open_guard(services, self._config.state_dir, self._clock, names) as guard:
-            yield guard
+        config, names = self._config, {NODE_ID: self._config.node_id}
+        async with open_guard(config.services, config.state_dir, self._clock, names) as guard:
+            task_status.started(guard)
+            await trio.sleep_forever()
 
     async def _pulse(self) -> None:
         """Return once the node has shown that it makes progress, or at once while it restarts."""
@@ -567,14 +571,15 @@ class Daemon:
     async def _apply_file(self) -> bool:
         if self._config.path is None or self._service_factory is None:
             return False
-        reloaded = await self._reloader.read(self._config, has_guard=self._guard is not None)
+        reloaded = await self._reloader.read(self._config)
         if reloaded is None:
             return False
         self._config = reloaded.config
         if self._node is not None:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
-        await self._service_factory.reload(self._config.services)
+        await self._open_guard()
+        await self._service_factory.reload(self._config.services, self._guard)
         if self._node is not None:
             self._node.drift_monitor.update(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))
