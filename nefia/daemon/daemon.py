@@ -475,6 +475,7 @@ class Daemon:
                     network=self._plain_network,
                     nursery=nursery,
                     own=self._embedded_services(nursery),
+                    hold=self._receiver.why_behind if self._receiver else lambda: "",
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica).run)
                 nursery.start_soon(node.run, listeners)

@@ -28,7 +28,8 @@ from nefia.config.service_files import (
     is_own,
 )
 from nefia.config.validation.ownership import why_not_root_only
-from nefia.config.validation.programs import lacking, missing_hook_files
+from nefia.config.validation.programs import missing_hook_files
+from nefia.config.validation.service_programs import missing_programs
 
 TRIAL_DIRECTORY = "push-check"
 """A directory in the state directory, which has the new files while they are validated."""
@@ -82,7 +83,7 @@ class Plan:
     def validate(self, config: Config) -> tuple[Config, list[str]]:
         """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration.
 
-        Returns the result, and the programs and files that it needs and this machine lacks.
+        Returns the result, and what it is `lacking` apart from the plan's own files.
         """
         assert config.path is not None
         trial, directory = config.state_dir.absolute() / TRIAL_DIRECTORY, directory_of(config)
@@ -105,14 +106,20 @@ class Plan:
                 copy_of(path).write_bytes(file.content)
                 copy_of(path).chmod(file.mode)
             loaded = _load(config, copy_of(draft))
-            needed = [*lacking(loaded), *missing_hook_files(loaded)]
-            return loaded, [each for each in needed if Path(each) not in self.files]
+            arriving = tuple(f"{path}, " for path in self.files if not path.exists())
+            return loaded, [each for each in lacking(loaded) if not each.startswith(arriving)]
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:
             raise Permission(f"{trial} cannot be written: {error.strerror}") from None
         finally:
             shutil.rmtree(trial, ignore_errors=True)
+
+
+def lacking(config: Config) -> list[str]:
+    """Return a clause for each needed program or file that is missing. It begins with the name."""
+    files = [f"{path}, which a hook reads, does not exist" for path in missing_hook_files(config)]
+    return missing_programs(config.services) + files
 
 
 def current(path: Path) -> File | None:

@@ -9,18 +9,17 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 
 from nefia.config import Config
+from nefia.config.push.plan import lacking
 from nefia.config.schema.services import AddressConfig, WireguardConfig
-from nefia.config.validation.programs import lacking, missing_hook_files
 
 
 def new_obstacles(running: Config, pushed: Config, missing: Sequence[str]) -> list[str]:
-    """Return the obstacles that `pushed` adds. `missing` are the programs and files that it lacks.
+    """Return the obstacles that `pushed` adds. `missing` is what it is `lacking`.
 
     An obstacle that the node has already must not block a push that fixes something else.
     """
-    known = {*lacking(running), *missing_hook_files(running)}
-    found = [f"{each} is missing; install it" for each in missing if each not in known]
-    return found + sorted({*_without_interface(pushed)} - {*_without_interface(running)})
+    known = {*lacking(running), *_without_interface(running)}
+    return [each for each in (*missing, *_without_interface(pushed)) if each not in known]
 
 
 def _without_interface(config: Config) -> Iterator[str]:
