@@ -1,4 +1,4 @@
-"""`nefia cert`: create a CA and node certificates, and inspect them."""
+"""`nefia cert`: create, inspect and replace the CA, node certificates and the operator key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import click
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, TLSFailed
 from nefia.base.text import format_second, parse_node_id
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.options import output_option
+from nefia.cli.options import duration, output_option
 from nefia.cli.output import STRUCTURED, line, note, show_fields
 from nefia.tls.keystore import (
     CA,
@@ -32,12 +32,19 @@ if TYPE_CHECKING:
     from nefia.tls.certificates import Description
 
 MAX_DAYS = 36_500
+MIN_LIFETIME_SECONDS = 60
+_LABELS = {
+    "sha256": "SHA-256",
+    "key_sha256": "Key SHA-256",
+    "authority": "CA",
+    "node_ids": "Node IDs",
+}
 days_option = click.IntRange(1, MAX_DAYS)
 
 
 @click.group(cls=Group)
 def cert() -> None:
-    """Create and inspect certificates for mTLS between nodes."""
+    """Create, inspect and replace certificates for mTLS between nodes."""
 
 
 @cert.command()
@@ -75,8 +82,13 @@ def ca(directory: str, name: str, days: int) -> None:
 @click.option(
     "--days", type=days_option, default=365, show_default=True, help="The lifetime in days."
 )
+@click.option(
+    "--lifetime", metavar="DURATION", callback=duration, help="A lifetime such as 10m, instead."
+)
 @click.option("--replace", is_flag=True, help="Replace an existing certificate.")
-def issue(node_id: str, directory: str, out: str | None, days: int, replace: bool) -> None:
+def issue(
+    node_id: str, directory: str, out: str | None, days: int, lifetime: float | None, replace: bool
+) -> None:
     """Issue a node's certificate and key.
 
     Writes the three files that tls_cert_file, tls_key_file and tls_ca_file name.
@@ -87,6 +99,11 @@ def issue(node_id: str, directory: str, out: str | None, days: int, replace: boo
         parse_node_id(node_id)
     except ValueError as error:
         raise InvalidArgument(f"--node: {error}") from None
+    lasts = timedelta(days=days)
+    if lifetime is not None:
+        if not MIN_LIFETIME_SECONDS <= lifetime <= timedelta(days=MAX_DAYS).total_seconds():
+            raise InvalidArgument(f"--lifetime must be from 1m to {MAX_DAYS} days")
+        lasts = timedelta(seconds=lifetime)
     folder = Path(directory)
     target = Path(out) if out else folder / node_id
     missing = next((name for name in (CA, CA_KEY) if not (folder / name).exists()), None)
@@ -97,7 +114,7 @@ def issue(node_id: str, directory: str, out: str | None, days: int, replace: boo
         )
     signer = KeyPair(read_file(folder / CA), read_file(folder / CA_KEY))
     try:
-        pair = make_node(signer, node_id, timedelta(days=days), datetime.now(UTC))
+        pair = make_node(signer, node_id, lasts, datetime.now(UTC))
     except ValueError as error:
         raise TLSFailed(
             f"{folder / CA} and {folder / CA_KEY} cannot sign: {error}",
@@ -110,6 +127,32 @@ def issue(node_id: str, directory: str, out: str | None, days: int, replace: boo
         f"Copy the three files to {node_id}, for example into /etc/nefia, as its tls_cert_file, "
         "tls_key_file and tls_ca_file. A running daemon reloads them automatically."
     )
+
+
+@cert.command("rotate-ca")
+@click.option(
+    "--confirm",
+    "confirmed",
+    metavar="KEY",
+    multiple=True,
+    help="Confirm a member's key by its SHA-256 instead of at a prompt. Repeat it for each member.",
+)
+@click.option(
+    "--without", metavar="ID", multiple=True, help="Lock this member out, as if it were absent."
+)
+@click.option("--dry-run", is_flag=True, help="Show the members' keys, and change nothing.")
+@pass_setup
+def rotate_ca(
+    setup: Setup, confirmed: tuple[str, ...], without: tuple[str, ...], dry_run: bool
+) -> None:
+    """Replace a lost or stolen CA on all members, without an outage.
+
+    Shows the members' keys, and certifies them with a new CA once you have confirmed them. Absent
+    members are locked out, and must be invited again. It needs the operator key on this node.
+    """
+    from nefia.cli.rotate_ca import rotate_ca
+
+    rotate_ca(setup, confirmed, without, dry_run=dry_run)
 
 
 @cert.command("operator-key")
@@ -203,13 +246,12 @@ def _fields(path: Path, certificate: Description, now: datetime) -> dict[str, ob
         "for_nodes": why_not is None,
         "why_not": why_not,
         "sha256": certificate.fingerprint,
+        "key_sha256": certificate.key_fingerprint,
     }
 
 
 def _label(key: str) -> str:
-    return {"sha256": "SHA-256", "authority": "CA", "node_ids": "Node IDs"}.get(
-        key, key.replace("_", " ").title()
-    )
+    return _LABELS.get(key, key.replace("_", " ").title())
 
 
 def _cell(value: object) -> object:

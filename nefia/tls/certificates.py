@@ -27,6 +27,8 @@ ID_PREFIX = "nefia://"
 """A certificate names its node by a subject alternative name: this URI prefix, then the id."""
 CA_LIFETIME, NODE_LIFETIME = timedelta(days=3650), timedelta(days=365)
 """The default lifetimes."""
+MAX_NAME_CHARACTERS = 64
+"""The length limit of a common name (RFC 5280, ub-common-name)."""
 CERTIFICATE_CLOCK_SKEW = timedelta(hours=1)
 """How early a certificate is accepted, since a node's clock may be slow.
 

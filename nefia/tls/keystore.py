@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -123,19 +124,35 @@ def write_files(directory: Path, files: Mapping[str, bytes], *, replace: bool = 
         ) from None
 
 
-def write_file(path: Path, content: bytes, mode: int) -> None:
-    """Write one file atomically, with the given mode. Raises Permission."""
+def write_file(path: Path, content: bytes, mode: int, *, owner_of: Path | None = None) -> None:
+    """Write one file atomically, with the given mode. Raises Permission.
+
+    If root writes it, it gets the user and group of the file `owner_of`.
+    """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write(path, content, mode)
+        _write(path, content, mode, owner_of)
     except OSError as error:
         raise Permission(f"{path} cannot be written: {error.strerror}", changed="unknown") from None
 
 
-def _write(path: Path, content: bytes, mode: int) -> None:
+def replace_file(path: Path, content: bytes) -> None:
+    """Replace an operator's file atomically, and keep its mode, owner and symlinks to it."""
+    try:
+        target = path.resolve(strict=True)
+        mode = stat.S_IMODE(target.stat().st_mode)
+    except OSError as error:
+        raise Permission(f"{path} cannot be read: {error.strerror}") from None
+    write_file(target, content, mode, owner_of=target)
+
+
+def _write(path: Path, content: bytes, mode: int, owner_of: Path | None = None) -> None:
     temporary = path.with_name(f".{path.name}.new")
     temporary.unlink(missing_ok=True)
     with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        if owner_of is not None and os.geteuid() == 0:
+            found = owner_of.stat()
+            os.fchown(file.fileno(), found.st_uid, found.st_gid)
         os.fchmod(file.fileno(), mode)
         file.write(content)
         file.flush()

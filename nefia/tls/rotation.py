@@ -67,12 +67,15 @@ class Rotation:
 
         `renew` makes the node replace its connections. `TlsNetwork` explains `to_plaintext`.
         """
-        self._files = files
-        self._node_id = node_id
+        self.files = files
+        self.node_id = node_id
         self._renew = renew
         self._stamp = _stamp(files)
         loaded = _load(files, node_id)
-        self._credentials = loaded.credentials
+        self.credentials = loaded.credentials
+        """The credentials of new connections."""
+        self.in_use = loaded.credentials
+        """The same, but only once the existing connections have been replaced too."""
         self._refused = ""
         self._reloading = trio.Lock()
         self.network = TlsNetwork(inner, loaded, to_plaintext)
@@ -82,7 +85,7 @@ class Rotation:
         changed: _Stamp | None = None
         reminded = -REMINDER_SECONDS
         while True:
-            stamp = await trio.to_thread.run_sync(_stamp, self._files, abandon_on_cancel=True)
+            stamp = await trio.to_thread.run_sync(_stamp, self.files, abandon_on_cancel=True)
             if stamp == self._stamp:
                 changed = None
             elif stamp == changed:
@@ -100,12 +103,12 @@ class Rotation:
             return  # The task that is already waiting will read the same files.
         async with self._reloading:
             # A thread reads the files, so that a hung file system cannot cost the lease.
-            stamp = await trio.to_thread.run_sync(_stamp, self._files, abandon_on_cancel=True)
+            stamp = await trio.to_thread.run_sync(_stamp, self.files, abandon_on_cancel=True)
             if stamp == self._stamp and not self._refused:
                 return
             try:
                 loaded = await trio.to_thread.run_sync(
-                    _load, self._files, self._node_id, abandon_on_cancel=True
+                    _load, self.files, self.node_id, abandon_on_cancel=True
                 )
             except TLSFailed as error:
                 self._stamp, self._refused = stamp, error.message
@@ -116,7 +119,7 @@ class Rotation:
                 )
                 return
             self._stamp, self._refused = stamp, ""
-            self._credentials = loaded.credentials
+            self.credentials = loaded.credentials
             cut = await self.network.replace(loaded)
             _log.info(
                 "certificates_loaded",
@@ -126,6 +129,7 @@ class Rotation:
                 no_longer_trusted=cut,
             )
             await self._renew()
+            self.in_use = loaded.credentials
 
     def vouches(
         self,
@@ -139,7 +143,7 @@ class Rotation:
         """Return whether one of this node's CAs signed the voucher `invitation`."""
         return is_vouched(
             invitation,
-            self._credentials.cas,
+            self.credentials.cas,
             cluster_id=cluster_id,
             node_id=node_id,
             address=address,
@@ -159,7 +163,7 @@ class Rotation:
 
     def due(self) -> str | None:
         """Return a warning if a certificate in use is not valid now or expires soon."""
-        return self._credentials.warning(datetime.now(UTC))
+        return self.credentials.warning(datetime.now(UTC))
 
     def _expires_at(self) -> str:
-        return format_second(self._credentials.expires_at.timestamp())
+        return format_second(self.credentials.expires_at.timestamp())

@@ -5,17 +5,27 @@ The parser checks requests against it, and `tools/admin_api.py` writes docs/admi
 
 from __future__ import annotations
 
-from nefia.admin.actions import cluster, queue, service, session, statement, tunnel
+from nefia.admin.actions import (
+    certificate,
+    cluster,
+    config,
+    queue,
+    service,
+    session,
+    statement,
+    tunnel,
+)
 from nefia.admin.actions.action import Action
 
 ACTIONS: dict[str, Action] = {
     action.name: action
-    for subject in (cluster, service, session, queue, tunnel, statement)
+    for subject in (cluster, service, session, queue, tunnel, statement, config, certificate)
     for action in subject.ACTIONS
 }
 
 PEER_ACTIONS = frozenset(
-    {"members", "settings", *(name for name, action in ACTIONS.items() if action.may_be_forwarded)}
+    {"members", "settings", "certificate", "renew_certificate"}
+    | {name for name, action in ACTIONS.items() if action.may_be_forwarded}
 )
-"""The actions that a member performs for another: those that clients may forward, and the two by
-which followers learn the leader's view."""
+"""The actions that a member performs for another: those that clients may forward, the two by
+which followers learn the leader's view, and the two that keep certificates valid."""

@@ -145,8 +145,10 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     Return the new files.
     """
     from nefia.tls import operator_key
+    from nefia.tls.authority import CLUSTER_CA_PREFIX
     from nefia.tls.certificates import (
         CA_LIFETIME,
+        MAX_NAME_CHARACTERS,
         NODE_LIFETIME,
         KeyPair,
         make_ca,
@@ -157,7 +159,7 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     if (directory / CA_KEY).exists():
         ca = KeyPair(read_file(directory / CA), read_secret(directory / CA_KEY))
     else:
-        ca = make_ca(f"nefia {node_id}", CA_LIFETIME, now)
+        ca = make_ca(f"{CLUSTER_CA_PREFIX}{node_id}"[:MAX_NAME_CHARACTERS], CA_LIFETIME, now)
         new |= {CA_KEY: ca.key, CA: ca.certificate}
     if not (directory / CERT).exists():
         pair = make_node(ca, node_id, NODE_LIFETIME, now)

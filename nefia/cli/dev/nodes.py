@@ -133,7 +133,7 @@ def _issue_certificate(root: Path, node: DevNode) -> None:
 
     now = datetime.now(UTC)
     if not (root / CA_KEY).exists():
-        made = make_ca("nefia dev", CERTIFICATE_LIFETIME, now)
+        made = make_ca("nefia-dev", CERTIFICATE_LIFETIME, now)
         write_files(root, {CA_KEY: made.key, CA: made.certificate}, replace=True)
     ca = KeyPair(read_file(root / CA), read_file(root / CA_KEY))
     pair = make_node(ca, node.id, CERTIFICATE_LIFETIME, now)

@@ -1,0 +1,245 @@
+"""`nefia cert rotate-ca`: certify the members' keys with a new CA, and wait until all use it.
+
+The command only signs and commits the plan (`tls.ca_rotation`). The daemons carry it out, so they
+finish it whatever happens to the command.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from attrs import frozen
+
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    NefiaError,
+    NoLeader,
+    NoQuorum,
+    NotLeader,
+    NotMember,
+    OutcomeUnknown,
+    Permission,
+    TLSFailed,
+    WouldLoseQuorum,
+)
+from nefia.base.text import printable
+from nefia.cli.framework import Setup
+from nefia.cli.output import line, note, show_table
+from nefia.config import require_config
+from nefia.config.schema.top_level import tls_files
+from nefia.raft.quorum import majority
+from nefia.state.cluster.statements import encode_statement
+from nefia.tls import authority, operator_key
+from nefia.tls.authority import key_of
+from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, Plan, Progress
+from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import CA_KEY, MODES, TlsFiles, write_file
+from nefia.tls.openssl import x509
+
+SUBMIT_SECONDS = 30.0
+WAIT_SECONDS = 60.0
+POLL_SECONDS = 0.5
+
+
+@frozen
+class Candidate:
+    """A member whose key is to be certified."""
+
+    id: str
+    address: str
+    certificate: x509.Certificate
+    issuer: str
+    not_before: int
+    """The earliest start that no revocation covers, in UTC seconds."""
+
+
+def rotate_ca(
+    setup: Setup, confirmed: Sequence[str], without: Sequence[str], *, dry_run: bool
+) -> None:
+    """Run the command. Any error before the plan is sent leaves everything as it was."""
+    directory = require_config(setup.config, os.environ).absolute().parent
+    cluster = setup.load_cluster().cluster
+    if not cluster.tls_enabled:
+        raise TLSFailed("there is no CA to replace, since TLS is not enabled on this node")
+    pin = operator_key.format_public_key(operator_key.require_key(directory).public_key())
+    files = tls_files(cluster)
+    survey = setup.ask("certificates", timeout=None)
+    present = _present(survey, without, cluster.node_id)
+    cas = load_credentials(files, cluster.node_id).cas
+    candidates = [_candidate(member, cas, pin) for member in present]
+    absent = [member for member in survey["members"] if member not in present]
+    rows = [(each.id, each.address, key_of(each.certificate)) for each in candidates]
+    show_table(("ID", "ADDRESS", "KEY SHA-256"), rows)
+    for member in absent:
+        note(f"{member['id']} will be locked out: {printable(member['error'] or '--without')}")
+    if dry_run:
+        return
+    _require_confirmed([key for *_, key in rows], confirmed)
+    _require_unchanged(survey, setup.ask("certificates", timeout=None))
+    plan = _make_plan(survey, candidates, absent, files)
+    version = survey["next_version"]
+    statement = operator_key.sign(directory, survey["cluster_id"], KIND, version, plan.encode())
+    _submit(setup, encode_statement(statement), plan.pending_key(files))
+    _wait(setup, plan)
+    line(f"The CA is replaced. Its key is {files.ca.with_name(CA_KEY)}, on this node only.")
+    note("Back it up, as `nefia backup FILE` does. Earlier backups hold the old CA.")
+    for member in absent:
+        note(
+            f"Run `nefia cluster remove-peer --id {member['id']} --forward`. To bring that node "
+            "back, move its nefia.yaml and cluster-*.pem away, and invite it again."
+        )
+
+
+def _present(survey: dict[str, Any], without: Sequence[str], own_id: str) -> list[dict[str, Any]]:
+    """Return the members to certify, which must be able to continue without the others."""
+    members = survey["members"]
+    if unknown := {*without} - {member["id"] for member in members}:
+        raise NotMember(f"--without: {printable(min(unknown))} is not a member of this cluster")
+    if own_id in without:
+        raise InvalidArgument(f"--without: {own_id} is this node", hint="run it on another member")
+    present = [member for member in members if member["report"] and member["id"] not in without]
+    ids = {member["id"] for member in present}
+    voters = frozenset(member["id"] for member in members if member["voter"])
+    if len(ids & voters) < majority(voters):
+        raise WouldLoseQuorum(
+            f"only {len(ids & voters)} of {len(voters)} voters would get a new certificate",
+            hint="bring the other nodes back first",
+        )
+    if survey["leader_id"] in without:
+        raise Conflict(f"{survey['leader_id']} leads", hint="run nefia cluster transfer-leader")
+    if survey["leader_id"] not in ids:
+        raise NoLeader("no leader answers", hint="see nefia cluster why")
+    return present
+
+
+def _candidate(member: dict[str, Any], cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
+    """Check that the member can take part. Raises NefiaError."""
+    node_id, report = member["id"], member["report"]
+    certificate = authority.parse_certificate(report["certificate"].encode())
+    if (issuer := authority.own_issuer(certificate, cas)) is None:
+        raise TLSFailed(
+            f"the certificate of {node_id} is not from nefia's own CA, and nefia never replaces "
+            "such a certificate",
+            hint="replace the CA as docs/certificates.md describes",
+        )
+    hint = "run `nefia cert operator-key` here, and the line that it prints there"
+    if report["obstacle"]:
+        raise Permission(
+            f"{node_id} cannot take part: {printable(report['obstacle'])}",
+            hint="fix that first" if report["operator_key"] else hint,
+        )
+    if report["operator_key"] != pin:
+        raise Permission(f"{node_id} has pinned another operator key", hint=hint)
+    return Candidate(node_id, member["address"], certificate, key_of(issuer), member["not_before"])
+
+
+def _require_confirmed(keys: list[str], confirmed: Sequence[str]) -> None:
+    """Have the operator confirm exactly these keys. The thief of a CA key can pose as a member."""
+    if confirmed:
+        if differing := {*keys} ^ {each.strip().lower() for each in confirmed}:
+            raise Conflict(
+                f"the confirmed keys are not those of the members above, which differ in "
+                f"{printable(', '.join(sorted(differing)))}",
+                hint="compare them again. --without ID leaves a member out",
+            )
+        return
+    note("On each machine, `nefia cert inspect` of its tls_cert_file must show the same key.")
+    if not sys.stdin.isatty():
+        raise InvalidArgument(
+            "the keys need confirmation, but stdin is not a terminal",
+            hint="compare them, and name each with --confirm KEY",
+        )
+    if not click.confirm("Certify these keys with a new CA?", err=True):
+        raise InvalidArgument("the keys were not confirmed")
+
+
+def _require_unchanged(before: dict[str, Any], after: dict[str, Any]) -> None:
+    """The operator may have taken long, and a member that has joined since would be locked out."""
+    keys = [{m["id"]: m["key"] for m in survey["members"]} for survey in (before, after)]
+    if keys[0] != keys[1]:
+        raise Conflict("the members have changed meanwhile", hint="run the command again")
+
+
+def _make_plan(
+    survey: dict[str, Any],
+    candidates: list[Candidate],
+    absent: list[dict[str, Any]],
+    files: TlsFiles,
+) -> Plan:
+    """Create the CA and the certificates, and save the CA's key."""
+    now = datetime.now(UTC)
+    ca = make_ca(f"{authority.CLUSTER_CA_PREFIX}CA {survey['next_version'] + 1}", CA_LIFETIME, now)
+    certificates = {}
+    for each in candidates:
+        start = max(now, datetime.fromtimestamp(each.not_before, UTC))
+        pem = authority.certify(ca, each.certificate, each.id, NODE_LIFETIME, start)
+        certificates[each.id] = pem.decode()
+    # An earlier rotation may be unfinished, so its CAs are replaced too.
+    replaces = dict.fromkeys(survey["earlier_cas"][-MAX_REPLACED_CAS:])
+    plan = Plan(
+        ca=ca.certificate.decode(),
+        ca_key=key_of(authority.parse_certificate(ca.certificate)),
+        replaces=[*(replaces | dict.fromkeys(each.issuer for each in candidates))],
+        certificates=certificates,
+        left_out={member["id"]: member["key"] for member in absent},
+    )
+    write_file(plan.pending_key(files), ca.key, MODES[CA_KEY], owner_of=files.key)
+    return plan
+
+
+def _submit(setup: Setup, statement: str, pending_key: Path) -> None:
+    """Commit the plan, also across a failover. Repeating it is safe."""
+    deadline, may_be_committed = time.monotonic() + SUBMIT_SECONDS, False
+    while True:
+        try:
+            setup.change("put_statement", timeout=None, request_id=None, statement=statement)
+        except NefiaError as error:
+            may_be_committed = may_be_committed or error.changed is not False
+            is_transient = isinstance(error, NoLeader | NotLeader | NoQuorum | OutcomeUnknown)
+            if is_transient and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+                continue
+            if not may_be_committed:
+                pending_key.unlink()
+                raise
+            raise OutcomeUnknown(
+                f"the rotation may or may not have begun: {error.message}",
+                hint="if it has, it finishes by itself. Running the command again is safe",
+            ) from error
+        return
+
+
+def _wait(setup: Setup, plan: Plan) -> None:
+    """Wait until all certified members have finished. Raises OutcomeUnknown."""
+
+    def has_finished(member: dict[str, Any]) -> bool:
+        if member["report"] is None:
+            return False
+        progress = msgspec.convert(member["report"]["progress"], Progress)
+        return progress.issuer == plan.ca_key and not plan.next_step(member["id"], progress)
+
+    waiting, deadline = [*plan.certificates], time.monotonic() + WAIT_SECONDS
+    while waiting and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        with suppress(NefiaError):  # This node's daemon may restart.
+            members = setup.ask("certificates", timeout=None)["members"]
+            unfinished = {member["id"] for member in members if not has_finished(member)}
+            waiting = [each for each in waiting if each in unfinished]
+    if waiting:
+        raise OutcomeUnknown(
+            f"the rotation has begun, but has not finished on {', '.join(waiting)} within "
+            f"{WAIT_SECONDS:.0f} s, so the old CA is still trusted",
+            changed=True,
+            hint="it continues by itself; nefia cluster status says which member it waits for",
+        )

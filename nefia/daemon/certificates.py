@@ -1,0 +1,347 @@
+"""Keeps a daemon's certificate valid: renews it, and takes this node's steps of a CA rotation.
+
+Both only write the node's files, which `tls.rotation` then loads as it does an operator's. One task
+does both, so that they never write at once. Members ask one another through the admin actions in
+`admin.actions.certificate`, from feature level 3 on.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any
+
+import msgspec
+import structlog
+import trio
+
+from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.base.text import format_second, printable
+from nefia.daemon.statements import Statements
+from nefia.net.trust import Trust
+from nefia.node.node import Node
+from nefia.node.replication.forwarding import part_of
+from nefia.raft.configuration import Configuration
+from nefia.state.commands import PutStatement
+from nefia.tls import authority, ca_rotation
+from nefia.tls.ca_rotation import Plan, Progress, Step
+from nefia.tls.certificates import Description, describe
+from nefia.tls.keystore import CA_KEY
+from nefia.tls.operator_key import format_public_key, require_pin
+from nefia.tls.rotation import Rotation
+
+TICK_SECONDS = 1.0
+"""How often the task checks, without any I/O, whether it has work."""
+ASK_SECONDS = 5.0
+RECHECK_SECONDS = 30.0
+"""How often the CA key is looked for, and a failed renewal is retried."""
+RETRIES_PER_LIFETIME = 40
+"""A short-lived certificate is retried sooner, this many times in its life."""
+PATIENCE_SECONDS = 10.0
+"""How long the CA key may be out of reach without a warning, as while its member restarts."""
+
+_log = structlog.get_logger("nefia.certificates")
+_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+
+
+class Report(msgspec.Struct, frozen=True):
+    """A member's answer to the action `certificate`."""
+
+    certificate: str
+    progress: Progress
+    signs_for: str
+    """The CA whose key it has, or ""."""
+    operator_key: str
+    """The public key that it has pinned, or ""."""
+    obstacle: str
+    """Why it could not take part in a CA rotation, or ""."""
+
+
+class CertificateManager:
+    """The certificates of a daemon with TLS. `node` raises NefiaError while none runs."""
+
+    def __init__(
+        self, rotation: Rotation, statements: Statements, node: Callable[[], Node], *, renews: bool
+    ) -> None:
+        self._rotation = rotation
+        self._statements = statements
+        self._node = node
+        self._renews = renews
+        self._files, self._node_id = rotation.files, rotation.node_id
+        self._loaded = rotation.credentials
+        self._own = Progress.of(self._loaded)
+        self._issuer = authority.own_issuer(self._loaded.certificate, self._loaded.cas)
+        self._holder = ""
+        """The member that last had the key of this node's CA."""
+        self._missed_since = math.inf
+        """Since when no member has been found with that key."""
+        self._next_search = -math.inf
+        self._searched: object = None
+        """The CA and the members at the last search. Any change of them starts another."""
+        self._problem = ""
+        """Why the latest renewal or step has failed, or for whom the step waits."""
+
+    async def run(self) -> None:
+        """Work until cancelled. No fault of a peer or a file ends it."""
+        while True:
+            try:
+                self._node().replica.require_member()
+            except NefiaError:
+                pass
+            else:
+                await self._tick()
+            await trio.sleep(TICK_SECONDS)
+
+    async def _tick(self) -> None:
+        what = "the CA rotation"
+        try:
+            self._refresh()
+            plan = self._plan()
+            if plan and (step := plan.next_step(self._node_id, self._own)):
+                self._missed_since, self._searched = math.inf, None
+                await self._take(plan, step)
+            elif self._renews and self._issuer:
+                what = "the renewal of this node's certificate"
+                await self._renew_if_due()
+            else:
+                self._problem, self._missed_since = "", math.inf
+        except NefiaError as error:
+            problem = f"{what} has failed: {printable(error.message)}"
+            if problem != self._problem:
+                _log.warning("certificate_not_replaced", reason=problem)
+            self._problem = problem
+
+    def _refresh(self) -> None:
+        if (loaded := self._rotation.credentials) is not self._loaded:
+            self._loaded, self._own = loaded, Progress.of(loaded)
+            self._issuer = authority.own_issuer(loaded.certificate, loaded.cas)
+            self._problem, self._searched = "", None
+
+    def annotate(self, status: dict[str, Any]) -> None:
+        """Add where the CA key is, and any warnings, to the `status` response."""
+        if self._holder:
+            status["ca_key_on"] = self._holder
+        warnings = [status.get("warning"), self._problem, self._key_warning()]
+        with suppress(NefiaError):
+            warnings.append(self._left_out_warning())
+        if warning := "; ".join(filter(None, warnings)):
+            status["warning"] = warning
+
+    # Asking the members.
+
+    @property
+    def _configuration(self) -> Configuration:
+        return self._node().replica.raft.log.configuration
+
+    @property
+    def _may_ask(self) -> bool:
+        """False while a member runs a release that does not know these requests."""
+        return self._node().replica.feature_level >= PutStatement.level
+
+    async def _report_of(self, node_id: str) -> Report:
+        """Raises NefiaError."""
+        if node_id == self._node_id:
+            answer = await self.report()
+        else:
+            answer = await self._node().ask_member(node_id, {"action": "certificate"}, ASK_SECONDS)
+        return part_of(answer, "report", Report)
+
+    async def _reports_of(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:
+        reports: dict[str, Report | NefiaError] = {}
+
+        async def ask(node_id: str) -> None:
+            try:
+                reports[node_id] = await self._report_of(node_id)
+            except NefiaError as error:
+                reports[node_id] = error
+
+        async with trio.open_nursery() as nursery:
+            for node_id in node_ids:
+                nursery.start_soon(ask, node_id)
+        return reports
+
+    async def report(self) -> dict[str, Any]:
+        """Return the result of the action `certificate`."""
+        return {"report": msgspec.to_builtins(await _in_thread(self._read_report))}
+
+    def _read_report(self) -> Report:
+        credentials, signs_for, pin = self._rotation.in_use, "", ""
+        with suppress(TLSFailed):
+            ca = authority.parse_certificate(authority.load_ca(self._files).certificate)
+            signs_for = authority.key_of(ca)
+        directories = {
+            os.path.dirname(os.path.realpath(p)) for p in (self._files.cert, self._files.ca)
+        }
+        directories.add(str(self._statements.directory))
+        obstacles = [
+            f"its daemon may not write to {each}"
+            for each in sorted(directories)
+            if not os.access(each, os.W_OK)
+        ]
+        try:
+            pin = format_public_key(require_pin(self._statements.directory))
+        except NefiaError as error:
+            obstacles.append(error.message)
+        certificate = authority.pem_of(credentials.certificate).decode()
+        return Report(certificate, Progress.of(credentials), signs_for, pin, "; ".join(obstacles))
+
+    # Renewal.
+
+    async def _renew_if_due(self) -> None:
+        assert self._issuer is not None
+        node, loaded = self._node(), self._loaded
+        is_due = authority.is_due(loaded, datetime.now(UTC))
+        if not (is_due or authority.belongs_on_member(self._issuer)):
+            return
+        members = self._configuration.ids if self._may_ask else {self._node_id}
+        connected = sorted(each for each in members if node.certificate_of(each))
+        if (connected, is_due) == self._searched and trio.current_time() < self._next_search:
+            return
+        lifetime_seconds = authority.lifetime_of(loaded.path[0]).total_seconds()
+        pause = min(RECHECK_SECONDS, lifetime_seconds / RETRIES_PER_LIFETIME)
+        self._searched, self._next_search = (connected, is_due), trio.current_time() + pause
+        await self._find_holder(connected)
+        if not (is_due and self._holder):
+            return
+        pem = authority.pem_of(loaded.certificate).decode()
+        if self._holder == self._node_id:
+            answer = await self.renew(pem)
+        else:
+            request = {"action": "renew_certificate", "certificate": pem}
+            answer = await node.ask_member(self._holder, request, ASK_SECONDS)
+        new = authority.parse_certificate(part_of(answer, "certificate", str).encode())
+        if describe(new).not_after <= loaded.path[0].not_after:
+            raise TLSFailed(f"the certificate from {self._holder} does not last longer")
+        install = partial(authority.install, self._files, self._node_id)
+        await _in_thread(install, loaded.certificate, new, datetime.now(UTC))
+        await self._rotation.reload("the certificate was renewed")
+
+    async def _find_holder(self, connected: list[str]) -> None:
+        for node_id in sorted(connected, key=lambda each: each != self._holder):
+            try:
+                report = await self._report_of(node_id)
+            except NefiaError:
+                self._searched = None  # It may be starting, so ask again at the next tick.
+                continue
+            if report.signs_for == self._own.issuer:
+                self._holder, self._missed_since = node_id, math.inf
+                return
+        self._holder = ""
+        since = min(self._missed_since, trio.current_time())
+        self._missed_since = since if self._may_ask else math.inf
+
+    def _key_warning(self) -> str:
+        if trio.current_time() < self._missed_since + PATIENCE_SECONDS:
+            return ""
+        return (
+            "no reachable member has the CA key, so no certificate is renewed and no node can be "
+            f"invited: put {CA_KEY} from a backup on a member, or run nefia cert rotate-ca"
+        )
+
+    async def renew(self, pem: str) -> dict[str, Any]:
+        """Return the result of the action `renew_certificate`. Raises NefiaError.
+
+        It does not matter who asks, because the result is of use only with the member's key.
+        """
+        old = authority.parse_certificate(pem.encode())
+        node_id = await self._require_current(describe(old))
+        ca = await _in_thread(authority.load_ca, self._files)
+        new = authority.renew(ca, old, node_id, datetime.now(UTC))
+        expires_at = format_second(describe(authority.parse_certificate(new)).not_after.timestamp())
+        _log.info("certificate_renewed", node_id=node_id, expires_at=expires_at)
+        return {"certificate": new.decode()}
+
+    async def _require_current(self, certificate: Description) -> str:
+        """Return the id of the member whose current, unrevoked certificate this is."""
+        node, node_id = self._node(), min(certificate.node_ids, default="")
+        if node_id != self._node_id:
+            # This node's log may lack a removal, so the leader is asked too.
+            view = await node.members()
+            if view.get("note") is not None:
+                raise NoLeader("no leader has confirmed that the node is a member")
+            if not any(each.get("id") == node_id for each in view["members"]):
+                raise NotMember(f"{printable(node_id)} is not a member of this cluster")
+        configuration = self._configuration
+        if (member := configuration.get(node_id)) is None:
+            raise NotMember(f"{printable(node_id)} is not a member of this cluster")
+        trust = Trust(configuration.revoked_keys, True, configuration.revoked_names)
+        if refusal := trust.refuse(node_id, certificate.shown):
+            raise TLSFailed(refusal.message)
+        if member.keys[-1:] != (certificate.key_fingerprint,):
+            raise TLSFailed(f"{node_id} uses another key than that of this certificate")
+        return node_id
+
+    # CA rotation.
+
+    def _plan(self) -> Plan | None:
+        statement = self._statements.accepted(ca_rotation.KIND)
+        return Plan.decode(statement.body) if statement else None
+
+    async def _take(self, plan: Plan, step: Step) -> None:
+        if step is not Step.TRUST:
+            others = (plan.certificates.keys() & self._configuration.ids) - {self._node_id}
+            reports = await self._reports_of(others)
+            progress = {
+                n: r.progress if isinstance(r, Report) else None for n, r in reports.items()
+            }
+            if blockers := plan.blockers(step, progress):
+                self._problem = (
+                    f"the CA rotation waits for {', '.join(blockers)}, and the old CA is still "
+                    "trusted; if a member is gone for good, remove it"
+                )
+                return
+        if step is Step.DISTRUST:
+            # Connections that this node has dialled may still rest on the peers' old certificates.
+            await self._node().renew_connections()
+        await _in_thread(plan.take, step, self._files, self._node_id, datetime.now(UTC))
+        _log.info("ca_rotation_step", step=step.name.lower())
+        await self._rotation.reload("the CA is being replaced")
+
+    def _left_out_warning(self) -> str:
+        if (plan := self._plan()) is None:
+            return ""
+        left_out = [
+            member.id
+            for member in self._configuration.members
+            if plan.left_out.get(member.id) == "".join(member.keys[-1:])
+        ]
+        if not left_out:
+            return ""
+        return f"the CA was replaced without {', '.join(left_out)}: remove and invite each again"
+
+    async def survey(self) -> dict[str, Any]:
+        """Return the result of the action `certificates`. Raises NefiaError."""
+        node = self._node()
+        node.replica.require_member()
+        if not self._may_ask:
+            raise NewerFormat(
+                "a member runs a version of nefia that cannot replace the CA",
+                hint="upgrade all members first; nefia cluster members -o json has their levels",
+            )
+        configuration, plan = self._configuration, self._plan()
+        reports = await self._reports_of(configuration.ids)
+        members = []
+        for member in configuration.members:
+            report = reports[member.id]
+            members.append(
+                {
+                    "id": member.id,
+                    "address": member.address,
+                    "voter": member.voter,
+                    "key": "".join(member.keys[-1:]),
+                    "not_before": configuration.not_before(member.id),
+                    "report": msgspec.to_builtins(report) if isinstance(report, Report) else None,
+                    "error": None if isinstance(report, Report) else report.message,
+                }
+            )
+        return {
+            "cluster_id": node.cluster_id,
+            "leader_id": node.replica.raft.leader_id,
+            "next_version": self._statements.next_version(ca_rotation.KIND),
+            "earlier_cas": [*plan.replaces, plan.ca_key] if plan else [],
+            "members": members,
+        }
