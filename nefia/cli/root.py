@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import click
 
 from nefia import __version__
@@ -44,6 +46,10 @@ def root() -> None:
 @pass_setup
 def daemon(setup: Setup) -> int:
     """Run this node's daemon in the foreground."""
+    from nefia.config import require_config
+    from nefia.daemon.startup import finish_push
+
+    finish_push(require_config(setup.config, os.environ))
     config = setup.load()
     from nefia.daemon.main import start
 
