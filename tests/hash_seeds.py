@@ -1,4 +1,4 @@
-"""Whether what a program prints depends on the seed of `str` hashes, and so on the process."""
+"""Checks that a program's output does not depend on the process's `str` hash seed."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests import ROOT
 
 
 def printed_under_hash_seeds(program: str, hash_seeds: tuple[int, ...] = (1, 2)) -> set[str]:
-    """All that `program`, run once under each seed, prints: one text if it is deterministic.
+    """Run `program` under each seed and return its distinct outputs: one if it is deterministic.
 
-    The processes run at the same time. Raises CalledProcessError if one of them fails.
+    The processes run concurrently. Raises CalledProcessError if one of them fails.
     """
     running = [_start(program, hash_seed) for hash_seed in hash_seeds]
     try:

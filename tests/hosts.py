@@ -1,7 +1,7 @@
-"""Hosts of our own on one machine: a network namespace each, with a /run of its own.
+"""Test hosts on one machine. Each is a network namespace with a private /run.
 
-wireguard-go has its socket in /run, so that hosts which all have a wg0 cannot share it. A namespace
-lives as long as the process that holds it: nothing has a name, and nothing is left behind.
+wireguard-go keeps its socket in /run, so hosts that each have a wg0 cannot share that directory. A
+namespace lives as long as the process that holds it. It has no name, so nothing is left behind.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ADD_SECONDS = 20.0 * SLOWDOWN
 
 
 def needs(*tools: str) -> pytest.MarkDecorator:
-    """Skips a test where it cannot run."""
+    """Return a marker that skips a test unless it runs as root and has these tools."""
     missing = [tool for tool in tools if shutil.which(tool) is None]
     if os.geteuid() != 0:
         missing.append("root")
@@ -39,7 +39,7 @@ needs_hosts = needs(*TOOLS)
 
 
 class Host(Opened):
-    """Everything that runs on it ends with it."""
+    """One host. Closing it kills all processes that run on it."""
 
     def __init__(self) -> None:
         argv = ("unshare", "--net", "--mount", "sh", "-c", PRIVATE_RUN)
@@ -49,7 +49,7 @@ class Host(Opened):
         self._net = self._net_of(self.pid)
         self._kept: list[subprocess.Popen[bytes]] = []
         for family in ("all", "default"):
-            # Else IPv6 addresses could not be used for their first second or two.
+            # Otherwise IPv6 addresses would be unusable for their first second or two.
             self.run("sysctl", "-qw", f"net.ipv6.conf.{family}.accept_dad=0")
 
     @property
@@ -58,11 +58,13 @@ class Host(Opened):
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """What runs a command here. It becomes the command, so that its pid is the command's."""
+        """The prefix that runs a command on this host. It execs the command, which keeps its
+        pid.
+        """
         return ("nsenter", f"--target={self.pid}", "--net", "--mount")
 
     def run(self, *argv: str, check: bool = True) -> str:
-        """Raises CalledProcessError, with what the command said, if it fails."""
+        """Return the command's output. With `check`, a failure raises AssertionError."""
         done = subprocess.run(
             (*self.prefix, *argv), capture_output=True, text=True, timeout=ADD_SECONDS, check=False
         )
@@ -76,7 +78,7 @@ class Host(Opened):
         )
 
     def keep(self, *argv: str, output: Path = Path(os.devnull)) -> int:
-        """Run it for as long as the host lasts. Returns its pid."""
+        """Run a command for as long as the host lives, and return its pid."""
         with output.open("wb") as file:
             kept = subprocess.Popen(
                 (*self.prefix, *argv), stdin=subprocess.DEVNULL, stdout=file, stderr=file
@@ -85,7 +87,7 @@ class Host(Opened):
         return kept.pid
 
     def processes(self) -> list[int]:
-        """The pids of all that runs here, the holder's too."""
+        """Return the pids of all processes on this host, including the holder."""
         pids = (int(each.name) for each in Path("/proc").iterdir() if each.name.isdecimal())
         return [pid for pid in pids if self._net_of(pid) == self._net]
 
@@ -110,7 +112,7 @@ class Host(Opened):
 
 
 class Switch(Host):
-    """A bridge, on a host of its own, whose ports are the eth0 of others."""
+    """A bridge on a host of its own, to which the other hosts' interfaces connect."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -119,7 +121,7 @@ class Switch(Host):
         self.run("ip", "link", "set", "switch", "up")
 
     def plug_in(self, host: Host, address: str, interface: str = "eth0") -> str:
-        """`address` with its prefix. Returns the port, for `set_port`."""
+        """Connect `host` with `address`, which includes a prefix length. Return the port's name."""
         self._ports += 1
         port = f"port{self._ports}"
         peer = ("peer", "name", interface, "netns", str(host.pid))
@@ -130,12 +132,12 @@ class Switch(Host):
         return port
 
     def set_port(self, port: str, state: str) -> None:
-        """`down` takes the carrier from the interface, as a pulled cable does; `up` ends that."""
+        """`down` removes the carrier, as a pulled cable does. `up` restores it."""
         self.run("ip", "link", "set", port, state)
 
 
 class Hosts(Opened):
-    """`count` hosts on one switch, 10.231.7.1 and so on, whose cables can be pulled."""
+    """`count` hosts on one switch, at 10.231.7.1 and up, which can be partitioned."""
 
     def __init__(self, count: int) -> None:
         self.addresses = [f"10.231.7.{number}" for number in range(1, count + 1)]
@@ -147,7 +149,7 @@ class Hosts(Opened):
             switch.plug_in(host, f"{address}/24")
 
     def cut(self, number: int, *directions: str) -> None:
-        """From now on everything to and from the host, or one of both, is lost without a trace."""
+        """Silently drop the host's traffic, in the given directions or in both."""
         chains = [f"chain {name} {{ {DROPPING[name]} }}" for name in directions or DROPPING]
         self.all[number].run("nft", "\n".join(["table inet cut {", *chains, "}\n"]))
 

@@ -1,4 +1,4 @@
-"""Things of tests and benchmarks that last as long as a `with` block."""
+"""A base class for resources of tests and benchmarks that last for a `with` block."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Self
 
 
 class Opened(ABC):
-    """A context manager made of others: all of them end with it, and if one cannot begin."""
+    """A context manager composed of others. They all exit with it, or if one fails to enter."""
 
     @abstractmethod
     def open(self, stack: ExitStack) -> None:
-        """Enter them on `stack`, and wait until they can be used."""
+        """Enter the parts on `stack`, and wait until they are usable."""
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:

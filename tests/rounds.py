@@ -1,4 +1,4 @@
-"""Counts rounds of the event loop: what is done between two of them holds up everybody else."""
+"""Counts the work in each round of the event loop, since a long round delays all other tasks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from attrs import define, field
 
 @define(eq=False, slots=False)
 class Rounds(trio.abc.Instrument):
-    """`done`: how often `note` was called in each round."""
+    """`done` counts the calls of `note` in each round."""
 
     number: int = 0
     done: Counter[int] = field(factory=Counter)
@@ -25,7 +25,7 @@ class Rounds(trio.abc.Instrument):
 
     @property
     def most(self) -> int:
-        """In one round."""
+        """The largest count of any round."""
         return max(self.done.values(), default=0)
 
 

@@ -105,8 +105,9 @@ PURE_IMPORTS = {
         for module in ("state_machine", "lifecycle", "plan")
     },
 }
-"""What the pure packages may import besides nefia: no clock, file, socket, logger or event loop,
-and of `random` only the class, since its functions share one hidden generator."""
+"""The modules that the pure packages may import besides nefia. There is no clock, file, socket,
+logger or event loop. Of `random` only the class is allowed, since its functions share one hidden
+generator."""
 
 ON_INJECTED_TIME = ("nefia.net", "nefia.storage", "nefia.node", "nefia.services")
 WITHOUT_A_NODE = "nefia.storage.recovery"
@@ -153,7 +154,7 @@ def layer_of(module: str) -> int:
 
 
 def imported(tree: ast.AST) -> Iterator[str]:
-    """The full name of everything imported, wherever the statement stands: "random.Random"."""
+    """Return the full names of all imports, including nested ones, such as "random.Random"."""
     for node in ast.walk(tree):
         match node:
             case ast.Import(names=names):
@@ -165,7 +166,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
 
 
 def module_of(name: str) -> str | None:
-    """The module of nefia that importing `name` reaches; None outside nefia."""
+    """Return the module of nefia that an import of `name` reaches, or None outside nefia."""
     if name in MODULES:
         return name
     parent = name.rpartition(".")[0]
@@ -327,7 +328,7 @@ def test_the_daemon_needs_its_assertions(tmp_path: Path) -> None:
 
 
 class TestTheseTestsNotice:
-    """Each rule, broken on purpose."""
+    """Breaks each rule on purpose, to show that its test can fail."""
 
     @pytest.mark.parametrize(
         "source",
@@ -362,7 +363,7 @@ class TestTheseTestsNotice:
     def test_time_that_is_not_injected(self, source: str) -> None:
         assert uses_of_trio_time(ast.parse(source)) != []
 
-    def test_waiting_for_ever_is_no_use_of_time(self) -> None:
+    def test_waiting_forever_is_no_use_of_time(self) -> None:
         assert uses_of_trio_time(ast.parse("trio.sleep_forever()")) == []
 
     def test_an_import_cycle(self) -> None:

@@ -99,7 +99,7 @@ def files_in(package: Path) -> set[Path]:
 
 
 @pytest.mark.parametrize("name", INSTALLED)
-def test_a_file_for_others_is_there(installed: Path, name: str) -> None:
+def test_a_data_file_is_installed(installed: Path, name: str) -> None:
     assert (installed / name).read_bytes() == (PACKAGING / INSTALLED[name]).read_bytes()
 
 

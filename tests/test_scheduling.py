@@ -1,4 +1,4 @@
-"""The fixture that makes trio's scheduling repeatable does so, and trio's own is not."""
+"""The fixture `deterministic_scheduling` makes Trio's scheduling repeatable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ROUNDS = 16
 
 
 def schedule() -> list[int]:
-    """The order in which many tasks that are always ready have run."""
+    """Return the order in which many always-ready tasks run."""
     order: list[int] = []
 
     async def run(number: int) -> None:
@@ -28,12 +28,14 @@ def schedule() -> list[int]:
     return order
 
 
-def test_it_is_the_same_each_time(deterministic_scheduling: Callable[[], None]) -> None:
+def test_the_order_is_the_same_with_the_fixture(
+    deterministic_scheduling: Callable[[], None],
+) -> None:
     first = schedule()
     deterministic_scheduling()
     assert schedule() == first
 
 
-def test_without_the_fixture_it_is_not() -> None:
-    # Of 16 rounds or more, each is run forwards or backwards: two agree by chance in 2**-16.
+def test_the_order_varies_without_the_fixture() -> None:
+    # Each of at least 16 rounds runs forward or backward, so two runs agree with chance 2**-16.
     assert schedule() != schedule()

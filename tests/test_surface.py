@@ -46,7 +46,7 @@ def listing(release):
 
 
 def lost(promised, today):
-    """The promises that are not kept. To require less than before keeps the promise."""
+    """Return the promises that are broken. Requiring less than before breaks none."""
     required = dict(line.split(" requires ") for line in today if " requires " in line)
 
     def requires_less(line):

@@ -1,7 +1,7 @@
-"""Waiting for what comes in its own time, in a thread and in trio.
+"""Polls for conditions, in a thread or in Trio.
 
-Each wait ends as soon as it can. Its limit proves nothing: it only ends a test that has failed, and
-is generous, since a busy machine is no failure.
+Each wait ends as soon as its condition holds. Its limit only ends a test that has failed, and is
+generous, so that a busy machine causes no failure.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Any
 import trio
 
 IN_GUEST = "NEFIA_TEST_GUEST" in os.environ
-"""Whether the tests run on the emulated machine of tests/kernel."""
+"""True if the tests run on the emulated machine of tests/kernel."""
 SLOWDOWN = 4 if IN_GUEST else 1
 """The factor for limits that only end a failed test."""
 LIMIT_SECONDS = 60.0 * SLOWDOWN
 POLL_SECONDS, MAX_POLL_SECONDS = 0.005, 0.5 if IN_GUEST else 0.05
-"""It grows with the wait: to ask daemons takes the processor that they need."""
+"""The pause grows with the wait, because polling takes CPU time from the daemons."""
 TRIO_POLL_SECONDS = 0.001
-"""Less, since tests in simulated time measure with it."""
+"""This pause is shorter, because it is the resolution of measurements in simulated time."""
 
 
 def until(
@@ -32,7 +32,7 @@ def until(
     pause: float = POLL_SECONDS,
     max_pause: float = MAX_POLL_SECONDS,
 ) -> Any:
-    """The first true value of `condition()`."""
+    """Return the first true value of `condition()`."""
     began = time.monotonic()
     while (waited := time.monotonic() - began) < seconds:
         if value := condition():
@@ -42,13 +42,13 @@ def until(
 
 
 at_leisure = partial(until, pause=0.1)
-"""Where to ask often would disturb what is measured."""
+"""Polls rarely, where frequent polling would disturb a measurement."""
 as_soon_as = partial(until, max_pause=POLL_SECONDS)
-"""For what is true only for a moment."""
+"""Polls often, for a condition that holds only briefly."""
 
 
 async def eventually(condition: Callable[[], object], seconds: float = LIMIT_SECONDS) -> float:
-    """Wait until `condition` holds; returns how long that took."""
+    """Wait until `condition` holds, and return how long that took."""
     began = trio.current_time()
     with trio.fail_after(seconds):
         while not condition():  # noqa: ASYNC110 - a test may wait for anything

@@ -1,4 +1,4 @@
-"""A node whose log is perfect, and a client of its admin API, both without anything between."""
+"""A fake node with ideal replication, and an in-process client of its admin API."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ WALL_MS = 1_767_323_045_006
 
 
 class Node:
-    """A leader whose log is perfect, or a follower. Its time stands still.
+    """A leader that commits each change at once, or a follower. Its time stands still.
 
-    It is all parts of a node in one, but for the services.
+    It plays all parts of a node except the services.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class Node:
         self.leads = True
         self.forwarded: list[tuple[dict[str, Any], float | None]] = []
         self.asked: list[tuple[Any, ...]] = []
-        """What the membership and the services were told to do."""
+        """The calls that the membership and the services have received."""
         self.reads: list[bool] = []
         self.changes: list[Command] = []
         self.waits: list[float] = []
@@ -112,7 +112,7 @@ class Node:
         return "c0ffee"
 
     async def take(self) -> SimpleNamespace:
-        """A snapshot."""
+        """Take a snapshot."""
         return SimpleNamespace(place=SimpleNamespace(index=7, term=2), data_bytes=90)
 
     async def add(self, node_id: str, address: str, **options: Any) -> dict[str, Any]:
@@ -166,7 +166,7 @@ class _Services(LeaderServices):
 
 
 async def ask(node: Node, action: str, **params: Any) -> dict[str, Any]:
-    """The result as a client gets it: through the protocol both ways."""
+    """Return the result as a client gets it, encoded and decoded by the protocol."""
     request = parse_request(json.dumps({"action": action, **params}).encode())
     assert isinstance(request, AdminRequest), request
     handler = Dispatcher(

@@ -1,4 +1,4 @@
-"""Statuses with evidence, as nodes give them, for tests of what is made of them."""
+"""Sample node statuses with evidence, for tests of the code that presents them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ def gone(node_id: str, **changes: Any) -> dict[str, Any]:
 
 
 def status(peers: list[dict[str, Any]], **changes: Any) -> dict[str, Any]:
-    """Of node-1, a follower of node-2 unless `changes` say else; those of evidence have a dot."""
+    """Return the status of node-1, which follows node-2. `changes` may also name fields of
+    `evidence`."""
     shown: dict[str, Any] = {
         "node_id": "node-1",
         "state": "Follower",

@@ -1,4 +1,4 @@
-"""Every action against a node of one: the real state machine, without a log."""
+"""Every admin action on a single node, with the real state machine but without a log."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ class TestQueue:
         stats = (await ask(node, "queue_stats"))["queues"]["default"]
         assert (stats["cancelled"], stats["pending"], stats["oldest_pending_at"]) == (1, 0, None)
 
-    async def test_a_lost_lease_is_told(self, node: Node) -> None:
+    async def test_a_lost_lease_is_reported(self, node: Node) -> None:
         await ask(node, "queue_push", payload=1)
         token = (await ask(node, "queue_claim", worker="w", lease="1s"))["task"]["token"]
         node.time_ms += 2_000
@@ -153,12 +153,12 @@ class TestQueue:
         assert (await ask(node, "queue_claim", worker="w", limit=2, queue="z"))["tasks"] == []
         assert (await ask(node, "queue_claim", worker="w", queue="z"))["task"] is None
 
-    async def test_a_push_too_large_to_answer_whole_is_answered_in_short(
+    async def test_a_push_too_large_to_answer_in_full_gets_a_short_answer(
         self, node: Node, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(views, "MAX_ANSWER_BYTES", 2_000)
         few = (await ask(node, "queue_push", tasks=[{"payload": 1}, {"payload": 2}]))["tasks"]
-        assert few[0]["payload"] == 1  # By the sizes of the records it might have been too large.
+        assert few[0]["payload"] == 1  # By the records' sizes alone, it might have been too large.
         many = (await ask(node, "queue_push", tasks=[{"payload": "x" * 1000}] * 2))["tasks"]
         assert many == [{"id": "3", "state": "pending"}, {"id": "4", "state": "pending"}]
 
@@ -220,7 +220,7 @@ class TestWaitingClaims:
         autojump_clock: trio.testing.MockClock,
         monkeypatch: pytest.MonkeyPatch,
     ) -> None:
-        """Whatever becomes of a leader, the next is asked for the same claim."""
+        """However a leader ends, the same claim is sent to the next one."""
         node.leads = False
         errors = [NoLeader("none"), OutcomeUnknown("?"), NotLeader("another"), NoLeader("none")]
         forwarded: list[dict[str, Any]] = []
@@ -312,7 +312,7 @@ class TestForwarding:
         await ask(node, "queue_cancel", id="1", forward=True, request_id="r")
         assert node.forwarded[0][0] == {"action": "queue_cancel", "id": "1", "request_id": "r"}
 
-    async def test_is_patient_with_what_takes_long(self, node: Node) -> None:
+    async def test_allows_more_time_for_slow_actions(self, node: Node) -> None:
         node.leads = False
         await ask(node, "queue_claim", worker="w", wait="1m", forward=True)
         await ask(node, "transfer_leader", forward=True)
@@ -393,7 +393,7 @@ class TestMembership:
         assert caught.value.details == {"leader_id": "n2", "leader_addr": "h:1"}
 
 
-# `apply` on a daemon, which hosts no machine. On programs: tests/node/test_node_application.py.
+# `apply` on a daemon, which hosts no machine. tests/node/test_node_application.py has programs.
 
 
 async def test_a_daemon_has_no_such_machine(node: Node) -> None:
@@ -402,7 +402,7 @@ async def test_a_daemon_has_no_such_machine(node: Node) -> None:
     assert not node.changes
 
 
-# The action `history`: what the machine remembers, as JSON.
+# The action `history`.
 
 
 async def test_it_is_shown_with_the_times_of_the_wall_clock() -> None:

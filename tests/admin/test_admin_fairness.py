@@ -1,4 +1,4 @@
-"""What one client can make long, or many at once, is done a few a round of the event loop."""
+"""Work that one client can make long, or many at once, is spread over rounds of the event loop."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ async def test_stats_of_many_queues_come_in_pages(node: Node) -> None:
 async def test_claims_that_wait_are_bounded_and_begin_in_turns(
     mock_clock: trio.testing.MockClock,
 ) -> None:
-    """Each is a task of the loop, and all end together with their client."""
+    """Each claim is a task of the loop, and all end together with their client."""
     ended: list[None] = []
     with counted_rounds() as rounds:
 
@@ -124,7 +124,7 @@ async def test_claims_that_wait_are_bounded_and_begin_in_turns(
 
 
 async def flooded(handler: Handler, clients: int, data: bytes) -> int:
-    """So many send this at once; how many of them are still served when nothing more happens."""
+    """Send this from many clients at once, and return how many are still served afterwards."""
     shared = server._Clients()
     async with trio.open_nursery() as nursery:
         pairs = [trio.testing.memory_stream_pair() for _ in range(clients)]
@@ -148,7 +148,7 @@ async def flooded(handler: Handler, clients: int, data: bytes) -> int:
     ],
     ids=["bad", "short", "long"],
 )
-async def test_lines_of_many_clients_are_looked_at_in_turns(
+async def test_lines_of_many_clients_are_parsed_in_turns(
     mock_clock: trio.testing.MockClock,
     line: bytes,
     count: int,

@@ -1,4 +1,4 @@
-"""Every limit of docs/admin-api.md ends in the error that stands there, and names what it is of."""
+"""Exceeding each limit of docs/admin-api.md gives the documented error, which names the limit."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ ELSEWHERE = {
     "all tasks, for a `result` or an `error` to be added",
     "tasks that one push names by keys, or one removal by ids",
 }
-"""What no single request can pass; other tests have these."""
+"""The limits that no single request can exceed. Other tests cover them."""
 
 CODES = {what: code for what, _, code in LIMITS if code}
 

@@ -1,4 +1,4 @@
-"""Lines that are decoded in one step come to what the careful way makes of them, to the byte."""
+"""The fast one-step decoder of requests gives exactly the same results as the general one."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ VALUES = (
     *[text for levels in range(MAX_NESTING - 5, MAX_NESTING + 2)
       for text in ("[" * levels + "]" * levels, f"[{','.join(['[]'] * levels)}]")],
 )  # fmt: skip
-"""As they may stand in a line."""
+"""Values as they may appear in a line."""
 
 RIGHT = {
     "any JSON": "1",
@@ -56,7 +56,7 @@ RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]'}
 
 
 def least(parameters: Iterable[Parameter]) -> dict[str, str]:
-    """What they require, and no more."""
+    """Return the required parameters only."""
     required = [parameter for parameter in parameters if parameter.default is Default.REQUIRED]
     return {
         each.name: RIGHT_BY_NAME.get(each.name) or RIGHT.get(each.kind.label, '"1"')
@@ -69,7 +69,7 @@ def written(members: dict[str, str]) -> str:
 
 
 def alone(action: Action) -> Iterator[str]:
-    """Lines of which all but one value, or what is beside it, is as simple as can be."""
+    """Yield lines that are minimal except for one value."""
     for form in action.forms:
         members = {"action": json.dumps(action.name)} | least(form.parameters)
         names = [*action.shape.known, "seq", "action", "other"]
@@ -81,7 +81,7 @@ def alone(action: Action) -> Iterator[str]:
 
 @st.composite
 def lines(draw: st.DrawFn) -> bytes:
-    """Any parameters together, in any order and some twice; now and then something else."""
+    """Draw any parameters in any order, some of them twice, and occasionally something else."""
     action = ACTIONS[draw(st.just("queue_push") | st.sampled_from(sorted(ACTIONS)))]
     values = st.sampled_from(VALUES) | st.sampled_from(['"a"', '"7"', "7", "true", '"1s"'])
     members = [
@@ -100,14 +100,14 @@ def lines(draw: st.DrawFn) -> bytes:
 
 
 def told(parsed: AdminRequest | BadLine) -> str:
-    """All that can be seen of it; -0.0, 0 and false are different things here."""
+    """Return all observable parts of the result. It distinguishes -0.0, 0 and false."""
     if isinstance(parsed, BadLine):
         return repr((parsed.seq, parsed.error.to_json()))
     return repr(parsed)
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-def test_both_ways_agree_on_each_value(name: str) -> None:
+def test_both_decoders_agree_on_each_value(name: str) -> None:
     for line in alone(ACTIONS[name]):
         assert told(parse_request(line.encode())) == told(parse_carefully(line.encode()))
 
@@ -120,7 +120,7 @@ def test_both_ways_agree_on_each_value(name: str) -> None:
 @example(b'{"action":"queue_push","payload":1,"payload":{"a":1,"a":2},"queue":7,"queue":"q"}')
 @example(b'{"action":"queue_ack","id":"1","token":1.0}')
 @example(b'{"action":"queue_push","payload":[1.0,1e2,-0.0,1E-7,"\\u00e9\\/"],"seq":1.0}')
-def test_both_ways_agree_on_values_together(line: bytes) -> None:
+def test_both_decoders_agree_on_combined_values(line: bytes) -> None:
     assert told(parse_request(line)) == told(parse_carefully(line))
 
 
@@ -144,7 +144,7 @@ def refuse(line: bytes) -> AdminRequest:
 
 
 @pytest.mark.parametrize("raw", USUAL, ids=[str(raw["action"]) for raw in USUAL])
-def test_what_is_usual_goes_the_short_way(
+def test_usual_requests_take_the_fast_path(
     raw: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     line = json.dumps(raw).encode()
@@ -154,7 +154,7 @@ def test_what_is_usual_goes_the_short_way(
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-def test_every_action_can_go_the_short_way(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_action_can_take_the_fast_path(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parser, "parse_carefully", refuse)
     for form in ACTIONS[name].forms:
         line = written({"action": json.dumps(name)} | least(form.parameters))

@@ -90,7 +90,7 @@ class TestRequests:
         assert error_of(action="status", verbose=True)["hint"] == "it takes none"
 
     @pytest.mark.parametrize("action", ["drill", "event_send"])
-    def test_does_not_know_what_later_versions_may(self, action: str) -> None:
+    def test_refuses_actions_of_later_versions(self, action: str) -> None:
         assert error_of(action=action)["code"] == "unknown_action"
 
     def test_names_what_is_missing(self) -> None:
@@ -146,7 +146,7 @@ class TestRequests:
         assert '"tasks[1]"' in wrong["message"]
         assert '"host"' in wrong["message"]
 
-    def test_shortens_what_it_repeats(self) -> None:
+    def test_shortens_the_values_that_it_quotes(self) -> None:
         for raw in ({"x" * 10_000: 1}, {"host": ["y" * 10_000]}):
             assert len(json.dumps(error_of(action="queue_list", **raw))) < 1000
 
@@ -207,7 +207,7 @@ class TestRefusals:
             b"\xff\xfe",
         ],
     )
-    def test_answer_what_is_no_json_object(self, line: bytes) -> None:
+    def test_answer_a_line_that_is_no_json_object(self, line: bytes) -> None:
         refusal = refused(line)
         assert refusal.seq is None
         assert refusal.error.code == "invalid_argument"
@@ -247,7 +247,7 @@ class TestAnswers:
             error = json.loads(line)["error"]
             assert (error["code"], error["changed"]) == ("too_large", "unknown")
 
-    def test_go_behind_those_before_them(self) -> None:
+    def test_are_appended_to_earlier_ones(self) -> None:
         lines = bytearray(b"before\n")
         for seq, result in ((1, {}), ("\ud800", {}), (3, {"a": "x" * MAX_LINE_BYTES}), (4, {})):
             append_answer(lines, seq, result)
@@ -257,7 +257,7 @@ class TestAnswers:
         assert [json.loads(answer)["ok"] for answer in answers] == [True, True, False, True]
 
     def test_hold_a_task_whatever_the_seq(self) -> None:
-        """Two encoders make them: one has no bytes for a lone surrogate."""
+        """There are two encoders, and one of them cannot encode a lone surrogate."""
         view = PushedView(Views(0).task(task(1, TaskState.DONE)), changed=True)
         one, other = json.loads(encode_answer("x", view)), json.loads(encode_answer("\ud800", view))
         assert one["result"]["task"]["id"] == "1"
@@ -265,14 +265,14 @@ class TestAnswers:
         assert other == one | {"seq": "\ud800"}
 
 
-class TestWhatIsRefused:
-    """Its client waits for an answer with the `seq` of its request."""
+class TestRefusedRequest:
+    """The client of a refused request waits for an answer with its `seq`."""
 
     @pytest.mark.parametrize(
         ("payload", "seq"),
         [("1e400", 7), ("Infinity", 7), ("[" * 250 + "]" * 250, 7), ("1 2", None)],
     )
-    def test_is_told_whom_it_concerns(self, payload: str, seq: int | None) -> None:
+    def test_is_answered_with_its_seq(self, payload: str, seq: int | None) -> None:
         line = f'{{"action": "queue_push", "seq": 7, "payload": {payload}}}'.encode()
         refusal = parse_request(line)
         assert isinstance(refusal, BadLine)
@@ -291,7 +291,7 @@ class TestTable:
             for parameter in action.parameters:
                 assert parameter.doc, f"{action.name}: {parameter.name}"
 
-    def test_parameters_are_the_fields_of_what_is_made_of_them(self) -> None:
+    def test_parameters_are_the_fields_of_their_request_type(self) -> None:
         forms = [form for action in ACTIONS.values() for form in action.forms]
         made = {form.made: form for form in forms if isinstance(form.made, type)}
         assert made.keys() >= {NewTask, PushTasks, AckTask, FailTask}
@@ -299,7 +299,7 @@ class TestTable:
             assert issubclass(kind, msgspec.Struct)
             assert tuple(p.key for p in form.parameters) == kind.__struct_fields__
 
-    def test_is_what_the_documentation_says(self) -> None:
+    def test_matches_the_documentation(self) -> None:
         assert REFERENCE.read_text() == render(), "run python -m tools.admin_api"
 
 
@@ -336,7 +336,7 @@ class TestFuzz:
             encode_answer(request.seq, {})
 
     @given(st.lists(st.binary(max_size=20)), st.data())
-    def test_lines_do_not_depend_on_how_the_stream_is_cut(
+    def test_lines_do_not_depend_on_how_the_stream_is_split(
         self, pieces: list[bytes], data: st.DataObject
     ) -> None:
         stream = b"".join(pieces)
@@ -368,7 +368,7 @@ class TestOverlongLines:
         assert lines.finish() == [None]
 
 
-# Users neither push to nefia's own queues nor claim from them, but may look.
+# Users can neither push to nefia's internal queues nor claim from them, but may read them.
 
 OWN = "_reactor"
 
@@ -382,7 +382,7 @@ OWN = "_reactor"
         {"action": "queue_claim", "worker": "w", "queue": OWN},
     ],
 )
-def test_what_is_refused(raw: dict[str, Any]) -> None:
+def test_internal_queues_refuse_pushes_and_claims(raw: dict[str, Any]) -> None:
     refusal = parse_request(json.dumps(raw).encode())
     assert isinstance(refusal, BadLine)
     assert refusal.error.code == "invalid_argument"
@@ -399,5 +399,5 @@ def test_what_is_refused(raw: dict[str, Any]) -> None:
         {"action": "queue_retry", "id": "1"},
     ],
 )
-def test_what_is_not(raw: dict[str, Any]) -> None:
+def test_internal_queues_allow_other_actions(raw: dict[str, Any]) -> None:
     assert isinstance(parse_request(json.dumps(raw).encode()), AdminRequest)

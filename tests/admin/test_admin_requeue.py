@@ -1,4 +1,4 @@
-"""What becomes of a claim whose client has gone before it has read the answer."""
+"""A claimed task is requeued if its client leaves before it has read the answer."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ CLAIM = b'{"action":"queue_claim","worker":"w","request_id":"r"}\n'
 WAITING = b'{"action":"queue_claim","worker":"w","wait":"1h"}\n'
 
 
-class Shop:
-    """Serves claims on a real socket; what waits is answered when there is `stock`."""
+class ClaimServer:
+    """Serves claims on a real socket. Waiting claims are answered once there is `stock`."""
 
     def __init__(self) -> None:
         self.unread: list[str] = []
@@ -56,13 +56,13 @@ class Shop:
 
 
 @pytest.fixture
-async def shop() -> Shop:
-    return Shop()
+async def shop() -> ClaimServer:
+    return ClaimServer()
 
 
 @pytest.mark.parametrize("claim", [CLAIM, WAITING])
-async def test_an_answer_that_lies_unread_is_known(
-    shop: Shop, tmp_path: Path, nursery: trio.Nursery, claim: bytes
+async def test_an_unread_answer_is_detected(
+    shop: ClaimServer, tmp_path: Path, nursery: trio.Nursery, claim: bytes
 ) -> None:
     client = await shop.client(nursery, tmp_path / "s")
     await client.send_all(claim)
@@ -74,7 +74,9 @@ async def test_an_answer_that_lies_unread_is_known(
     assert shop.unread[0], "a claim that waits has a request id, if only of the node's own"
 
 
-async def test_one_that_was_read_is_not(shop: Shop, tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_an_answer_that_was_read_is_not_requeued(
+    shop: ClaimServer, tmp_path: Path, nursery: trio.Nursery
+) -> None:
     client = await shop.client(nursery, tmp_path / "s")
     await client.send_all(CLAIM)
     assert json.loads(await client.receive_some())["result"] == TASK
@@ -83,10 +85,10 @@ async def test_one_that_was_read_is_not(shop: Shop, tmp_path: Path, nursery: tri
     assert shop.unread == []
 
 
-async def test_nor_one_that_another_answer_lies_behind(
-    shop: Shop, tmp_path: Path, nursery: trio.Nursery
+async def test_an_answer_followed_by_another_is_not_requeued(
+    shop: ClaimServer, tmp_path: Path, nursery: trio.Nursery
 ) -> None:
-    """The client may have read the first of two."""
+    """The client may have read the first of the two answers."""
     client = await shop.client(nursery, tmp_path / "s")
     await client.send_all(CLAIM)
     await client.receive_some()
@@ -98,8 +100,8 @@ async def test_nor_one_that_another_answer_lies_behind(
 
 
 @pytest.mark.parametrize("claims", [WAITING * 3, WAITING + CLAIM])
-async def test_all_that_is_claimed_for_a_client_that_awaits_its_end_is_known(
-    shop: Shop,
+async def test_all_claims_of_a_client_that_is_closing_are_detected(
+    shop: ClaimServer,
     tmp_path: Path,
     nursery: trio.Nursery,
     monkeypatch: pytest.MonkeyPatch,
@@ -118,7 +120,7 @@ async def test_all_that_is_claimed_for_a_client_that_awaits_its_end_is_known(
     assert sorted(shop.unread) == sorted(shop.asked) != []
 
 
-async def test_it_is_given_back_as_soon_as_there_is_a_leader(
+async def test_a_task_is_released_as_soon_as_there_is_a_leader(
     autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
     asked: list[dict[str, Any]] = []
@@ -142,20 +144,20 @@ WAITS_IN = {"its change": "change", "the queue": "wait", "the leader": "forward"
 @pytest.mark.parametrize(
     ("where", "requeued"), [("its change", ["r"]), ("the queue", []), ("the leader", ["r"])]
 )
-async def test_a_claim_that_is_ended_may_have_brought_a_task_unless_it_only_waits(
+async def test_a_cancelled_claim_may_hold_a_task_unless_it_was_only_waiting(
     autojump_clock: trio.testing.MockClock,
     node: Node,
     monkeypatch: pytest.MonkeyPatch,
     where: str,
     requeued: list[str],
 ) -> None:
-    async def for_ever(*_: object, **__: object) -> None:
+    async def forever(*_: object, **__: object) -> None:
         await trio.sleep_forever()
 
     monkeypatch.setattr(
         node,
         {"its change": "change", "the queue": "wait", "the leader": "forward"}[where],
-        for_ever,
+        forever,
     )
     node.leads = where != "the leader"
     told: list[str] = []

@@ -35,7 +35,7 @@ from nefia.base.errors import (
 
 
 def echo(request: AdminRequest, reply: Reply) -> None:
-    """Answers at once, or fails as the id says."""
+    """Answer at once, or fail as the id says."""
     match request.params.id:
         case "absent":
             reply(NotFound("no such task"))
@@ -46,7 +46,7 @@ def echo(request: AdminRequest, reply: Reply) -> None:
 
 
 class Gate:
-    """A handler that keeps each request until it is let through."""
+    """A handler that holds each request until it is released."""
 
     def __init__(self) -> None:
         self.waiting: dict[object, trio.Event] = {}
@@ -182,7 +182,7 @@ class TestConnection:
             rest = {(await client.answer())["seq"] for _ in range(4)}
             assert rest == {0, 2, 3, 4}
 
-    async def test_cuts_off_who_lets_answers_pile_up(
+    async def test_disconnects_a_client_that_lets_answers_pile_up(
         self, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(server, "MAX_UNSENT_BYTES", 1000)
@@ -197,7 +197,7 @@ class TestConnection:
             await trio.testing.wait_all_tasks_blocked()
         assert gate.cancelled == [99]
 
-    async def test_makes_no_answers_for_who_does_not_read(
+    async def test_makes_no_answers_for_a_client_that_does_not_read(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(server, "MAX_CONCURRENT_READS", 3)
@@ -218,7 +218,7 @@ class TestConnection:
             assert len(gate.waiting) > 3
             nursery.cancel_scope.cancel()
 
-    async def test_cuts_off_who_reads_least_if_all_read_little(
+    async def test_disconnects_the_slowest_reader_if_all_read_little(
         self, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(server, "MAX_UNSENT_BYTES_OF_ALL", 1000)
@@ -239,7 +239,7 @@ class TestConnection:
             assert [len(gate.cancelled) for gate in gates] == [0, 60]
             nursery.cancel_scope.cancel()
 
-    async def test_cuts_off_who_reads_too_slowly(
+    async def test_disconnects_a_client_that_reads_too_slowly(
         self, autojump_clock: trio.testing.MockClock
     ) -> None:
         gate = Gate()
@@ -277,7 +277,7 @@ class TestConnection:
         assert trio.current_time() - started == server.LAST_ANSWERS_SECONDS
         assert gate.cancelled == [1]
 
-    async def test_lets_our_own_mistakes_through(self) -> None:
+    async def test_lets_bugs_propagate(self) -> None:
         mine, theirs = trio.testing.memory_stream_pair()
         await mine.send_all(line(id="bug"))
         with pytest.raises(ExceptionGroup) as caught:
@@ -290,7 +290,7 @@ def mode_of(path: Path) -> int:
 
 
 def leave_stale(path: Path) -> None:
-    """A socket file as a daemon leaves it that was killed."""
+    """Leave a socket file behind, as a killed daemon does."""
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
 
@@ -405,7 +405,7 @@ class TestSocket:
             assert (await third.answer())["ok"] is True
             await third.stream.aclose()
 
-    async def test_cancels_what_a_client_waited_for_that_hung_up(self, tmp_path: Path) -> None:
+    async def test_cancels_the_requests_of_a_client_that_hung_up(self, tmp_path: Path) -> None:
         gate = Gate()
         path = tmp_path / "admin.sock"
         async with serving(path, gate):
@@ -417,7 +417,7 @@ class TestSocket:
                 await gate.cancelled_one.wait()
             assert gate.cancelled == [1]
 
-    async def test_one_clients_rubbish_disturbs_no_other(self, tmp_path: Path) -> None:
+    async def test_one_clients_garbage_disturbs_no_other(self, tmp_path: Path) -> None:
         path = tmp_path / "admin.sock"
         async with serving(path):
             bad = await trio.open_unix_socket(path)
@@ -542,7 +542,7 @@ class TestClient:
             assert client.call("queue_push", payload=sent) == {"payload": sent}
 
 
-# What has arrived together is handed over together, for one entry of the log.
+# Requests that arrive together are dispatched together, so that they share one log entry.
 
 
 async def test_the_handler_may_proceed_when_it_has_all_that_arrived_together() -> None:

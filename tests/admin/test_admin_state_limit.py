@@ -1,4 +1,4 @@
-"""A small state limit also bounds what all clients together can have in the daemon's buffers."""
+"""A small state limit also bounds the daemon's buffers for all clients together."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams over the admin socket: as much as the client reads, until it leaves."""
+"""Streams on the admin socket follow the client's pace, and end when it leaves."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.admin.test_admin_server import Client, connected, line, serving
 
 
 class Source:
-    """A handler that streams what is put in, and ends with an error when told so."""
+    """A handler that streams the items put into it, and ends with an error on request."""
 
     def __init__(self) -> None:
         self.put, self._got = trio.open_memory_channel[list[dict[str, Any]]](math.inf)

@@ -20,12 +20,12 @@ def election(kind: str, granted: str, refused: str, silent: str) -> dict[str, An
 
 
 GAP = {"first": 31, "last": 40}
-FORGOTTEN = {"first": 31, "last": None}
+AMNESIA = {"first": 31, "last": None}
 HAS_A_GAP = (
     "The log of node-1 is corrupt: entries 31 to 40 are lost. It votes, and can lead once it has "
     "fetched them from another node."
 )
-HAS_FORGOTTEN = (
+HAS_AMNESIA = (
     "The log of node-1 is corrupt, and it has lost the record of its votes and acknowledgements. "
     "It does not count toward a majority until the other voters have committed a new entry and it"
     " has stored that entry."
@@ -260,12 +260,12 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         (status(BOTH, healing=GAP), [HAS_A_GAP]),
         (status(BOTH, **NONE, healing=GAP), [HAS_A_GAP]),
         (
-            status([peer("node-2"), gone("node-3")], **NONE, healing=FORGOTTEN),
-            [HAS_FORGOTTEN, "The repair may have to wait until node-3 can be reached."],
+            status([peer("node-2"), gone("node-3")], **NONE, healing=AMNESIA),
+            [HAS_AMNESIA, "The repair may have to wait until node-3 can be reached."],
         ),
         (
-            status([peer("node-2")], **NONE, voters=["node-1", "node-2"], healing=FORGOTTEN),
-            [HAS_FORGOTTEN, IRREPARABLE],
+            status([peer("node-2")], **NONE, voters=["node-1", "node-2"], healing=AMNESIA),
+            [HAS_AMNESIA, IRREPARABLE],
         ),
         (
             status([], **NONE, voters=["node-1"], quorum=1, healing=GAP),
@@ -280,7 +280,9 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
         ),
     ],
 )
-def test_a_corrupt_log_names_who_can_repair_it(shown: dict[str, Any], sentences: list[str]) -> None:
+def test_a_corrupt_log_names_the_nodes_that_can_repair_it(
+    shown: dict[str, Any], sentences: list[str]
+) -> None:
     said = explain(shown)
     assert said[said.index(sentences[0]) :][: len(sentences)] == sentences
     assert IRREPARABLE not in said or IRREPARABLE in sentences
@@ -351,7 +353,9 @@ class TestDegradations:
             ),
         ],
     )
-    def test_what_counts(self, shown: dict[str, Any], found: list[str]) -> None:
+    def test_conditions_that_count_as_degraded(
+        self, shown: dict[str, Any], found: list[str]
+    ) -> None:
         assert degradations(shown) == found
 
 

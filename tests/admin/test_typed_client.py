@@ -27,7 +27,7 @@ def client(tmp_path):
 
 
 def in_turn(*answers):
-    """The last one is repeated."""
+    """Give these answers in turn, and repeat the last one."""
     left = list(answers)
     return lambda request: left.pop(0) if len(left) > 1 else left[0]
 
@@ -82,7 +82,7 @@ def test_tasks_come_from_all_pages(client, tmp_path):
 
 
 def work_once(client, tmp_path, do, **answers):
-    """The requests of a worker that is stopped during its first task."""
+    """Return the requests of a worker that is stopped during its first task."""
 
     def stop_and_do(task, lease):
         one.stop()
@@ -138,7 +138,7 @@ def test_a_worker_drops_a_result_for_which_there_is_no_room(client, tmp_path):
     assert results[-1] == f'"{worker.DROPPED}"'.encode()
 
 
-def test_a_worker_raises_what_waiting_cannot_cure(client, tmp_path):
+def test_a_worker_raises_permanent_errors(client, tmp_path):
     with FakeDaemon(tmp_path), pytest.raises(nefia.InvalidArgument, match="must not begin"):
         nefia.Worker(client, "_own", print).run()
 

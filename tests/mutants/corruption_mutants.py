@@ -5,19 +5,19 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 CORE = "nefia/raft/core.py"
-HEALING = "nefia/raft/repair.py"
+REPAIR = "nefia/raft/repair.py"
 PROGRESS = "nefia/raft/progress.py"
 
-STORIES = ("tests/raft/test_raft_repair.py",)
+REPAIR_TESTS = ("tests/raft/test_raft_repair.py",)
 
 CORRUPTION_MUTANTS = (
     Mutant(
         20,
         "level with a leader is healed",
-        HEALING,
+        REPAIR,
         "index = self._leader.append([None]) if reply.has_amnesia else 0",
         "index = raft.commit_index if reply.has_amnesia else 0",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
@@ -25,15 +25,15 @@ CORRUPTION_MUTANTS = (
         CORE,
         "        self.hard_state = hard_state or HardState()\n",
         "        self.hard_state = evolve(hard_state or HardState(), repair=None)\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
         "the leader counts who heals",
-        HEALING,
+        REPAIR,
         "                values.pop(node_id, None)\n",
         "                pass\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
@@ -41,31 +41,31 @@ CORRUPTION_MUTANTS = (
         CORE,
         "            case PreVote() | RequestVote() if self.repair.has_amnesia:\n",
         "            case PreVote() | RequestVote() if False:\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
         "an answer of before the damage ends the healing",
-        HEALING,
+        REPAIR,
         "        if known and reply.round <= known.round:\n",
         "        if False:\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
         "a vote does not mind the gap",
-        HEALING,
+        REPAIR,
         "        had = repair is None or (last_term, last_index) >= repair.place\n",
         "        had = True\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
         "who has a gap stands for election",
-        HEALING,
+        REPAIR,
         "        return self._raft.hard_state.repair is None and not self.lacks_snapshot\n",
         "        return not self.has_amnesia and not self.lacks_snapshot\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
     Mutant(
         20,
@@ -73,6 +73,6 @@ CORRUPTION_MUTANTS = (
         PROGRESS,
         "            if round_ <= self._matched_round:\n                return False\n",
         "            return False\n",
-        STORIES,
+        REPAIR_TESTS,
     ),
 )

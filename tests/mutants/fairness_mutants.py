@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-TURNS = ("tests/admin/test_admin_fairness.py",)
+FAIRNESS = ("tests/admin/test_admin_fairness.py",)
 WAITERS = ("tests/node/test_node_waiters.py",)
 QUEUE = ("tests/node/test_node_queue.py",)
-RETURNING = ("tests/admin/test_admin_requeue.py",)
-REQUESTS = ("tests/state/test_deduplication.py",)
+REQUEUE = ("tests/admin/test_admin_requeue.py",)
+DEDUPLICATION = ("tests/state/test_deduplication.py",)
 CONTEXT = "nefia/admin/actions/context.py"
 ACTIONS = "nefia/admin/actions/cluster.py"
 SERVER = "nefia/admin/server.py"
 WAITING = "nefia/node/claim_waiters.py"
-DIALLING = "nefia/net/dialer.py"
+DIALER = "nefia/net/dialer.py"
 LISTENER = "nefia/services/reactor/listener.py"
 
 
@@ -27,14 +27,14 @@ FAIRNESS_MUTANTS = (
         CONTEXT,
         "        await turn(self.reads)\n        return await replica",
         "        return await replica",
-        TURNS,
+        FAIRNESS,
     ),
     _mutant(
         "looks at a status are all taken at once",
         ACTIONS,
         "        await turn(self._statuses)\n        return self._node.status()",
         "        return self._node.status()",
-        TURNS,
+        FAIRNESS,
     ),
     _mutant(
         "a watcher's events leave no room for others",
@@ -48,7 +48,7 @@ FAIRNESS_MUTANTS = (
         SERVER,
         "        await turn(self._clients.waits)\n",
         "",
-        TURNS,
+        FAIRNESS,
     ),
     _mutant(
         "large events of beacons are all taken at once",
@@ -87,7 +87,7 @@ FAIRNESS_MUTANTS = (
     ),
     _mutant(
         "a wait on a follower holds a place that changes need",
-        DIALLING,
+        DIALER,
         "        if not waits:\n            return await _exchange",
         "        if True:\n            return await _exchange",
         WAITERS,
@@ -104,13 +104,13 @@ FAIRNESS_MUTANTS = (
         SERVER,
         "self._disconnect_fairly(unread=True)",
         "self._disconnect_fairly()",
-        RETURNING,
+        REQUEUE,
     ),
     _mutant(
         "a task is taken back from who has asked for it again",
         "nefia/state/deduplication.py",
         "claim is None or claim.repeated:",
         "claim is None:",
-        REQUESTS,
+        DEDUPLICATION,
     ),
 )

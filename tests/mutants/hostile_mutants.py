@@ -1,11 +1,11 @@
-"""Mistakes with what a stranger or a lying member sends: bounds that are missing."""
+"""Missing bounds on the input from a stranger or a lying member."""
 
 from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
 ACCEPTING = ("tests/net/test_net_acceptor.py",)
-BOUNDS = ("tests/raft/test_raft_validation.py",)
+VALIDATION = ("tests/raft/test_raft_validation.py",)
 WIRE = ("tests/state/test_codec.py",)
 
 
@@ -61,7 +61,7 @@ HOSTILE_MUTANTS = (
         "nefia/raft/validation.py",
         "    return epoch_of(later) - epoch_of(term) > MAX_EPOCHS_AHEAD\n",
         "    return False\n",
-        BOUNDS,
+        VALIDATION,
     ),
     _mutant(
         "who was away for many epochs never comes back",

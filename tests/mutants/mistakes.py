@@ -1,4 +1,4 @@
-"""What a mutant is, and the mistakes that mutants make.
+"""The definition of a mutant, and the kinds of mistakes that mutants make.
 
 The numbers up to 18 are mistakes that Raft implementations have really made. The rest concern
 nefia's services, repairs and limits.
@@ -39,11 +39,12 @@ MISTAKES = {
 
 @frozen
 class Mutant:
-    """`old` stands exactly once in `file`; `test_mutants_apply` sees to it that this stays so.
+    """Replaces `old` by `new` in `file`. `test_mutants_apply` checks that `old` occurs exactly
+    once.
 
-    `tests`: pytest's node ids or files; they are run if the simulator notices nothing. `simulated`:
-    whether the core simulator is asked first. It is not where the mistake lies outside the core, or
-    where the simulator's clients and faults cannot meet it.
+    `tests` are pytest node ids or files, which run if the simulator notices nothing. `simulated` is
+    false if the simulator cannot find the mistake, because it lies outside the simulated code or no
+    simulated client or fault triggers it.
     """
 
     mistake: int
@@ -54,4 +55,4 @@ class Mutant:
     tests: tuple[str, ...]
     simulated: bool = True
     simulator: str = "core"
-    """Or another of `run.SIMULATORS`, in its place."""
+    """A key of `run.SIMULATORS`."""

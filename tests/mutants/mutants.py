@@ -1,4 +1,4 @@
-"""The table: which mistake, where it is planted, and what is to notice it: see `mistakes`."""
+"""The table of mutants: each mistake, where it is planted, and the tests that must notice it."""
 
 from __future__ import annotations
 
@@ -297,7 +297,7 @@ MUTANTS = (
         "        return math.inf\n",
         (
             "tests/raft/test_raft_elections.py::test_a_leader_whose_write_hangs_transfers_leadership",
-            "tests/node/test_node_failover.py::test_a_leader_whose_disk_hangs_hands_over",
+            "tests/node/test_node_failover.py::test_a_leader_whose_disk_hangs_transfers_leadership",
         ),
         simulated=False,
     ),

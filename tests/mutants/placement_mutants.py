@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 PREFERENCE = ("tests/raft/test_raft_preference.py",)
-FITNESS = ("tests/node/test_node_placement.py",)
+PLACEMENT = ("tests/node/test_node_placement.py",)
 NUMBER = 24
 
 PLACEMENT_MUTANTS = (
@@ -42,7 +42,7 @@ PLACEMENT_MUTANTS = (
         "nefia/services/tenure.py",
         "        return self._replica.raft.node_id in self._node.member_health.placement.drained\n",
         "        return False\n",
-        FITNESS,
+        PLACEMENT,
         simulated=False,
     ),
     Mutant(
@@ -51,7 +51,7 @@ PLACEMENT_MUTANTS = (
         "nefia/node/placement/member_health.py",
         "        if self._suspect_seconds(node_id) > 0:\n",
         "        if False:\n",
-        FITNESS,
+        PLACEMENT,
         simulated=False,
     ),
     Mutant(
@@ -60,7 +60,7 @@ PLACEMENT_MUTANTS = (
         "nefia/node/placement/leader_placement.py",
         "        if voter in placement.passed_over:\n            return math.inf\n",
         "",
-        FITNESS,
+        PLACEMENT,
         simulated=False,
     ),
     Mutant(
@@ -69,7 +69,7 @@ PLACEMENT_MUTANTS = (
         "nefia/node/cluster/followers.py",
         "        and progress.match_index >= enough\n",
         "",
-        FITNESS,
+        PLACEMENT,
         simulated=False,
     ),
 )

@@ -1,6 +1,6 @@
 """The conditions of failover by proof (docs/fencing.md), each taken away.
 
-A simulation that is aimed at it has to notice each: of a cluster, or of one guard.
+The simulation of a cluster's failovers, or that of one guard, must notice each.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from tests.mutants.mistakes import Mutant
 LEADERSHIP = "nefia/services/tenure.py"
 PROOF = "nefia/guard/fence_proof.py"
 PROOFS = "nefia/node/placement/fence_proofs.py"
-SUCCESSION = "nefia/state/cluster/service_lease.py"
+SERVICE_LEASE = "nefia/state/cluster/service_lease.py"
 TENURE = "nefia/guard/state_machine.py"
 NUMBER = 19
 
@@ -47,7 +47,7 @@ PROOF_MUTANTS = (
     ),
     _of_cluster(
         "one pledge for each term",
-        SUCCESSION,
+        SERVICE_LEASE,
         "        self.term, self.held = max(self.term, command.term), True\n",
         "        if command.term == self.term:\n            return TimeOutcome()\n"
         "        self.term, self.held = max(self.term, command.term), True\n",
@@ -77,7 +77,7 @@ PROOF_MUTANTS = (
     ),
     _of_cluster(
         "a pledge outlasts an acquired without one",
-        SUCCESSION,
+        SERVICE_LEASE,
         "self._store(_COMMITMENT, pledge, now)",
         "self._store(_COMMITMENT, pledge or self.pledge, now)",
     ),
@@ -89,13 +89,13 @@ PROOF_MUTANTS = (
     ),
     _of_cluster(
         "it counts across recover",
-        SUCCESSION,
+        SERVICE_LEASE,
         "if epoch_of(self.term) == epoch_of(term) else",
         "if True else",
     ),
     _of_cluster(
         "released counts across recover",
-        SUCCESSION,
+        SERVICE_LEASE,
         "not self.held and epoch_of(term) == epoch_of(self.term)",
         "not self.held",
     ),

@@ -1,8 +1,8 @@
-"""Plant each mistake in a copy of the tree, and see what notices it.
+"""Plant each mistake in a copy of the tree, and report which simulator or test notices it.
 
-`python -m tests.mutants.run [--only NAME] [--seeds 200] [--seconds 30]` prints a markdown table;
-the mutants that nothing noticed are its failure. The simulator is asked before the tests. Each
-mutant takes at most `SIMULATION_TIMEOUT_SECONDS` and `TESTS_TIMEOUT_SECONDS` together.
+`python -m tests.mutants.run [--only NAME] [--seeds 200] [--seconds 30]` prints a Markdown table,
+and fails if a mutant survives. The simulator runs before the tests. Each mutant takes at most
+`SIMULATION_TIMEOUT_SECONDS` plus `TESTS_TIMEOUT_SECONDS`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ COPIED = ("nefia", "tests", "fixtures")
 SIMULATION_TIMEOUT_SECONDS = 300.0
 TESTS_TIMEOUT_SECONDS = 300.0
 CONTROL_TIMEOUT_SECONDS = 1200.0
-"""For the tests of all mutants, without any."""
+"""The limit for running all mutants' tests on the unchanged tree."""
 SHOWN_CHARACTERS = 110
 SURVIVED = "SURVIVED"
 SIMULATOR, TEST = "simulator, ", "test: "
@@ -42,7 +42,7 @@ SIMULATORS = {
     "corruptions": ("tests.simulation.corruptions", "simulate(seed).violation"),
     "guard": ("tests.guard.guard_world", "simulate(seed, 200) and ''"),
 }
-"""Where `simulate` is, and how it is asked for the violation of a seed, which it may also raise."""
+"""Each simulator's module, and an expression that returns or raises a seed's violation."""
 SIMULATION = """
 import sys, nefia
 from {} import simulate
@@ -56,24 +56,24 @@ for seed in range(int(sys.argv[1])):
     if violation:
         break
 """
-"""Prints a line a seed: empty if all promises held, and else which was broken."""
+"""This program prints one line for each seed: its violation, or an empty line."""
 
 
 @frozen
 class Verdict:
-    """`by` is empty if nothing noticed the mutant. `seeds_without`: seeds that showed nothing,
-    None if the simulator was not asked."""
+    """`by` is empty if the mutant survived. `seeds_without` counts the seeds that found nothing,
+    and is None if no simulator ran."""
 
     by: str = ""
     seeds_without: int | None = None
 
 
 class NotApplicable(Exception):
-    """The text that the mutant replaces is no longer there exactly once."""
+    """The text that the mutant replaces does not occur exactly once."""
 
 
 def planted(mutant: Mutant, root: Path = ROOT) -> str:
-    """The mutant's file with the mistake in it. Raises NotApplicable."""
+    """Return the mutated text of the mutant's file. Raises NotApplicable."""
     text = (root / mutant.file).read_text()
     found = text.count(mutant.old)
     if found != 1:
@@ -88,7 +88,7 @@ def copy_tree(target: Path) -> None:
 
 
 def judged(mutant: Mutant, seeds: int, seconds: float) -> Verdict:
-    """What notices the mutant."""
+    """Run the simulator and then the tests on the mutant."""
     with tempfile.TemporaryDirectory(prefix="nefia-mutant-") as directory:
         tree = Path(directory).resolve()
         copy_tree(tree)
@@ -101,7 +101,7 @@ def judged(mutant: Mutant, seeds: int, seconds: float) -> Verdict:
 
 
 def control(mutants: Sequence[Mutant]) -> None:
-    """The tests that are to judge pass without any mutant. Raises RuntimeError."""
+    """Check that the mutants' tests pass on the unchanged tree. Raises RuntimeError."""
     with tempfile.TemporaryDirectory(prefix="nefia-mutant-") as directory:
         tree = Path(directory).resolve()
         copy_tree(tree)
@@ -111,7 +111,7 @@ def control(mutants: Sequence[Mutant]) -> None:
 
 
 def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict:
-    """The first seed that breaks a promise, and which, if any does in time."""
+    """Return the first seed with a violation, if the simulator finds one in time."""
     program = SIMULATION.format(*SIMULATORS[mutant.simulator])
     command = [sys.executable, "-c", program, str(seeds), str(seconds), str(tree)]
     try:
@@ -119,7 +119,7 @@ def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict
             command, cwd=tree, capture_output=True, text=True, timeout=SIMULATION_TIMEOUT_SECONDS
         )
     except subprocess.TimeoutExpired as cut:
-        # A hang may be the mistake's doing, but nothing has said what is wrong.
+        # The mutant may have caused the hang, but a hang does not count as a diagnosis.
         return Verdict(seeds_without=(cut.stdout or b"").count(b"\n"))
     if end.returncode != 0:
         raise RuntimeError(f"the simulation could not be run:\n{end.stderr}")
@@ -130,7 +130,7 @@ def simulated(tree: Path, mutant: Mutant, seeds: int, seconds: float) -> Verdict
 
 
 def tested(tree: Path, tests: tuple[str, ...], limit: float) -> str:
-    """The first of `tests` that fails; empty if none does. Raises TimeoutExpired."""
+    """Return the first of `tests` that fails, or "" if none does. Raises TimeoutExpired."""
     command = [sys.executable, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests]
     end = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=limit)
     if end.returncode == 0:

@@ -1,10 +1,10 @@
-"""Mistakes with what a node accepts, and with a committed command that cannot be applied."""
+"""Mistakes in validating commands, and in handling a committed one that cannot be applied."""
 
 from __future__ import annotations
 
 from tests.mutants.mistakes import Mutant
 
-MENDING = ("tests/node/test_node_state_rebuild.py",)
+REBUILD = ("tests/node/test_node_state_rebuild.py",)
 DIGESTS = ("tests/node/test_node_digests.py",)
 RESTORING = ("tests/state/test_restore.py",)
 NUMBER = 21
@@ -34,7 +34,7 @@ STATE_MUTANTS = (
         "nefia/node/replication/applier.py",
         "        self.failure = failure\n        self.failed.set()\n",
         "",
-        MENDING,
+        REBUILD,
         simulated=False,
     ),
     Mutant(
@@ -43,7 +43,7 @@ STATE_MUTANTS = (
         "nefia/node/replication/applier.py",
         "machine.apply(entry.index, changes, self._failing.get(entry.index))",
         "machine.apply(entry.index, changes)",
-        MENDING,
+        REBUILD,
         simulated=False,
     ),
     Mutant(

@@ -1,4 +1,4 @@
-"""Mistakes in what makes a node's data durable: see `mistakes`."""
+"""Mistakes in the code that makes a node's data durable."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from tests.mutants.mistakes import Mutant
 
 LOG_FILES = "nefia/storage/wal/log_files.py"
 LOG_INDEX = "nefia/storage/wal/index.py"
-LOG_READING = "nefia/storage/wal/reader.py"
-STATE_FILES = "nefia/storage/wal/stable_store.py"
-PIECES = "nefia/storage/wal/format.py"
+LOG_READER = "nefia/storage/wal/reader.py"
+STABLE_STORE = "nefia/storage/wal/stable_store.py"
+WAL_FORMAT = "nefia/storage/wal/format.py"
 DIRECT_WRITER = "nefia/storage/wal/direct_writer.py"
 
 STORAGE_MUTANTS = (
@@ -26,7 +26,7 @@ STORAGE_MUTANTS = (
     Mutant(
         15,
         "a damaged frame is taken for one that was never written whole",
-        PIECES,
+        WAL_FORMAT,
         "corrupt = at in heads or _CORRUPT in rest or _BEGINS in rest",
         "corrupt = False",
         ("tests/storage/test_corruption.py",),
@@ -44,7 +44,7 @@ STORAGE_MUTANTS = (
     Mutant(
         15,
         "nobody misses the end of a log",
-        LOG_READING,
+        LOG_READER,
         "    if durable > (last.head.sequence if last else 0):\n",
         "    if durable > (last.head.sequence if last else durable):\n",
         ("tests/storage/test_corruption.py",),
@@ -53,7 +53,7 @@ STORAGE_MUTANTS = (
     Mutant(
         1,
         "a vote stands in one file only when it is given",
-        STATE_FILES,
+        STABLE_STORE,
         "        for fd in self._fds:\n",
         "        for fd in self._fds[:1]:\n",
         ("tests/storage/test_corruption.py",),

@@ -15,7 +15,7 @@ from tests.mutants.run import SIMULATOR, NotApplicable, Verdict, judged, planted
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_can_be_planted(mutant: Mutant) -> None:
-    """In exactly one place, as a program that can still be compiled, judged by tests that exist."""
+    """It applies in exactly one place, the result compiles, and its tests exist."""
     compile(planted(mutant), mutant.file, "exec")
     assert mutant.tests
     for test in mutant.tests:
@@ -37,7 +37,7 @@ def test_a_mutant_whose_place_has_changed_is_an_error(tmp_path: Path, text: str)
 
 
 def test_the_simulator_notices_a_mistake() -> None:
-    """Or nothing would ever fail in the simulations that CI runs."""
+    """This shows that the simulations in CI are able to fail."""
     lease = next(mutant for mutant in MUTANTS if mutant.name == "the lease survives handing over")
     verdict = judged(lease, seeds=10, seconds=30.0)
     assert verdict.by.startswith(SIMULATOR)

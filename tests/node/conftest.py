@@ -1,4 +1,4 @@
-"""Fixtures for clusters of real nodes in one event loop, on a clock that costs no time."""
+"""Fixtures for clusters of real nodes in one event loop, on simulated time."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from tests.node.simulated import run_simulated
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """pytest-trio takes no clock from `usefixtures`, but a way to run from its marker."""
+    """Run async tests on simulated time through a marker, since `usefixtures` cannot pass a
+    clock.
+    """
     here = Path(__file__).parent
     for item in items:
         if item.path.is_relative_to(here) and inspect.iscoroutinefunction(
@@ -30,7 +32,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(autouse=True)
 def _few_logs() -> Iterator[None]:
-    """A cluster writes thousands of lines; NEFIA_TEST_LOGS=1 shows them with a failure."""
+    """Hide a cluster's thousands of log lines. NEFIA_TEST_LOGS=1 shows them with a failure."""
     if not os.environ.get("NEFIA_TEST_LOGS"):
         structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     yield
@@ -39,13 +41,13 @@ def _few_logs() -> Iterator[None]:
 
 @pytest.fixture
 async def nodes(nursery: trio.Nursery) -> Cluster:
-    """A `Cluster` of no nodes yet."""
+    """A `Cluster` without nodes."""
     return Cluster(nursery)
 
 
 @pytest.fixture
 async def cluster(nodes: Cluster) -> Cluster:
-    """n1, n2 and n3, voters of one cluster that n1 leads."""
+    """A cluster of the voters n1, n2 and n3, led by n1."""
     await nodes.form("n1", "n2", "n3")
     return nodes
 

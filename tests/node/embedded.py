@@ -1,4 +1,4 @@
-"""Clusters whose nodes are embedded in programs: a machine, and a service of the program's own."""
+"""Clusters of embedded nodes, each with an application state machine and service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.state.words import Words
 
 
 async def apply(cluster: Cluster, name: str, body: bytes, **params: Any) -> bytes:
-    """What a client of `name` is answered. Raises the error of the answer."""
+    """Apply a command through `name` and return its result. Raises the answer's error."""
     command = b64encode(body).decode()
     answer = await cluster.ask(name, "apply", machine="words", command=command, **params)
     return b64decode(answer["result"])
@@ -32,7 +32,7 @@ def words(cluster: Cluster, name: str) -> list[bytes]:
 
 
 class _Tasks:
-    """What of a nursery a `EmbeddedService` uses; its tasks end with the process."""
+    """The part of a nursery that `EmbeddedService` uses. Its tasks end with the process."""
 
     def __init__(self, nursery: trio.Nursery, process: Process) -> None:
         self._nursery = nursery
@@ -51,9 +51,10 @@ class _Tasks:
 
 
 class Programs:
-    """Programs with a service that writes down its life on each node.
+    """Gives each node an embedded service that records when it runs.
 
-    `lingers`: how long it goes on when it is cancelled. `killed`: nodes whose process was ended.
+    `lingers` is how long the service keeps running after its cancellation. `killed` lists the nodes
+    whose process was killed for that.
     """
 
     def __init__(self, cluster: Cluster, nursery: trio.Nursery) -> None:

@@ -1,6 +1,6 @@
-"""A guard that proves the end of its tenures, for whole clusters in memory.
+"""A stub guard that proves the end of its tenures, for in-memory clusters.
 
-When its secrets may go out is decided by the real guard's `TenureProof`.
+The real guard's `TenureProof` decides when a secret may be sent.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from nefia.guard.fence_proof import TenureProof
 from tests.node.service_stubs import Lives, StubGuard
 
 ENDS_AFTER = (0.002, 0.002, 0.1, 0.5, 0.5)
-"""In stop budgets. The extremes: a whole tenure has to fit into the end of the one before."""
-PLEDGELESS = 0.15
-"""Of the tenures: those of guards of an older version."""
+"""Stop times, in stop budgets. They are extreme so that a whole tenure can fit into the stop of its
+predecessor."""
+UNCOMMITTED_SHARE = 0.15
+"""The share of tenures without a commitment, as under a guard of an older version."""
 
 
 class ProvingGuard(StubGuard):
-    """After its daemon's death it ends its services within half of the stop budget.
+    """Stops its services within half the stop budget after its daemon dies.
 
-    `tell` is given each secret, as often as it is sent; `on_begin` each tenure's pledge. Each
-    tenure has a `TenureProof` of its own, as if each guard outlived the one that it follows.
+    `tell` receives each secret whenever it is sent, and `on_begin` each tenure's commitment. Each
+    tenure has its own `TenureProof`, as if an old guard kept running beside its successor.
     """
 
     def __init__(
@@ -48,7 +49,7 @@ class ProvingGuard(StubGuard):
         self._on_begin = on_begin
         self._proof = self._new_proof()
         self._proofs: list[TenureProof] = []
-        """Of all tenures of the present daemon."""
+        """The proofs of all tenures of the current daemon."""
 
     def _new_proof(self) -> TenureProof:
         proof = TenureProof(lambda: self._random.randbytes(SECRET_BYTES))
@@ -59,9 +60,11 @@ class ProvingGuard(StubGuard):
         await super().begin(term, lease_end, stop_budget)
         self._proof = self._new_proof()
         self._proofs.append(self._proof)
-        pledge = "" if self._random.random() < PLEDGELESS else self._proof.tenure_begins()
-        self._on_begin(self.node, pledge)
-        return pledge
+        commitment = (
+            "" if self._random.random() < UNCOMMITTED_SHARE else self._proof.tenure_begins()
+        )
+        self._on_begin(self.node, commitment)
+        return commitment
 
     def end(self, reason: str) -> None:
         if self.has_daemon() and self._back.is_set():
@@ -77,7 +80,7 @@ class ProvingGuard(StubGuard):
         self._nursery.start_soon(self._prove, self._proof)
 
     def cut_off(self) -> None:
-        """The daemon lives, but its guard has lost it; another may be had after `return_`."""
+        """Disconnect the guard from its live daemon. Another guard is available after `return_`."""
         self._nursery.start_soon(self._end, self._proof)
         self._back = trio.Event()
         self._lost.set()
@@ -93,12 +96,12 @@ class ProvingGuard(StubGuard):
         while (due := proof.due) < math.inf:
             await self.clock.sleep_until(due)
             if proof.due != due:
-                return  # whatever has moved it has begun another of these
+                return  # The change of the deadline has started another such task.
             for prove in proof.tick(self.clock.now()):
                 self._tell(self.node, prove.secret)
 
     async def _end(self, proof: TenureProof) -> None:
-        """The tenure that `proof` is for, if it is not over yet."""
+        """End the tenure of `proof`, unless it is already over."""
         await sleep(self.clock, self._random.choice(ENDS_AFTER) * self._budget)
         if self._proof is proof and self.lease_end > -math.inf:
             self.end_all()

@@ -1,4 +1,4 @@
-"""Running trio in simulated time, the same way each time."""
+"""Runs Trio deterministically on simulated time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def run_seed(main: Callable[[int], Awaitable[object]], seed: int) -> None:
-    """`main(seed)`, in an order of tasks that the seed decides; a failure names it."""
+    """Run `main(seed)` with the task order drawn from the seed. A failure prints the seed."""
     try:
         run_simulated(partial(main, seed), seed=seed)
     except BaseException:
@@ -32,10 +32,10 @@ def run_simulated(
     clock: object = None,
     instruments: Sequence[trio.abc.Instrument] = (),
 ) -> T:
-    """As `trio.run`, but time jumps to the next deadline when all tasks wait.
+    """Like `trio.run`, but time jumps to the next deadline when all tasks wait.
 
-    trio shuffles the tasks that are ready; here it does so by `seed`. `clock` is what
-    pytest-trio passes.
+    `seed` determines how Trio shuffles the ready tasks. `clock` exists because pytest-trio passes
+    it.
     """
     assert clock is None
     with (

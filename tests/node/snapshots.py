@@ -1,4 +1,4 @@
-"""Clusters whose nodes take snapshots, and looks at what they have on their disks."""
+"""Helpers for clusters that take snapshots, and for inspecting their disks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FEW = SnapshotSettings(threshold=20, interval=1.0, trailing_logs=TRAILING)
 BY_HAND = SnapshotSettings(threshold=1_000_000, trailing_logs=TRAILING)
 PAYLOAD_CHARACTERS = 2_000
 TASKS = 100
-"""So many fill dozens of blocks."""
+"""This many tasks fill dozens of blocks."""
 
 
 def with_snapshots(nursery: trio.Nursery, settings: SnapshotSettings) -> Cluster:
@@ -24,7 +24,7 @@ def with_snapshots(nursery: trio.Nursery, settings: SnapshotSettings) -> Cluster
 
 
 async def fill(cluster: Cluster, count: int = TASKS, seed: int = 1) -> None:
-    """Tasks that cannot be compressed, each an entry of its own."""
+    """Push incompressible tasks, each in an entry of its own."""
     random = Random(seed)
     for _ in range(count):
         leader = cluster.leader or await cluster.new_leader()
@@ -36,7 +36,7 @@ def base_index(cluster: Cluster, name: str) -> int:
 
 
 def held(cluster: Cluster, name: str) -> list[int]:
-    """The indexes of the snapshots on a disk, the newest first."""
+    """Return the indexes of the snapshots on a node's disk, newest first."""
     infos = [info for info, _ in cluster.disks[name].shelf.snapshots.values()]
     return sorted((info.place.index for info in infos), reverse=True)
 

@@ -1,4 +1,4 @@
-"""What a leader sends is decoded once, and refused if this version does not know it."""
+"""Entries from the leader are decoded once, and refused if this version does not know them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def times(decoder: PayloadDecoder, index: int, held: bytes) -> list[int]:
     return [change.time_ms for change in decoder.changes(index, held)]
 
 
-def test_what_arrived_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_received_entry_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> None:
     decoder = PayloadDecoder(1)
     assert not decoder.why_unsupported(5, payload(1))
     monkeypatch.delattr(decoding, "decode_batch")
@@ -29,13 +29,13 @@ def test_what_arrived_is_not_decoded_again(monkeypatch: pytest.MonkeyPatch) -> N
         decoder.changes(5, payload(1))
 
 
-def test_what_another_leader_has_replaced_counts_for_nothing() -> None:
+def test_an_entry_that_another_leader_has_replaced_is_not_reused() -> None:
     decoder = PayloadDecoder(1)
     assert not decoder.why_unsupported(5, payload(1))
     assert times(decoder, 5, payload(2)) == [2]
 
 
-def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decoding, "MAX_DECODED_BYTES", 3 * len(payload(1)))
     decoder = PayloadDecoder(1)
     for index in range(1, 100):
@@ -45,7 +45,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("unknown", [b"", b"\x02", b"\x01\x91\x91\x93\x01\xa0\x92\xcc\xff\x01"])
-def test_an_unknown_command_is_refused_and_ends_a_node_that_has_it(unknown: bytes) -> None:
+def test_an_unknown_command_is_refused_and_stops_a_node_that_has_it(unknown: bytes) -> None:
     decoder = PayloadDecoder(1)
     assert "entry 5 of the log holds no command that this version knows" in decoder.why_unsupported(
         5, unknown
@@ -54,7 +54,7 @@ def test_an_unknown_command_is_refused_and_ends_a_node_that_has_it(unknown: byte
         decoder.changes(5, unknown)
 
 
-def test_a_level_is_refused_that_is_in_force_and_unknown() -> None:
+def test_an_unknown_feature_level_is_refused_once_it_is_in_force() -> None:
     newer = Member("a", "a:9700", voter=True, features=2)
     members = Configuration((newer, Member("b", "b:9700", voter=True, features=1)))
     assert "feature level 1" in PayloadDecoder(0).why_unsupported(5, members)

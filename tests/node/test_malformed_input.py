@@ -1,4 +1,4 @@
-"""What a leader, a member or somebody in a peer's place can say, and must end nobody."""
+"""Malformed input from a leader, a member or an impostor must not crash a node."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from tests.node.cluster import Cluster
 from tests.state.state_driver import Driver
 
 
-def test_a_view_of_which_no_claim_can_be_made_is_refused() -> None:
-    """It is heard without TLS too, by a node that waits or is alone."""
+def test_a_view_that_yields_no_valid_claim_is_refused() -> None:
+    """A node that waits to join, or is alone, receives views even without TLS."""
     view = ClusterView(
         state="", term=1, leader_id=None, leader_addr=None, members=(), last_index=0x7E
     )
@@ -45,7 +45,7 @@ def test_nonsense_from_the_leader_is_an_unknown_outcome(line: bytes) -> None:
         result_of(line)
 
 
-def test_so_is_a_result_without_what_was_asked_for() -> None:
+def test_a_result_without_the_requested_fields_is_an_unknown_outcome() -> None:
     with pytest.raises(OutcomeUnknown):
         part_of({"settings": [1]}, "settings", dict[str, str])
 
@@ -61,7 +61,7 @@ def test_a_leaders_commands_are_checked_like_a_clients(change: Change) -> None:
 
 @pytest.mark.parametrize("name", ["count", "at_ms", "suspect_until_ms"])
 @pytest.mark.parametrize("number", [-5, 10**400], ids=["negative", "huge"])
-def test_absurd_faults_are_none(name: str, number: int) -> None:
+def test_absurd_fault_records_are_ignored(name: str, number: int) -> None:
     driver = Driver()
     driver.do(Remember(FAULTS, "n", f'{{"{name}":{number}}}'))
     assert PlacementState.of(driver.restored().service_lease).faults == {"n": Faults()}

@@ -1,4 +1,4 @@
-"""A program's own machine on whole nodes: replicated, snapshotted, and kept apart from others."""
+"""An application's state machine on whole nodes: replication, snapshots, and mixed clusters."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.node.snapshots import BY_HAND, base_index, held
 from tests.state.words import Words
 
 TENURE_SECONDS = 1.0
-"""Lease plus stop budget of the default settings."""
+"""The lease plus the stop budget, with the default settings."""
 
 
 class Others(Words):
@@ -56,7 +56,7 @@ async def test_commands_reach_every_node(three: Cluster) -> None:
     assert len(three.digests()) == 1
 
 
-async def test_a_request_id_is_performed_once_whoever_leads(three: Cluster) -> None:
+async def test_a_request_id_is_applied_once_across_leader_changes(three: Cluster) -> None:
     assert await apply(three, "n1", b"a", request_id="r-1") == b"1"
     three.crash("n1")
     leader = await three.new_leader("n1")
@@ -68,7 +68,7 @@ async def test_a_request_id_is_performed_once_whoever_leads(three: Cluster) -> N
     assert len(three.digests()) == 1
 
 
-async def test_who_was_away_gets_a_snapshot(nursery: trio.Nursery) -> None:
+async def test_a_node_that_was_away_gets_a_snapshot(nursery: trio.Nursery) -> None:
     cluster = Cluster(nursery, settings=evolve(SETTINGS, snapshots=BY_HAND))
     await embedded(cluster, "n1", "n2", "n3").form("n1", "n2", "n3")
     cluster.crash("n3")
@@ -82,7 +82,7 @@ async def test_who_was_away_gets_a_snapshot(nursery: trio.Nursery) -> None:
     await cluster.until(cluster.is_calm)
     assert base_index(cluster, "n3") > 10
     assert words(cluster, "n3") == words(cluster, "n1")
-    await cluster.restart("n1")  # from its own snapshot
+    await cluster.restart("n1")  # It starts from its own snapshot.
     await cluster.until(cluster.is_calm)
     assert words(cluster, "n1") == [*(b"w%d" % number for number in range(30)), b"later"]
     assert len(cluster.digests()) == 1
@@ -90,7 +90,7 @@ async def test_who_was_away_gets_a_snapshot(nursery: trio.Nursery) -> None:
     assert await apply(cluster, leader, b"w7", request_id="r-7") == b"8"
 
 
-# Who has no such machine.
+# Nodes without the application's machine.
 
 
 @pytest.mark.parametrize("host", [None, Others])
@@ -112,7 +112,7 @@ async def test_a_daemon_among_them_stops_and_does_not_diverge(three: Cluster) ->
     await three.until(lambda: "n3" in three.failures)
     assert isinstance(three.failures["n3"], OtherMachine)
     await apply(three, "n1", b"b")
-    await three.restart("n3")  # as a service manager would
+    await three.restart("n3")  # A service manager would restart it.
     three.failures.clear()
     await three.until(lambda: "n3" in three.failures)
     embedded(three, "n3")
@@ -140,7 +140,7 @@ async def test_a_daemon_takes_no_snapshot_of_it(nursery: trio.Nursery) -> None:
     await cluster.until(lambda: base_index(cluster, "n1") > 10)
     await cluster.start("n2")
     await cluster.ask("n1", "add_peer", id="n2", addr="n2:9700", preflight=False, wait=False)
-    await cluster.until(lambda: held(cluster, "n2"))  # it is there, and is of no use
+    await cluster.until(lambda: held(cluster, "n2"))  # The snapshot has arrived, but is unusable.
     await trio.sleep(5.0)
     assert cluster.up["n2"].machine.applied_index == 0
     assert cluster.members() == {"n1": True, "n2": False}
@@ -162,14 +162,14 @@ async def test_no_majority_of_daemons_is_stopped(
         await apply(three, "n1", b"a")
     await three.push("n1", "all else goes on")
     assert not three.failures
-    # And without that rule:
+    # The same without that rule.
     monkeypatch.setattr(membership, "majority", lambda voters: 0)
     await apply(three, "n1", b"a")
     await three.until(lambda: three.failures.keys() == {"n2", "n3"})
 
 
-async def test_a_machine_that_fails_is_made_again_everywhere(three: Cluster) -> None:
-    """Half of the command was done: "raise" appends a word first."""
+async def test_a_machine_that_fails_is_rebuilt_everywhere(three: Cluster) -> None:
+    """The command is half applied, since "raise" appends a word first."""
     await apply(three, "n1", b"a")
     with pytest.raises(Internal):
         await apply(three, "n1", b"raise", request_id="r-1")
@@ -180,7 +180,7 @@ async def test_a_machine_that_fails_is_made_again_everywhere(three: Cluster) -> 
     assert not three.failures
 
 
-# The program's service.
+# The application's service.
 
 
 @pytest.fixture
@@ -227,7 +227,7 @@ async def test_it_is_cancelled_with_the_lease(programs: Programs, nodes: Cluster
     assert not programs.killed
 
 
-async def test_what_does_not_end_takes_its_process_with_it(
+async def test_a_service_that_does_not_stop_kills_its_process(
     programs: Programs, nodes: Cluster
 ) -> None:
     programs.lingers = 5.0
@@ -237,7 +237,7 @@ async def test_what_does_not_end_takes_its_process_with_it(
     assert not programs.lives.overlaps()
 
 
-async def test_without_that_two_would_run(
+async def test_without_the_kill_two_services_would_run(
     programs: Programs, nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nefia.services.embedded.EmbeddedService.fence", lambda program: None)
@@ -248,7 +248,7 @@ async def test_without_that_two_would_run(
     assert programs.lives.overlaps()
 
 
-async def test_it_is_started_again_when_it_fails(programs: Programs, nodes: Cluster) -> None:
+async def test_it_is_restarted_when_it_fails(programs: Programs, nodes: Cluster) -> None:
     programs.fails_once = True
     await nodes.ask("n1", "transfer_leader")
     await nodes.until(lambda: programs.lives.running())
@@ -261,16 +261,16 @@ async def test_it_is_started_again_when_it_fails(programs: Programs, nodes: Clus
     assert "not this time" in shown["error"]
 
 
-# All of it.
+# Random faults.
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_whatever_happens(seed: int) -> None:
-    run_simulated(lambda: _whatever_happens(seed), seed=seed)
+def test_random_faults(seed: int) -> None:
+    run_simulated(lambda: _run_with_faults(seed), seed=seed)
 
 
-async def _whatever_happens(seed: int) -> None:
-    """Every acknowledged word is there once, in one order; the service is never there twice."""
+async def _run_with_faults(seed: int) -> None:
+    """Each acknowledged word is applied once, in one order, and the service never runs twice."""
     random = Random(seed)
     acknowledged: list[bytes] = []
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""A leader proposes no more at a time than is quickly applied, however short the commands are."""
+"""A leader limits its unapplied proposals by their work, however short the commands are."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from tests.node.service_stubs import ServiceCluster
 from tests.storage.memory_store import Disk
 
 ROUND_SECONDS = 8.0
-"""Longer than a node waits between two questions to its peers."""
+"""Longer than the interval at which a node probes its peers."""
 
 
 def test_of_two_clusters_one_gives_way() -> None:
@@ -55,8 +55,8 @@ async def test_init_is_proposed_only_where_no_peer_can_have_a_cluster(nodes: Clu
     assert (await nodes.ask("n1", "init"))["cluster_id"]
 
 
-async def test_a_wiped_member_hears_the_remedy(cluster: Cluster) -> None:
-    """It is told on both sides, and `init`, which a playbook may run, does not make it worse."""
+async def test_a_wiped_member_is_told_the_remedy(cluster: Cluster) -> None:
+    """Both sides report it, and `init`, which a playbook may run, does not make it worse."""
     cluster.crash("n3")
     cluster.disks["n3"] = Disk()
     wiped = await cluster.start("n3", peers=("n1", "n2"))
@@ -73,7 +73,9 @@ async def test_a_wiped_member_hears_the_remedy(cluster: Cluster) -> None:
     assert cluster.members() == {"n1": True, "n2": True, "n3": True}
 
 
-async def test_of_two_members_a_wiped_one_hears_that_nobody_can_remove_it(cluster: Cluster) -> None:
+async def test_of_two_members_a_wiped_one_is_told_that_it_cannot_be_removed(
+    cluster: Cluster,
+) -> None:
     await cluster.ask("n1", "remove_peer", id="n2")
     cluster.crash("n3")
     cluster.disks["n3"] = Disk()
@@ -106,7 +108,7 @@ async def test_services_begin_once_the_peers_were_asked_and_not_in_a_stop(
     assert len(services.lives.lives) == begun
 
 
-async def test_who_has_no_peers_hears_of_the_other_cluster_from_who_asks(
+async def test_a_node_without_peers_learns_of_the_other_cluster_when_probed(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
     services = ServiceCluster(nodes, nursery)
@@ -122,7 +124,7 @@ async def test_who_has_no_peers_hears_of_the_other_cluster_from_who_asks(
     await nodes.until(lambda: {life.node for life in services.lives.running()} == {"n2"}, 30)
 
 
-async def test_a_wiped_member_without_peers_hears_of_its_cluster_from_the_others(
+async def test_a_wiped_member_without_peers_learns_of_its_cluster_from_the_others(
     cluster: Cluster,
 ) -> None:
     cluster.crash("n3")
@@ -154,7 +156,7 @@ async def test_of_two_clusters_bootstrapped_apart_one_stops_its_services(
     assert "on its leader, n1 at n1:9700, run nefia cluster add-peer --id n2" in warning
     assert "warning" not in nodes.up["n1"].node.status()
 
-    await trio.sleep(ROUND_SECONDS)  # so that n1 knows that the other has given way
+    await trio.sleep(ROUND_SECONDS)  # Let n1 learn that the other cluster has given way.
     nodes.isolate("n1")
     nodes.crash("n2")
     await nodes.start("n2", peers=("n1", "n2"))

@@ -1,4 +1,4 @@
-"""Changes and reads: what a client is told, and that it is true."""
+"""Changes and reads: each answer to a client is true."""
 
 from __future__ import annotations
 
@@ -61,8 +61,8 @@ async def test_a_repeated_request_answers_as_the_first_after_a_crash(cluster: Cl
     assert [task["payload"] for task in tasks] == ["once"]
 
 
-async def test_without_a_quorum_the_outcome_is_unknown_and_told_so(cluster: Cluster) -> None:
-    """The disks of the others hang, so that n1 goes on leading."""
+async def test_without_a_quorum_the_outcome_is_reported_as_unknown(cluster: Cluster) -> None:
+    """The followers' disks hang, so n1 keeps leading but cannot commit."""
     cluster.disks["n2"].stall()
     cluster.disks["n3"].stall()
     began = trio.current_time()
@@ -111,8 +111,8 @@ async def test_a_change_of_a_deposed_leader_that_its_successor_has_is_acknowledg
     assert call.result["task"]["payload"] == "kept"
 
 
-async def hand_over_to_a_laggard(cluster: Cluster) -> None:
-    """n2 becomes one just after it was found level, so that the transfer has to wait for it."""
+async def transfer_to_a_lagging_node(cluster: Cluster) -> None:
+    """Make n2 lag just after it was found caught up, so that the transfer has to wait for it."""
     cluster.disks["n2"].stall()
     await cluster.push("n1", "before")
     raft = cluster.up["n1"].raft
@@ -120,18 +120,18 @@ async def hand_over_to_a_laggard(cluster: Cluster) -> None:
 
 
 async def test_changes_are_held_during_a_transfer(cluster: Cluster) -> None:
-    """What is pushed meanwhile is not lost."""
-    await hand_over_to_a_laggard(cluster)
+    """A push during the transfer is not lost."""
+    await transfer_to_a_lagging_node(cluster)
     held = cluster.begin("n1", "queue_push", payload="held")
     await trio.sleep(0.5)
     assert not held.over
-    await cluster.until(lambda: held.over)  # n2 did not catch up in time
+    await cluster.until(lambda: held.over)  # n2 did not catch up in time.
     assert held.result is not None
     assert cluster.leader == "n1"
 
 
 async def test_held_changes_go_to_the_new_leader_by_its_name(cluster: Cluster) -> None:
-    await hand_over_to_a_laggard(cluster)
+    await transfer_to_a_lagging_node(cluster)
     held = cluster.begin("n1", "queue_push", payload="held", request_id="r")
     cluster.disks["n2"].release()
     await cluster.until(lambda: held.over)
@@ -148,15 +148,15 @@ async def test_reads_after_a_leader_change_show_all_that_was_acknowledged(cluste
         await cluster.push("n1", number)
     cluster.crash("n1")
     await cluster.until(lambda: cluster.leader)
-    assert cluster.leader is not None  # perhaps before its first entry is committed
+    assert cluster.leader is not None  # Its first entry may not be committed yet.
     tasks = (await cluster.ask(cluster.leader, "queue_list"))["tasks"]
     assert [task["payload"] for task in tasks] == list(range(10))
 
 
-async def test_a_leader_that_is_cut_off_does_not_answer_from_its_old_state(
+async def test_a_partitioned_leader_does_not_answer_from_its_old_state(
     cluster: Cluster,
 ) -> None:
-    """Not even while it still believes to lead and its lease holds."""
+    """That holds even while it believes that it leads and its lease runs."""
     cluster.isolate("n1")
     reads = [cluster.begin("n1", "queue_list") for _ in range(3)]
     leader = await cluster.new_leader("n1")
@@ -188,17 +188,17 @@ async def test_many_changes_at_once_are_each_applied_once(cluster: Cluster) -> N
     assert sorted(task["payload"] for task in tasks) == list(range(30))
 
 
-# Who may have something done by another node: its fellow members, and nobody else.
+# Only members may forward requests.
 
 REQUEST = json.dumps({"action": "queue_push", "payload": 1}).encode()
 
 
-async def test_a_member_may_pass_a_request_on(cluster: Cluster) -> None:
+async def test_a_member_may_forward_a_request(cluster: Cluster) -> None:
     answer = json.loads(await cluster.up["n1"].node.answer("n2", REQUEST))
     assert answer["ok"]
 
 
-async def test_a_stranger_with_a_certificate_may_not(cluster: Cluster) -> None:
+async def test_a_stranger_with_a_certificate_may_not_forward(cluster: Cluster) -> None:
     before = cluster.up["n1"].machine.applied_index
     answer = json.loads(await cluster.up["n1"].node.answer("n9", REQUEST))
     assert answer["error"]["code"] == "not_member"
@@ -206,7 +206,7 @@ async def test_a_stranger_with_a_certificate_may_not(cluster: Cluster) -> None:
     assert cluster.up["n1"].machine.applied_index == before
 
 
-async def test_who_was_removed_may_no_longer(cluster: Cluster) -> None:
+async def test_a_removed_member_may_not_forward(cluster: Cluster) -> None:
     await cluster.ask("n1", "remove_peer", id="n3")
     answer = json.loads(await cluster.up["n1"].node.answer("n3", REQUEST))
     assert answer["error"]["code"] == "not_member"

@@ -1,4 +1,4 @@
-"""Nodes whose disks have lost something of the log, and get it back from the others."""
+"""Nodes that have lost part of their log repair it from the other members."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def formed(nursery: trio.Nursery, *names: str, changes: int = 20) -> Clust
     return cluster
 
 
-def is_whole(process: Process) -> bool:
+def is_intact(process: Process) -> bool:
     return process.raft.hard_state.repair is None
 
 
@@ -38,7 +38,7 @@ async def test_a_leader_fills_a_gap(nursery: trio.Nursery) -> None:
     assert n3.raft.log.last_index == 7
     evidence = (await cluster.ask("n3", "status"))["evidence"]
     assert evidence["healing"]["first"] == 8
-    await cluster.until(lambda: is_whole(n3))
+    await cluster.until(lambda: is_intact(n3))
     await cluster.until(cluster.is_calm)
     assert len(tasks(cluster, "n3")) == 20
     assert disk.corruption is None
@@ -69,7 +69,7 @@ async def test_with_a_gap_two_of_three_go_on(nursery: trio.Nursery) -> None:
     assert len(tasks(cluster, "n1")) == 21
 
 
-async def test_without_a_leader_a_member_fills_the_gap_of_who_has_to_lead(
+async def test_without_a_leader_a_member_fills_the_gap_of_the_only_electable_node(
     nursery: trio.Nursery,
 ) -> None:
     cluster = await formed(nursery, "n1", "n2", "n3")
@@ -89,7 +89,7 @@ async def test_without_a_leader_a_member_fills_the_gap_of_who_has_to_lead(
     assert len(tasks(cluster, "n1")) == 21
 
 
-async def test_who_has_forgotten_waits_for_a_majority_without_it(nursery: trio.Nursery) -> None:
+async def test_a_node_with_amnesia_waits_for_a_majority_without_it(nursery: trio.Nursery) -> None:
     cluster = await formed(nursery, "n1", "n2", "n3")
     cluster.crash("n3")
     cluster.crash("n1")
@@ -99,7 +99,7 @@ async def test_who_has_forgotten_waits_for_a_majority_without_it(nursery: trio.N
     n1 = await cluster.start("n1")
     await trio.sleep(20)
     assert cluster.leader is None
-    assert not is_whole(n1)
+    assert not is_intact(n1)
     status = await cluster.ask("n1", "status")
     assert not status["healthy"]
     assert status["failure_tolerance"] < 0
@@ -107,13 +107,13 @@ async def test_who_has_forgotten_waits_for_a_majority_without_it(nursery: trio.N
     await cluster.restart("n1")
     await cluster.start("n3")
     assert await cluster.new_leader() in ("n2", "n3")
-    await cluster.until(lambda: is_whole(cluster.up["n1"]))
+    await cluster.until(lambda: is_intact(cluster.up["n1"]))
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
     assert len(tasks(cluster, "n1")) == 20
 
 
-async def test_alone_it_loses_nothing_that_a_snapshot_covers(nursery: trio.Nursery) -> None:
+async def test_a_single_node_loses_nothing_that_a_snapshot_covers(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1")
     await fill(cluster, 10)
@@ -122,12 +122,14 @@ async def test_alone_it_loses_nothing_that_a_snapshot_covers(nursery: trio.Nurse
     cluster.crash("n1")
     cluster.disks["n1"].spoil(index - 2, index - 1)
     n1 = await cluster.start("n1")
-    assert is_whole(n1)
+    assert is_intact(n1)
     assert await cluster.new_leader() == "n1"
     assert len(tasks(cluster, "n1")) == 13
 
 
-async def test_alone_it_says_so_and_proposes_no_new_cluster(nursery: trio.Nursery) -> None:
+async def test_a_single_node_reports_corruption_and_proposes_no_new_cluster(
+    nursery: trio.Nursery,
+) -> None:
     cluster = await formed(nursery, "n1")
     cluster.crash("n1")
     cluster.disks["n1"].cut(0)

@@ -26,8 +26,8 @@ def doubts(process: Process) -> bool:
     return "differs from" in process.node.status().get("warning", "")
 
 
-def spoil(cluster: Cluster, name: str) -> None:
-    """As a memory that forgets would: one number of the state is another."""
+def corrupt_state(cluster: Cluster, name: str) -> None:
+    """Change one number of the state, as faulty memory would."""
     cluster.up[name].machine.service_lease.term += 7
 
 
@@ -36,7 +36,7 @@ async def kinds(cluster: Cluster, name: str) -> list[tuple[str, str]]:
     return [(event["kind"], event["node_id"]) for event in events]
 
 
-async def mended(cluster: Cluster, name: str) -> None:
+async def repaired(cluster: Cluster, name: str) -> None:
     await cluster.until(lambda: name in cluster.failures, 3 * OFTEN_SECONDS)
     assert isinstance(cluster.failures[name], DataDamaged)
     await cluster.restart(name)
@@ -45,28 +45,28 @@ async def mended(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-async def test_a_follower_takes_its_state_again(cluster: Cluster, compacted: bool) -> None:
+async def test_a_follower_fetches_its_state_again(cluster: Cluster, compacted: bool) -> None:
     await cluster.push("n1", 1)
-    spoil(cluster, "n3")
-    if compacted:  # then the snapshot is wrong too
+    corrupt_state(cluster, "n3")
+    if compacted:  # The snapshot is then wrong too.
         await cluster.ask("n3", "snapshot")
-    await mended(cluster, "n3")
+    await repaired(cluster, "n3")
     await cluster.push("n1", 2)
     await cluster.until(lambda: cluster.is_calm() and len(cluster.digests()) == 1)
 
 
 async def test_a_leader_transfers_leadership_first(cluster: Cluster) -> None:
     await cluster.push("n1", 1)
-    spoil(cluster, "n1")
-    await mended(cluster, "n1")
+    corrupt_state(cluster, "n1")
+    await repaired(cluster, "n1")
     leader = await cluster.new_leader()
     assert leader != "n1"
     assert ("state_differs", "n1") in await kinds(cluster, leader)
 
 
-async def test_nobody_gives_way_without_a_majority(nodes: Cluster) -> None:
+async def test_no_node_discards_its_state_without_a_majority(nodes: Cluster) -> None:
     await nodes.form("n1", "n2")
-    spoil(nodes, "n2")
+    corrupt_state(nodes, "n2")
     await nodes.until(
         lambda: all(
             "differs from" in each.node.status().get("warning", "") for each in nodes.up.values()
@@ -88,8 +88,8 @@ def test_only_equal_indices_of_equal_versions_count() -> None:
     assert differing(own, [digests((1024, "y"), version="2")] * 2, 2) is None
 
 
-async def test_a_question_of_any_length_costs_nothing(cluster: Cluster) -> None:
-    """An honest one has some 30 digests; this one took 3 s to answer."""
+async def test_a_query_of_any_length_is_cheap(cluster: Cluster) -> None:
+    """An honest query has about 30 digests. Without a bound, this one takes 3 s to answer."""
     question = b"\x02" + msgspec.msgpack.encode([VERSION, [[1, "x"]] * 2_000_000])
     began = time.process_time()
     with pytest.raises(Malformed):

@@ -1,4 +1,4 @@
-"""What a node does and says that belongs to no cluster, and what it lets others do to it."""
+"""A node outside any cluster, and the detection of clock skew and configuration drift."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def test_a_node_among_its_own_peers_says_nothing_of_it(nodes: Cluster) -> 
     assert waiting.node.status()["hint"].endswith("run nefia cluster init here")
 
 
-async def test_who_comes_by_while_others_are_asked_is_asked_the_next_time() -> None:
+async def test_a_node_that_appears_during_a_probe_round_is_probed_in_the_next() -> None:
     async def look(_address: str, peer: str, _seconds: float) -> Welcome:
         around.meet("n3", "n3:9700")
         raise PeerUnreachable(peer)
@@ -73,7 +73,7 @@ async def test_who_comes_by_while_others_are_asked_is_asked_the_next_time() -> N
 
 
 async def test_a_snapshot_message_does_no_harm(cluster: Cluster) -> None:
-    """Nothing compacts a log yet, so that no node sends one; a newer version may."""
+    """The message arrives without the snapshot's data."""
     term, index = cluster.up["n1"].raft.term, cluster.up["n1"].raft.log.last_index + 100
     configuration = cluster.up["n1"].raft.log.configuration
     message = InstallSnapshot(
@@ -101,10 +101,10 @@ def test_a_slow_round_trip_is_not_taken_for_clock_skew(by_ms: int, warnings: int
     assert len(logs) == warnings
 
 
-async def test_wall_clocks_that_differ_are_told(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """WireGuard's peers refuse a handshake that is older than the last they have seen."""
+async def test_clock_skew_is_reported(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skew matters because WireGuard peers refuse a handshake older than the last they have
+    seen.
+    """
     node = cluster.up["n1"].node
     welcome = node.membership.met("n2")
     assert welcome
@@ -122,7 +122,7 @@ async def test_wall_clocks_that_differ_are_told(
 
 
 async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
-    """Reloaded ones too. Who differs from the leader says in what, and nobody else does."""
+    """That includes reloaded settings. Only a node that differs from the leader reports drift."""
     structlog.reset_defaults()
     nodes = {name: process.node for name, process in cluster.up.items()}
     service = {"services[0].name": "hub", "services[0].run": "a"}
@@ -148,7 +148,7 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("name", ["wg0.conf", "up.sh", "promoted.sh"])
 async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, name: str) -> None:
-    """Within 30 s, also when it is the leader's that was edited."""
+    """The drift is reported within 30 s, even if the leader's file was the one edited."""
     tunnel, empty = tmp_path / "wg0.conf", tmp_path / "nefia.yaml"
     tunnel.write_text(f"[Interface]\nPostUp = {tmp_path}/up.sh %i\n")
     empty.touch()

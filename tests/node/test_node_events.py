@@ -1,4 +1,4 @@
-"""The cluster's own events, from where they arise to a Reactor's rules, on real nodes."""
+"""The cluster's own events, from their source to a Reactor's rules, on real nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CONFIG = ReactorConfig(name="reactor", rules=(rule(EnqueueConfig(queue="own"), t
 
 
 class Reacting(ServiceCluster):
-    """A Reactor without `listen`, and behind it the service "a"."""
+    """Runs a Reactor without `listen`, followed by the service "a"."""
 
     def _started(self, process: Process) -> None:
         super()._started(process)
@@ -45,7 +45,7 @@ class Reacting(ServiceCluster):
         return [event for event in events if event["type"] == f"nefia.{name}"]
 
     async def hosts(self, name: str, seconds: float = 5) -> list[str]:
-        """Of whom it has been told after so long."""
+        """Wait that long, and return the hosts of the reported events."""
         await trio.sleep(seconds)
         return [event["host"] for event in self.told(name)]
 
@@ -58,7 +58,7 @@ async def own(nodes: Cluster, nursery: trio.Nursery) -> Reacting:
     return reacting
 
 
-async def test_a_sound_cluster_tells_of_its_beginning_and_then_writes_nothing(
+async def test_a_healthy_cluster_reports_its_start_and_then_writes_nothing(
     own: Reacting,
 ) -> None:
     index = own.cluster.up["n1"].machine.applied_index
@@ -79,7 +79,7 @@ async def test_a_failover(own: Reacting) -> None:
 
 
 async def through_a_leader_that_cannot(own: Reacting, kind: type[Command]) -> list[str]:
-    """n2 leads, commits no such command, and dies. Returns all who have led."""
+    """Let n2 lead, fail to commit such a command, and die. Return all nodes that have led."""
     replica = own.cluster.up["n2"].node.replica
     change = replica.change
 
@@ -96,7 +96,7 @@ async def through_a_leader_that_cannot(own: Reacting, kind: type[Command]) -> li
 
 
 @pytest.mark.parametrize("kind", [PushTasks, Remember])
-async def test_what_a_leader_left_half_done_is_told_once(
+async def test_an_event_that_a_leader_left_half_done_is_reported_once(
     own: Reacting, kind: type[Command]
 ) -> None:
     leaders = await through_a_leader_that_cannot(own, kind)
@@ -138,7 +138,7 @@ async def test_a_service_that_fails_and_starts_no_more(own: Reacting, on_failure
 
 
 @pytest.mark.parametrize("leader_dies", [False, True])
-async def test_the_troubles_of_a_follower(own: Reacting, leader_dies: bool) -> None:
+async def test_the_problems_of_a_follower(own: Reacting, leader_dies: bool) -> None:
     if leader_dies:
         own.cluster.crash("n1")
     own.cluster.disks["n3"].space = DiskSpace(1, 2**30)
@@ -148,13 +148,13 @@ async def test_the_troubles_of_a_follower(own: Reacting, leader_dies: bool) -> N
         assert await own.hosts(name) == ["n3"]
 
 
-async def test_a_leader_that_becomes_unfit(own: Reacting) -> None:
+async def test_a_leader_that_becomes_ineligible(own: Reacting) -> None:
     own.links_down["n1"].set(True)
     assert await own.hosts("node_unfit") == ["n1"]
     assert own.cluster.leader != "n1"
 
 
-async def test_what_lasts_is_told_again_only_as_a_reminder(
+async def test_a_lasting_problem_is_repeated_only_as_a_reminder(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health_events, "QUIET_MS", 1000)
@@ -164,7 +164,7 @@ async def test_what_lasts_is_told_again_only_as_a_reminder(
     assert await own.hosts("disk_low", 10) == ["n1", "n1"]
 
 
-async def test_a_trouble_that_returns_soon_and_lasts_is_told_after_the_quiet(
+async def test_a_problem_that_returns_soon_and_lasts_is_reported_after_the_quiet_period(
     own: Reacting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health_events, "QUIET_MS", 12_000)
@@ -174,7 +174,7 @@ async def test_a_trouble_that_returns_soon_and_lasts_is_told_after_the_quiet(
     assert await own.hosts("disk_low", 8) == ["n1", "n1"]
 
 
-async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -> None:
+async def test_nothing_of_a_lost_tenure_is_reported_in_a_later_term(own: Reacting) -> None:
     first = own.cluster.up["n1"]
     for name in ("n2", "n3"):
         own.cluster.crash(name)
@@ -191,7 +191,7 @@ async def test_nothing_of_a_lost_tenure_is_told_in_a_later_term(own: Reacting) -
 
 @pytest.mark.parametrize("seen", [True, False])
 async def test_a_corrupt_log(own: Reacting, seen: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if no leader has written of it while it healed."""
+    """It is reported even if no leader recorded it during the repair."""
     if not seen:
         monkeypatch.setattr(EventRecorder, "record_repairs", staticmethod(trio.sleep_forever))
         await own.cluster.ask("n1", "transfer_leader", to="n2")

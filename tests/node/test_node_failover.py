@@ -19,13 +19,13 @@ SILENCE_SECONDS = 1.3
 
 
 async def change_after(cluster: Cluster, old: str, limit_seconds: float) -> None:
-    """The next change is acknowledged by somebody else within the limit."""
+    """Check that another node acknowledges the next change within the limit."""
     with trio.fail_after(limit_seconds):
         leader = await cluster.new_leader(old)
         await cluster.push(leader, f"after {old}")
 
 
-async def test_a_crash_is_over_in_300_ms(cluster: Cluster) -> None:
+async def test_failover_after_a_crash_takes_300_ms(cluster: Cluster) -> None:
     for _ in range(5):
         old = cluster.leader
         assert old is not None
@@ -36,7 +36,7 @@ async def test_a_crash_is_over_in_300_ms(cluster: Cluster) -> None:
         await trio.sleep(2)
 
 
-async def test_a_silent_network_is_over_in_1300_ms(cluster: Cluster) -> None:
+async def test_failover_after_a_silent_partition_takes_1300_ms(cluster: Cluster) -> None:
     for _ in range(3):
         old = cluster.leader
         assert old is not None
@@ -59,7 +59,7 @@ async def test_a_frozen_leader_is_replaced_and_follows(cluster: Cluster) -> None
 
 
 async def test_a_short_freeze_costs_no_leader(cluster: Cluster) -> None:
-    """Longer than the lease, shorter than the heartbeat timeout: n1 may lead again at once."""
+    """The freeze outlasts the lease but not the heartbeat timeout, so n1 may lead again at once."""
     cluster.pause("n1")
     await trio.sleep(0.7)
     cluster.resume("n1")
@@ -67,7 +67,7 @@ async def test_a_short_freeze_costs_no_leader(cluster: Cluster) -> None:
     await cluster.until(cluster.is_calm)
 
 
-async def test_one_cut_lane_moves_nothing(cluster: Cluster) -> None:
+async def test_a_one_way_partition_moves_nothing(cluster: Cluster) -> None:
     term = cluster.up["n1"].raft.term
     for stream in cluster.net.between("n2", "n1"):
         stream.reset()
@@ -75,7 +75,7 @@ async def test_one_cut_lane_moves_nothing(cluster: Cluster) -> None:
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
 
 
-async def test_a_cut_between_two_followers_moves_nothing(cluster: Cluster) -> None:
+async def test_a_partition_between_two_followers_moves_nothing(cluster: Cluster) -> None:
     term = cluster.up["n1"].raft.term
     cluster.cut("n2", "n3")
     await trio.sleep(30)
@@ -83,7 +83,7 @@ async def test_a_cut_between_two_followers_moves_nothing(cluster: Cluster) -> No
 
 
 async def test_a_follower_that_hears_no_leader_disturbs_nobody(cluster: Cluster) -> None:
-    """A majority whose members all reach each other keeps its leader: pre-vote, stickiness."""
+    """Pre-vote and stickiness let a fully connected majority keep its leader."""
     term = cluster.up["n1"].raft.term
     cluster.cut("n1", "n3")
     await trio.sleep(30)
@@ -93,7 +93,7 @@ async def test_a_follower_that_hears_no_leader_disturbs_nobody(cluster: Cluster)
     assert cluster.is_calm()
 
 
-async def test_a_leader_whose_disk_hangs_hands_over(cluster: Cluster) -> None:
+async def test_a_leader_whose_disk_hangs_transfers_leadership(cluster: Cluster) -> None:
     cluster.disks["n1"].stall()
     await cluster.push("n1", "two others store it, so it is committed none the less")
     await change_after(cluster, "n1", HEARTBEAT_TIMEOUT_SECONDS + 0.3)
@@ -146,7 +146,7 @@ async def test_a_followers_hanging_disk_stops_nothing(cluster: Cluster) -> None:
     assert len(cluster.digests()) == 1
 
 
-async def test_all_killed_at_once_continue(cluster: Cluster) -> None:
+async def test_the_cluster_continues_after_all_nodes_are_killed_at_once(cluster: Cluster) -> None:
     for number in range(5):
         await cluster.push("n1", number)
     await cluster.until(cluster.is_calm)
@@ -158,7 +158,7 @@ async def test_all_killed_at_once_continue(cluster: Cluster) -> None:
         await cluster.start(name)
     await cluster.new_leader(seconds=2)
     await cluster.until(cluster.is_calm)
-    assert cluster.digests() != {digest}  # another applied index: the no-op of the new term
+    assert cluster.digests() != {digest}  # The new term's no-op changes the applied index.
     assert all(process.raft.term > term for process in cluster.up.values())
     leader = cluster.leader
     assert leader is not None
@@ -166,10 +166,10 @@ async def test_all_killed_at_once_continue(cluster: Cluster) -> None:
     assert [task["payload"] for task in tasks] == list(range(5))
 
 
-# Planned hand-over (3.10).
+# Leadership transfer (dissertation 3.10).
 
 
-async def test_leadership_goes_to_whom_it_is_given(cluster: Cluster) -> None:
+async def test_leadership_goes_to_the_transfer_target(cluster: Cluster) -> None:
     term = cluster.up["n1"].raft.term
     given = await cluster.ask("n1", "transfer_leader", to="n3")
     assert (given["leader_id"], given["term"]) == ("n3", term + 1)
@@ -188,8 +188,8 @@ async def test_a_transfer_to_a_node_that_is_down_changes_nothing(cluster: Cluste
 
 
 async def test_a_transfer_to_a_frozen_node_changes_nothing(cluster: Cluster) -> None:
-    """It has to bring the entry that tells of the transfer first, so that nothing is handed over
-    to a node that has every entry and is gone nevertheless."""
+    """The leader must first replicate the entry that records the transfer, so it does not transfer
+    to a node that has all other entries but is gone."""
     cluster.pause("n3")
     with pytest.raises(PeerUnreachable) as refused:
         await cluster.ask("n1", "transfer_leader", to="n3")
@@ -197,8 +197,8 @@ async def test_a_transfer_to_a_frozen_node_changes_nothing(cluster: Cluster) -> 
     assert cluster.leader == "n1"
 
 
-async def test_a_transfer_to_a_node_that_freezes_names_who_leads(cluster: Cluster) -> None:
-    """n3 has all entries, is told to take over, and never does."""
+async def test_a_transfer_to_a_node_that_freezes_names_the_leader(cluster: Cluster) -> None:
+    """n3 has all entries and is told to campaign, but never does."""
     cluster.pause_at_hand_over("n3")
     with trio.fail_after(5):
         given = await cluster.ask("n1", "transfer_leader", to="n3")
@@ -209,7 +209,7 @@ async def test_a_leader_that_has_to_lead_again_after_a_transfer_says_so(
     nursery: trio.Nursery, cluster: Cluster
 ) -> None:
     cluster.pause_at_hand_over("n3")
-    nursery.start_soon(_have_patience, cluster, "n2")
+    nursery.start_soon(_delay_campaign, cluster, "n2")
     with trio.fail_after(5):
         with pytest.raises(PeerUnreachable) as refused:
             await cluster.ask("n1", "transfer_leader", to="n3")
@@ -217,14 +217,14 @@ async def test_a_leader_that_has_to_lead_again_after_a_transfer_says_so(
     assert await cluster.new_leader() == "n1"
 
 
-async def _have_patience(cluster: Cluster, name: str) -> None:
+async def _delay_campaign(cluster: Cluster, name: str) -> None:
     """Campaign later than the former leader, which steps down after a second."""
     await trio.sleep(1.2)
     cluster.up[name].raft.election.due += 5
 
 
 async def test_a_leader_that_leaves_costs_less_than_200_ms(cluster: Cluster) -> None:
-    """It hands over and says goodbye, so that nobody takes it for crashed."""
+    """It transfers leadership and says goodbye, so that no peer takes it for crashed."""
     acknowledged: list[float] = []
     done = False
 
@@ -257,16 +257,16 @@ async def test_a_follower_that_leaves_moves_nothing(cluster: Cluster) -> None:
     assert (cluster.leader, cluster.up["n1"].raft.term) == ("n1", term)
 
 
-# The pulse that a watchdog rests on is that of the replica's loop, and of nothing beside it.
+# The watchdog's pulse comes from the replica's loop, and from nothing else.
 
 
-async def test_a_node_that_goes_on_has_a_pulse(cluster: Cluster) -> None:
+async def test_a_running_node_has_a_pulse(cluster: Cluster) -> None:
     for process in cluster.up.values():
         with trio.fail_after(0.1):
             await process.node.replica.pulse()
 
 
-async def test_one_whose_loop_does_not_go_round_has_none(cluster: Cluster) -> None:
+async def test_a_node_whose_loop_is_stuck_has_no_pulse(cluster: Cluster) -> None:
     node = cluster.up["n2"].node
     cluster.crash("n2")
     with trio.move_on_after(30.0) as patience:

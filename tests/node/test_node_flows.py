@@ -1,4 +1,4 @@
-"""What conntrackd is asked, when, and what is said of it. end_to_end/test_flows has a real one."""
+"""The requests to conntrackd and its status, with a fake. end_to_end/test_flows uses a real one."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ RESEND = [Control.FLUSH_EXTERNAL, Control.READ_KERNEL, Control.SEND_ALL]
 
 
 class Gateway:
-    """The flows of n2, which follows; with the addresses and the conntrackd of its machine."""
+    """The flow synchronization of the follower n2, with its machine's addresses and conntrackd."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.flows = ConntrackSync(cluster.up["n2"].node, cluster.up["n2"].clock, [ADDRESS, TUNNEL])
         self.addresses = [("eth0", "fd00::2/64"), ("eth0", "192.0.2.2/24")]
         self.asked: list[Control] = []
-        self.text = self.trouble = ""
+        self.text = self.failure = ""
 
     def links(self, cluster_id: str) -> list[SyncLink]:
         return [SyncLink(cluster_id, name, 1, ip_interface(at)) for name, at in self.addresses]
@@ -47,23 +47,23 @@ class Gateway:
         self.asked.append(control)
 
     async def stats(self) -> CacheStats:
-        if self.trouble == "has not answered":
+        if self.failure == "has not answered":
             await trio.sleep_forever()
-        if self.trouble == "does not run":
+        if self.failure == "does not run":
             raise ServiceFailed("conntrackd does not run")
-        packets = 0 if self.trouble == "hears no other node" else int(trio.current_time())
-        return CacheStats(0, conntrackd.MAX_FLOWS if self.trouble == "is full" else 0, packets)
+        packets = 0 if self.failure == "hears no other node" else int(trio.current_time())
+        return CacheStats(0, conntrackd.MAX_FLOWS if self.failure == "is full" else 0, packets)
 
 
 async def at_once(function: Callable[..., object], *arguments: object, **_: object) -> object:
-    """This clock would not wait for a thread."""
+    """Run the function inline, since the simulated clock would not wait for a thread."""
     return function(*arguments)
 
 
 @pytest.fixture
 async def gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Gateway:
     made = Gateway(cluster)
-    # Each second of a cluster takes its time, also on this clock.
+    # Each simulated second of a cluster costs real time.
     for name in ("RESEND_SECONDS", "TIMEOUT_SECONDS", "PURGE_SECONDS"):
         monkeypatch.setattr(flows, name, 3 * POLL_SECONDS)
     for name in ("configure", "ask", "stats"):
@@ -77,7 +77,7 @@ async def gateway(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: P
 
 
 async def serve(gateway: Gateway, seconds: float) -> list[Control]:
-    """A tenure of so long; what was done by the time that services could start."""
+    """Run a tenure of that length. Return the requests made before the services could start."""
     async with trio.open_nursery() as nursery:
         with trio.fail_after(flows.COMMIT_SECONDS + 0.1):
             await nursery.start(gateway.flows.serve)
@@ -94,13 +94,13 @@ async def test_a_tenure_begins_with_the_commit_and_resends_all(gateway: Gateway)
 @pytest.mark.parametrize(
     "trouble", ["does not run", "has not answered", "hears no other node", "is full"]
 )
-async def test_trouble_holds_up_nothing_and_is_said_while_it_lasts(
-    gateway: Gateway, trouble: str
+async def test_a_failure_blocks_nothing_and_is_reported_while_it_lasts(
+    gateway: Gateway, failure: str
 ) -> None:
-    gateway.trouble = trouble
+    gateway.failure = failure
     await serve(gateway, flows.TIMEOUT_SECONDS + 3 * POLL_SECONDS)
-    assert f"may not survive a failover, since conntrackd {trouble}" in gateway.flows.warning
-    gateway.trouble = ""
+    assert f"may not survive a failover, since conntrackd {failure}" in gateway.flows.warning
+    gateway.failure = ""
     await trio.sleep(flows.TIMEOUT_SECONDS + POLL_SECONDS)
     assert not gateway.flows.warning
 
@@ -109,7 +109,7 @@ async def test_trouble_holds_up_nothing_and_is_said_while_it_lasts(
 async def test_the_kernel_is_purged_only_of_a_tenure_that_has_a_successor(
     cluster: Cluster, gateway: Gateway, has_served: int, another_serves: int
 ) -> None:
-    gateway.trouble = "is full"  # which is no reason to keep them
+    gateway.failure = "is full"  # That is no reason to keep the flows.
     if has_served:
         await serve(gateway, 1)
     if another_serves:
@@ -121,7 +121,7 @@ async def test_the_kernel_is_purged_only_of_a_tenure_that_has_a_successor(
     assert gateway.asked.count(Control.FLUSH_KERNEL) == has_served * another_serves
 
 
-async def test_own_and_floating_addresses_are_ignored_whoever_leads(gateway: Gateway) -> None:
+async def test_own_and_virtual_addresses_are_ignored_under_any_leader(gateway: Gateway) -> None:
     before = gateway.text
     for line in ("4_interface 192.0.2.2", "6_address fd00::2", "4_address 192.0.2.10"):
         assert f"IPv{line}\n" in before
@@ -133,7 +133,9 @@ async def test_own_and_floating_addresses_are_ignored_whoever_leads(gateway: Gat
     assert "IPv4_address 10.88.0.2\n" in gateway.text
 
 
-async def test_a_reload_is_heeded_within_a_tenure(gateway: Gateway, nursery: trio.Nursery) -> None:
+async def test_a_reload_takes_effect_within_a_tenure(
+    gateway: Gateway, nursery: trio.Nursery
+) -> None:
     gateway.flows.take([evolve(ADDRESS, flows=False)])
     await nursery.start(gateway.flows.serve)
     await trio.sleep(2 * POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""The history of a cluster, its feature level, and what a leader does about members unasked."""
+"""A cluster's event history, its feature level, and the automatic removal of dead members."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def newest(cluster: Cluster, name: str) -> tuple[str, str]:
     return event.kind, event.node_id
 
 
-async def test_it_tells_how_the_cluster_came_to_be(cluster: Cluster) -> None:
+async def test_the_history_records_how_the_cluster_was_formed(cluster: Cluster) -> None:
     events = await history(cluster)
     assert told(events) == [
         ("founded", "n1"),
@@ -62,7 +62,9 @@ async def test_it_tells_how_the_cluster_came_to_be(cluster: Cluster) -> None:
         ("leave", "n1 transferred the leadership"),
     ],
 )
-async def test_it_tells_who_was_elected_and_why(cluster: Cluster, how: str, why: str) -> None:
+async def test_the_history_records_each_election_and_its_reason(
+    cluster: Cluster, how: str, why: str
+) -> None:
     if how == "leave":
         await cluster.leave("n1")
     else:
@@ -75,8 +77,8 @@ async def test_it_tells_who_was_elected_and_why(cluster: Cluster, how: str, why:
     assert event["detail"].startswith(why)
 
 
-async def test_a_second_round_is_told_with_the_reason_of_the_first(cluster: Cluster) -> None:
-    """By then no leader is known, which is no reason that helps anyone."""
+async def test_a_second_round_is_recorded_with_the_reason_of_the_first(cluster: Cluster) -> None:
+    """By then no leader is known, which would not be a helpful reason."""
     cluster.crash("n1")
     cluster.isolate("n2")
     await trio.sleep(5)
@@ -107,7 +109,7 @@ async def test_operators_reasons_are_kept(cluster: Cluster) -> None:
         await cluster.ask("n2", "remove_peer", id="n3", reason="x" * 201)
 
 
-async def test_all_nodes_hold_the_same_and_keep_it(cluster: Cluster) -> None:
+async def test_all_nodes_hold_and_keep_the_same_history(cluster: Cluster) -> None:
     before = await history(cluster)
     await cluster.until(cluster.is_calm)
     for name in ("n1", "n2", "n3"):
@@ -120,7 +122,7 @@ async def test_all_nodes_hold_the_same_and_keep_it(cluster: Cluster) -> None:
     assert (await history(cluster))[: len(before)] == before
 
 
-async def test_a_moved_member_is_told(nodes: Cluster) -> None:
+async def test_a_moved_member_is_recorded(nodes: Cluster) -> None:
     await nodes.form("n1", "n2")
     nodes.crash("n2")
     nodes.disks["n2"].release()
@@ -132,7 +134,7 @@ async def test_a_moved_member_is_told(nodes: Cluster) -> None:
 
 
 async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> None:
-    """It could not read the log that is there."""
+    """It could not read the existing log."""
     await nodes.form("n1")
     nodes.settings = evolve(SETTINGS, features=0)
     await nodes.start("n2")
@@ -153,7 +155,7 @@ async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> 
 
 
 async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -> None:
-    """Until then no leader proposes what an older node cannot read."""
+    """Until then, no leader proposes an entry that an older node cannot read."""
     nodes.settings = evolve(SETTINGS, features=0)
     await nodes.form("n1", "n2")
     nodes.settings = SETTINGS
@@ -169,7 +171,7 @@ async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -
 
 
 async def test_a_downgrade_counts_until_the_last_voter_is_upgraded(nodes: Cluster) -> None:
-    """Else the level would rise while the downgraded voter cannot follow."""
+    """Otherwise the level would rise while the downgraded voter cannot follow."""
     older = evolve(SETTINGS, features=0)
     nodes.settings = older
     await nodes.form("n1", "n2", "n3")
@@ -202,7 +204,7 @@ async def test_an_older_node_does_not_start_on_newer_data(nodes: Cluster) -> Non
 
 
 async def test_an_older_node_does_not_start_on_a_newer_snapshot(nodes: Cluster) -> None:
-    """One that is ahead of the log, as when a node dies while it is brought one."""
+    """The snapshot is ahead of the log, as when a node dies while it installs one."""
     nodes.settings = evolve(SETTINGS, snapshots=FEW)
     await nodes.form("n1")
     await fill(nodes, 2 * FEW.threshold)
@@ -217,7 +219,7 @@ async def test_an_older_node_does_not_start_on_a_newer_snapshot(nodes: Cluster) 
 
 
 async def test_an_older_node_takes_no_newer_snapshot(nodes: Cluster) -> None:
-    """It would take for damaged what it cannot read."""
+    """It would mistake the records that it cannot read for corruption."""
     nodes.settings = evolve(SETTINGS, snapshots=FEW)
     await nodes.form("n1")
     await nodes.ask("n1", "add_peer", id="n2", addr="n2:9700", preflight=False, wait=False)
@@ -233,7 +235,7 @@ async def test_an_older_node_takes_no_newer_snapshot(nodes: Cluster) -> None:
 
 
 def refused_by(nodes: Cluster, name: str) -> str:
-    """What that node has last cut a connection for."""
+    """Return the reason for which that node last closed a connection."""
     last: str = nodes.up[name].node.status()["garbage"]["last"]
     return last
 
@@ -280,7 +282,7 @@ async def test_a_dry_run_shows_the_quorum_and_changes_nothing(cluster: Cluster) 
     assert cluster.up["n1"].raft.log.last_index == before
 
 
-async def test_members_show_how_a_learner_gets_on(nodes: Cluster) -> None:
+async def test_members_show_a_learners_progress(nodes: Cluster) -> None:
     await nodes.form("n1")
     for _ in range(120):
         await nodes.push("n1", "x" * 250_000)
@@ -326,7 +328,7 @@ async def test_cleanup_leaves_enough_voters_and_takes_learners(nodes: Cluster) -
 
 
 async def test_a_new_leader_counts_again(nodes: Cluster) -> None:
-    """It cannot know for how long a member was silent before."""
+    """It cannot know how long a member was silent before."""
     await with_cleanup(nodes, "n1", "n2", "n3", "n4", "n5")
     nodes.crash("n4")
     await trio.sleep(DEAD_AFTER_SECONDS - 5)
@@ -347,14 +349,14 @@ async def test_without_the_setting_nobody_is_removed(cluster: Cluster) -> None:
     assert len(cluster.members()) == 4
 
 
-async def test_it_tells_which_user_of_which_member_has_asked(cluster: Cluster) -> None:
-    """Also where a follower has passed it on; and nobody has asked for what nefia does itself."""
+async def test_the_history_records_the_calling_user_and_member(cluster: Cluster) -> None:
+    """That includes forwarded requests. Changes that nefia makes itself have no caller."""
     set_caller("uid 7")
     await cluster.ask("n1", "remove_peer", id="n3")
     done = await cluster.ask("n2", "transfer_leader", to="n2", forward=True)
     assert done["leader_id"] == "n2", "the old leader is let say so"
     set_caller("")
-    await trio.sleep(1.0)  # until the new leader has written down its election
+    await trio.sleep(1.0)  # Wait until the new leader has recorded its election.
     events = await history(cluster)
     by = {(event["kind"], event["node_id"]): event["asked_by"] for event in events}
     assert by["removed", "n3"] == "uid 7 on n1"

@@ -1,4 +1,4 @@
-"""Snapshots that are brought to nodes which need them, whatever comes between (5.3)."""
+"""Snapshot transfers to lagging nodes, under faults (dissertation, chapter 5)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def behind(cluster: Cluster) -> None:
-    """n3 misses what the others have compacted away."""
+    """Make n3 miss entries that the others have compacted."""
     await cluster.form("n1", "n2", "n3")
     cluster.crash("n3")
     await fill(cluster)
@@ -43,7 +43,7 @@ async def behind(cluster: Cluster) -> None:
     await cluster.until(lambda: base_index(cluster, "n1") > 10 and base_index(cluster, "n2") > 10)
 
 
-async def test_who_is_far_behind_gets_one(nursery: trio.Nursery) -> None:
+async def test_a_node_far_behind_gets_a_snapshot(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)
     assert cluster.disks["n3"].last_index < base_index(cluster, "n1")
@@ -56,7 +56,7 @@ async def test_who_is_far_behind_gets_one(nursery: trio.Nursery) -> None:
     assert len(cluster.digests()) == 1
 
 
-async def test_a_new_node_gets_one(nursery: trio.Nursery) -> None:
+async def test_a_new_node_gets_a_snapshot(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1")
     await fill(cluster)
@@ -71,7 +71,7 @@ async def test_a_new_node_gets_one(nursery: trio.Nursery) -> None:
 
 @pytest.mark.slow
 async def test_it_catches_up_under_constant_load(nursery: trio.Nursery) -> None:
-    """Snapshots are taken and the log compacted again and again while one is on its way."""
+    """The leader keeps taking snapshots and compacting while one is in transit."""
     cluster = with_snapshots(nursery, evolve(FEW, threshold=10, interval=0.5))
     await behind(cluster)
     taken = held(cluster, "n1")[0]
@@ -82,7 +82,7 @@ async def test_it_catches_up_under_constant_load(nursery: trio.Nursery) -> None:
             while True:
                 await fill(cluster, 1)
 
-    cluster.disks["n3"].write_latency = lambda: 0.08  # one takes seconds
+    cluster.disks["n3"].write_latency = lambda: 0.08  # One transfer then takes seconds.
     await cluster.start("n3")
     nursery.start_soon(push)
     leader = cluster.up["n1"].raft
@@ -104,7 +104,7 @@ async def test_it_catches_up_under_constant_load(nursery: trio.Nursery) -> None:
 
 
 async def halfway(cluster: Cluster) -> None:
-    """n3 is being brought a snapshot."""
+    """Wait until n3 is receiving a snapshot."""
     await behind(cluster)
     cluster.disks["n3"].write_latency = lambda: 0.05
     await cluster.start("n3")
@@ -113,13 +113,13 @@ async def halfway(cluster: Cluster) -> None:
 
 @pytest.fixture
 def staged_at() -> Iterator[Callable[[], list[int]]]:
-    """How many bytes were there already at the beginning of each transfer."""
+    """Return how many bytes were already staged at the start of each transfer."""
     structlog.reset_defaults()
     with capture_logs() as logs:
         yield lambda: [each["staged"] for each in logs if each["event"] == "snapshot_arrives"]
 
 
-async def test_a_broken_connection_is_gone_on_with(
+async def test_a_transfer_resumes_after_a_broken_connection(
     nursery: trio.Nursery, staged_at: Callable[[], list[int]]
 ) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
@@ -133,7 +133,7 @@ async def test_a_broken_connection_is_gone_on_with(
     assert len(cluster.digests()) == 1
 
 
-async def test_a_restarted_follower_goes_on_with_what_it_has(
+async def test_a_transfer_resumes_after_the_follower_restarts(
     nursery: trio.Nursery, staged_at: Callable[[], list[int]]
 ) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
@@ -144,8 +144,8 @@ async def test_a_restarted_follower_goes_on_with_what_it_has(
     assert len(cluster.digests()) == 1
 
 
-async def test_another_leader_begins_with_its_own(nursery: trio.Nursery) -> None:
-    """All or nothing: what n1 has begun to bring is never mixed with what n2 brings."""
+async def test_another_leader_starts_over_with_its_own_snapshot(nursery: trio.Nursery) -> None:
+    """The part that n1 has sent is never mixed with the snapshot from n2."""
     cluster = with_snapshots(nursery, BY_HAND)
     await halfway(cluster)
     cluster.crash("n1")
@@ -159,7 +159,7 @@ async def test_another_leader_begins_with_its_own(nursery: trio.Nursery) -> None
     assert len(cluster.digests()) == 1
 
 
-async def test_a_follower_that_stands_still_is_given_up_and_tried_again(
+async def test_a_transfer_to_a_frozen_follower_times_out_and_is_retried(
     nursery: trio.Nursery,
 ) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
@@ -173,8 +173,11 @@ async def test_a_follower_that_stands_still_is_given_up_and_tried_again(
     assert len(cluster.digests()) == 1
 
 
-async def test_who_can_store_no_snapshot_keeps_no_leader_in_power(nursery: trio.Nursery) -> None:
-    """Found by the daemon simulator: a leader that needed it could commit nothing, and stayed."""
+async def test_a_node_that_can_store_no_snapshot_keeps_no_leader_in_power(
+    nursery: trio.Nursery,
+) -> None:
+    """A leader that needs this node can commit nothing, so it must step down. The daemon simulator
+    found this."""
     cluster = with_snapshots(nursery, BY_HAND)
     await halfway(cluster)
     cluster.disks["n3"].stall()
@@ -187,7 +190,7 @@ async def test_who_can_store_no_snapshot_keeps_no_leader_in_power(nursery: trio.
 async def test_a_follower_that_dies_around_the_install(
     nursery: trio.Nursery, seconds: float
 ) -> None:
-    """After the data are whole: before, while and after the log begins anew behind them."""
+    """The data is complete, and the node dies before, while or after it resets its log."""
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)
     cluster.disks["n3"].write_latency = lambda: 0.05
@@ -200,7 +203,7 @@ async def test_a_follower_that_dies_around_the_install(
 
 
 async def test_a_corrupt_snapshot_is_not_installed(nursery: trio.Nursery) -> None:
-    """The leader finds out, takes another, and brings that."""
+    """The leader notices, takes another snapshot, and sends that one."""
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)
     damaged = held(cluster, "n1")[0]
@@ -213,8 +216,8 @@ async def test_a_corrupt_snapshot_is_not_installed(nursery: trio.Nursery) -> Non
     assert len(cluster.digests()) == 1
 
 
-async def test_who_gives_its_state_up_gets_the_leaders(nursery: trio.Nursery) -> None:
-    """What a node does that believed a liar: see `raft.repair`."""
+async def test_a_node_that_discards_its_state_gets_the_leaders(nursery: trio.Nursery) -> None:
+    """A node discards its state after it has accepted forged entries. See `raft.repair`."""
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 50)

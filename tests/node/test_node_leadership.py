@@ -20,7 +20,9 @@ def last_leadership(cluster: Cluster, name: str) -> Leadership:
 
 
 async def test_it_ends_with_the_lease(cluster: Cluster) -> None:
-    """Counted from when the last answered heartbeat was sent, at most 100 ms before the cut."""
+    """The lease counts from the last answered heartbeat, sent at most 100 ms before the
+    partition.
+    """
     cut_at = trio.current_time()
     cluster.isolate("n1")
     await trio.sleep(0.3)
@@ -35,7 +37,7 @@ async def test_it_ends_with_the_lease(cluster: Cluster) -> None:
 
 async def test_it_ends_before_leadership_is_transferred(cluster: Cluster) -> None:
     cluster.pause_at_hand_over("n2")
-    with trio.move_on_after(0.1):  # n2 takes over later, or never: n1 does not wait for that
+    with trio.move_on_after(0.1):  # n2 wins later or never, and n1 does not wait for that.
         await cluster.ask("n1", "transfer_leader", to="n2")
     assert "n2" in cluster.paused
     leader = cluster.up["n1"].raft.leader
@@ -64,7 +66,7 @@ async def test_a_frozen_leader_does_not_act_when_it_wakes(cluster: Cluster) -> N
 
 
 async def faults(cluster: Cluster, random: Random, seconds: float) -> None:
-    """One after the other, often before the last one is over."""
+    """Start one fault after another, often before the previous one has ended."""
     until = trio.current_time() + seconds
     while trio.current_time() < until:
         await trio.sleep(random.uniform(0.05, 1.5))
@@ -106,7 +108,7 @@ async def _fault_mix(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_never_two_at_once(seed: int) -> None:
+def test_leadership_scopes_never_overlap(seed: int) -> None:
     run_seed(_fault_mix, seed)
 
 
@@ -127,7 +129,7 @@ async def test_a_witness_leaves_the_lead_to_others(nodes: Cluster) -> None:
         await nodes.until(nodes.is_calm)
 
 
-async def test_a_witness_does_so_too_when_the_leader_falls_silent(nodes: Cluster) -> None:
+async def test_a_witness_also_defers_when_the_leader_falls_silent(nodes: Cluster) -> None:
     await form_with_witness(nodes)
     nodes.isolate("n1")
     assert await nodes.new_leader("n1") == "n2"
@@ -145,7 +147,7 @@ async def test_a_witness_leads_when_nobody_else_can_and_then_transfers_leadershi
         await nodes.ask("n1", "transfer_leader", to="n3")
     nodes.cut("n1", "n2")
     await nodes.restart("n2")
-    nodes.crash("n1")  # n2 lacks what n3 has, so that only n3 can win
+    nodes.crash("n1")  # n2 lacks entries that n3 has, so only n3 can win.
     assert await nodes.new_leader("n1") in ("n2", "n3")
     await nodes.until(lambda: nodes.leader == "n2")
     await trio.sleep(3)

@@ -1,4 +1,4 @@
-"""Filling gaps of the log from members while the core goes on, on either side."""
+"""Filling a gap in the log from another member, while the core keeps running on either side."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NEW = tuple(Entry(index, 3, b"new") for index in range(4, 10))
 
 
 async def opened(disk: Disk) -> tuple[Raft, MemoryStore]:
-    """n1, with what is on `disk`."""
+    """Open n1 on `disk`."""
     store = await open_memory(disk, "n1", TrioNodeClock(), "aa")
     stored = await store.load(1 << 20)
     raft = Raft(
@@ -52,7 +52,7 @@ def gaps_of(raft: Raft, store: MemoryStore, ask: Callable[..., Awaitable[bytes]]
 
 
 def hear_leader(raft: Raft) -> Write:
-    """n2 replaces all from entry 4 on: the write that comes of it."""
+    """Let n2 replace all entries from 4 on, and return the resulting write."""
     message = AppendEntries(
         sender="n2",
         recipient="n1",
@@ -70,7 +70,9 @@ def hear_leader(raft: Raft) -> Write:
 
 
 @pytest.mark.parametrize("is_durable", [False, True])
-async def test_what_a_leader_has_sent_meanwhile_is_not_mixed_with_it(is_durable: bool) -> None:
+async def test_fetched_entries_are_not_mixed_with_newer_ones_from_a_leader(
+    is_durable: bool,
+) -> None:
     disk = Disk()
     disk.entries, disk.hard_state = [*OLD], HardState(1, repair=RepairState(7, term=1, index=9))
     disk.spoil(4, 5)
@@ -91,8 +93,8 @@ async def test_what_a_leader_has_sent_meanwhile_is_not_mixed_with_it(is_durable:
     assert disk.entries == [*OLD[:3], *(NEW if is_durable else ())]
 
 
-async def test_what_has_just_been_replaced_is_given_to_nobody() -> None:
-    """The core has entry 9 of term 3, as whoever asks; the disk is to have it in a moment."""
+async def test_entries_that_were_just_replaced_are_not_served() -> None:
+    """The core has entry 9 of term 3, like the requester, but the disk does not have it yet."""
     disk = Disk()
     disk.entries, disk.hard_state = [*OLD], HardState(1)
     raft, store = await opened(disk)

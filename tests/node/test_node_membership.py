@@ -1,4 +1,4 @@
-"""Making a cluster and changing its members, on real nodes."""
+"""Bootstrapping a cluster and changing its membership, on real nodes."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def _ignoring_the_end(nodes: Cluster, name: str) -> None:
         await nodes.ask(name, "init")
 
 
-async def test_what_else_has_a_certificate_for_a_new_members_id_is_locked_out(
+async def test_another_holder_of_a_certificate_for_a_new_members_id_is_locked_out(
     nodes: Cluster,
 ) -> None:
     for name in ("n1", "n2"):
@@ -113,8 +113,8 @@ async def test_another_address_changes_the_address(cluster: Cluster) -> None:
     assert len(cluster.digests()) == 1
 
 
-async def test_a_member_elsewhere_than_configured_is_answered_where_it_is(cluster: Cluster) -> None:
-    """Else its vote, where it is needed, is asked for in vain, and no leader can correct that."""
+async def test_a_member_at_an_unexpected_address_is_answered_there(cluster: Cluster) -> None:
+    """Otherwise its vote could not be obtained, and no leader could be elected to correct that."""
     cluster.crash("n3")
     await cluster.start("n3", address="n3:9800")
     cluster.crash("n1")
@@ -123,7 +123,7 @@ async def test_a_member_elsewhere_than_configured_is_answered_where_it_is(cluste
 
 @pytest.mark.parametrize("preflight", [True, False])
 async def test_two_adds_of_the_same_node_at_once(nodes: Cluster, preflight: bool) -> None:
-    """Whichever is first: the other may be refused, and must not take the vote away again."""
+    """The second request may be refused, but must not take the vote away again."""
     await nodes.form("n1", "n2")
     await nodes.start("n3")
     refused: list[ChangeInProgress] = []
@@ -206,7 +206,7 @@ async def test_without_preflight_a_node_may_come_later(nodes: Cluster) -> None:
 
 
 async def test_a_node_that_is_met_before_its_entry_is_durable_is_promoted(nodes: Cluster) -> None:
-    """Its data directory cannot be recorded at first contact: a change is under way."""
+    """Its instance cannot be recorded at first contact, because a change is in progress."""
     await nodes.form("n1", "n2")
     await nodes.start("n3")
     nodes.disks["n1"].write_latency = nodes.disks["n2"].write_latency = lambda: 0.2
@@ -216,8 +216,8 @@ async def test_a_node_that_is_met_before_its_entry_is_durable_is_promoted(nodes:
 
 @pytest.mark.parametrize("met", [True, False])
 async def test_a_later_leader_pursues_the_promotion(nodes: Cluster, met: bool) -> None:
-    """The rule: "That promotion is wanted is recorded with the learner, and every later leader
-    pursues it", whether or not the first leader has ever met it."""
+    """The wish for promotion is recorded with the learner, so every later leader pursues it, even
+    if the first leader never reached the node."""
     await nodes.form("n1", "n2", "n3")
     await nodes.start("n4")
     if not met:
@@ -260,7 +260,7 @@ async def test_a_follower_that_was_down_learns_of_its_removal(cluster: Cluster) 
     assert removed.node.status()["state"] == "Removed"
 
 
-async def test_removing_the_leader_hands_over(cluster: Cluster) -> None:
+async def test_removing_the_leader_transfers_leadership(cluster: Cluster) -> None:
     assert await cluster.ask("n1", "remove_peer", id="n1") == {"changed": True}
     leader = await cluster.new_leader("n1", seconds=0.2)
     assert cluster.members() == {"n2": True, "n3": True}
@@ -279,7 +279,7 @@ async def test_the_quorum_is_not_given_away(cluster: Cluster) -> None:
     before = cluster.up["n1"].raft.log.last_index
     with pytest.raises(WouldLoseQuorum):
         await cluster.ask("n1", "remove_peer", id="n2")
-    with pytest.raises(WouldLoseQuorum):  # {n1, n3} would need n3
+    with pytest.raises(WouldLoseQuorum):  # {n1, n3} would need n3.
         await cluster.ask("n1", "remove_peer", id="n2", force=True)
     assert cluster.up["n1"].raft.log.last_index == before
     await cluster.ask("n1", "remove_peer", id="n3")
@@ -290,7 +290,7 @@ async def test_the_quorum_is_not_given_away(cluster: Cluster) -> None:
 
 
 async def test_force_spends_the_last_reserve_only(nodes: Cluster) -> None:
-    """Of four voters one is silent: three answer. Without another, two of three would."""
+    """Three of four voters answer. After another is removed, two of three would."""
     await nodes.form("n1", "n2", "n3", "n4")
     nodes.crash("n4")
     await trio.sleep(2)
@@ -349,7 +349,7 @@ async def test_a_membership_change_that_a_new_leader_drops_was_not_made(cluster:
 
 
 async def test_a_wiped_node_is_refused_until_it_is_added_again(cluster: Cluster) -> None:
-    """The rule: "a node that comes back under its old name with another instance id is refused"."""
+    """A node that returns under its old id with another instance id is refused."""
     cluster.crash("n3")
     del cluster.disks["n3"]
     wiped = await cluster.start("n3")
@@ -368,7 +368,7 @@ async def test_a_wiped_node_is_refused_until_it_is_added_again(cluster: Cluster)
 
 
 async def test_a_node_whose_disk_refuses_to_join_ends_and_joins_later(nodes: Cluster) -> None:
-    """Its store refuses every further write, so that nothing but a new start helps (seed 37)."""
+    """Its store refuses all further writes, so only a restart helps (seed 37)."""
     await nodes.form("n1")
     await nodes.start("n2")
     nodes.disks["n2"].fail(full=True)
@@ -390,8 +390,8 @@ async def test_a_leader_may_lose_its_lease_while_it_records_an_instance(nodes: C
     assert process.raft.log.configuration.members[-1].instance == ""
 
 
-async def test_a_transfer_waits_for_a_change_that_has_come_between(cluster: Cluster) -> None:
-    """Its services have stopped by then, so that to give up would cost an election."""
+async def test_a_transfer_waits_for_an_intervening_change(cluster: Cluster) -> None:
+    """Its services have stopped by then, so giving up would cost an election."""
     await cluster.start("n4")
     for name in ("n1", "n2", "n3"):
         cluster.disks[name].write_latency = lambda: 0.1

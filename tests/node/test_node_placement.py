@@ -31,20 +31,20 @@ async def run_on(services: ServiceCluster, name: str) -> None:
 
 
 def moves(services: ServiceCluster) -> int:
-    """How often the services have changed their node."""
+    """Count how often the services have moved to another node."""
     nodes = [life.node for life in sorted(services.lives.lives, key=lambda life: life.begin)]
     return sum(one != other for one, other in pairwise(nodes))
 
 
 async def known(services: ServiceCluster, name: str, ability: str) -> None:
-    """All nodes have heard how fit `name` is."""
+    """Wait until all nodes know the eligibility of `name`."""
     up = services.cluster.up
     await services.cluster.until(
         lambda: all(up[each].raft.eligibility[name].ability.name == ability for each in up)
     )
 
 
-async def test_every_member_knows_why_another_cannot_serve(services: ServiceCluster) -> None:
+async def test_every_member_knows_why_another_is_ineligible(services: ServiceCluster) -> None:
     services.links_down["n3"].set(True)
     await known(services, "n3", "UNFIT")
     for process in services.cluster.up.values():
@@ -71,8 +71,8 @@ async def test_a_dead_interface_of_a_follower_moves_nothing(services: ServiceClu
     await run_on(services, "n3")
 
 
-async def test_the_only_fit_node_serves(nodes: Cluster, nursery: trio.Nursery) -> None:
-    """Beside a witness, and with a guard that never comes: the issue's own case."""
+async def test_the_only_eligible_node_serves(nodes: Cluster, nursery: trio.Nursery) -> None:
+    """The other nodes are a witness and a node whose guard never comes."""
     nodes.witnesses = {"witness"}
     services = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "witness")
@@ -88,7 +88,7 @@ async def test_the_only_fit_node_serves(nodes: Cluster, nursery: trio.Nursery) -
     assert len(nodes.leaderships) == led, "nobody could do better"
 
 
-async def test_drained_it_serves_no_more(services: ServiceCluster) -> None:
+async def test_a_drained_node_stops_serving(services: ServiceCluster) -> None:
     cluster, asked = services.cluster, trio.current_time()
     assert await cluster.ask("n1", "drain", id="n1") == {"changed": True}
     assert await moved(services, asked) < 0.5
@@ -107,7 +107,7 @@ async def test_drained_it_serves_no_more(services: ServiceCluster) -> None:
     assert not services.lives.overlaps()
 
 
-async def test_who_alone_has_the_newest_entries_leads_though_it_is_drained(
+async def test_the_only_node_with_the_newest_entries_leads_although_drained(
     services: ServiceCluster,
 ) -> None:
     cluster = services.cluster
@@ -116,13 +116,13 @@ async def test_who_alone_has_the_newest_entries_leads_though_it_is_drained(
     await cluster.push("n1", 1)
     cluster.cut("n1", "n2")
     await cluster.restart("n2")
-    cluster.crash("n1")  # n2 lacks what n3 has
+    cluster.crash("n1")  # n2 lacks entries that n3 has.
     await cluster.until(lambda: cluster.leader == "n3" or bool(services.lives.running()))
     await run_on(services, "n2")
     assert "n3" not in {life.node for life in services.lives.lives}
 
 
-async def test_the_last_that_can_serve_is_not_drained(services: ServiceCluster) -> None:
+async def test_the_last_eligible_node_is_not_drained(services: ServiceCluster) -> None:
     cluster = services.cluster
     for name in ("n2", "n3"):
         assert await cluster.ask("n1", "drain", id=name) == {"changed": True}
@@ -139,7 +139,7 @@ async def test_the_last_that_can_serve_is_not_drained(services: ServiceCluster) 
     await run_on(services, "n2")
 
 
-async def test_the_last_that_can_serve_is_not_removed(services: ServiceCluster) -> None:
+async def test_the_last_eligible_node_is_not_removed(services: ServiceCluster) -> None:
     cluster = services.cluster
     for name in ("n2", "n3"):
         await cluster.ask("n1", "drain", id=name)
@@ -151,7 +151,7 @@ async def test_the_last_that_can_serve_is_not_removed(services: ServiceCluster) 
     assert await cluster.ask("n1", "remove_peer", id="n1", force=True) == {"changed": True}
 
 
-async def test_no_operator_transfers_leadership_to_who_cannot_serve(
+async def test_a_transfer_to_an_ineligible_node_is_refused(
     services: ServiceCluster,
 ) -> None:
     before = [*services.lives.lives]
@@ -162,7 +162,7 @@ async def test_no_operator_transfers_leadership_to_who_cannot_serve(
     assert services.lives.running() == before
 
 
-async def test_a_transfer_to_who_leads_changes_nothing(services: ServiceCluster) -> None:
+async def test_a_transfer_to_the_leader_changes_nothing(services: ServiceCluster) -> None:
     cluster, running = services.cluster, services.lives.running()
     raft = cluster.up["n1"].raft
     unchanged = {"leader_id": "n1", "term": raft.term, "phases": {}}
@@ -203,7 +203,7 @@ async def test_the_preferred_node_leads_again(services: ServiceCluster) -> None:
 
 
 @pytest.mark.slow
-async def test_equal_nodes_take_nothing_from_each_other(services: ServiceCluster) -> None:
+async def test_leadership_does_not_move_between_equal_nodes(services: ServiceCluster) -> None:
     services.cluster.crash("n1")
     await run_on(services, "n2")
     await services.cluster.restart("n1")
@@ -213,7 +213,7 @@ async def test_equal_nodes_take_nothing_from_each_other(services: ServiceCluster
 
 @pytest.mark.parametrize("up_seconds", [16.0, 1.0])
 @pytest.mark.slow
-async def test_an_interface_that_flaps_moves_them_seldom(
+async def test_a_flapping_interface_rarely_moves_the_services(
     services: ServiceCluster, up_seconds: float
 ) -> None:
     services.prefer("n1", 80)
@@ -242,7 +242,7 @@ async def test_a_service_is_stopped_on_whichever_node_leads(services: ServiceClu
     assert len(services.lives.running()) == 2
 
 
-async def test_a_service_that_is_stopped_since_it_fails_holds_up_nobody(
+async def test_a_failing_service_that_is_stopped_blocks_no_leader(
     services: ServiceCluster,
 ) -> None:
     services.guards["n2"].services[0].broken = "it never starts"
@@ -260,12 +260,14 @@ async def test_a_successor_whose_disk_hangs_is_passed_over(services: ServiceClus
     assert {life.node for life in services.lives.running()} == {"n3"}
 
 
-async def test_so_it_is_by_an_operators_transfer(services: ServiceCluster) -> None:
+async def test_an_operators_transfer_also_passes_over_a_hanging_disk(
+    services: ServiceCluster,
+) -> None:
     services.cluster.disks["n2"].stall()
     assert (await services.cluster.ask("n1", "transfer_leader"))["leader_id"] == "n3"
 
 
-async def test_a_preferred_node_that_cannot_win_is_tried_ever_more_seldom(
+async def test_a_preferred_node_that_cannot_win_is_retried_with_backoff(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
     services = ServiceCluster(nodes, nursery, ("a",))
@@ -303,7 +305,7 @@ async def test_drain_answers_when_nothing_runs(nodes: Cluster, nursery: trio.Nur
     assert not services.lives.running()
 
 
-async def test_who_has_just_started_neither_takes_over_nor_has_failed(
+async def test_a_node_that_has_just_started_neither_gets_the_lead_nor_counts_as_failed(
     services: ServiceCluster,
 ) -> None:
     cluster = services.cluster
@@ -327,7 +329,7 @@ async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> 
     assert "n2" in services.cluster.up["n1"].node.member_health.placement.faults
 
 
-async def test_a_transfer_to_who_has_failed_lately_stays(services: ServiceCluster) -> None:
+async def test_a_transfer_to_a_recently_failed_node_is_not_undone(services: ServiceCluster) -> None:
     await services.cluster.ask("n1", "drain", id="n3")
     for is_down in (True, False):
         services.links_down["n2"].set(is_down)
@@ -353,7 +355,7 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     ['{"count": -9}', '{"count": 9999}', f'{{"suspect_until_ms": {10**400}}}'],
     ids=["negative", "many", "for ever"],
 )
-async def test_faults_that_no_leader_has_counted_end_nobody(
+async def test_faults_that_no_leader_has_counted_crash_no_node(
     services: ServiceCluster, lie: str
 ) -> None:
     await services.cluster.up["n1"].node.replica.change(Remember(FAULTS, "n2", lie))
@@ -376,7 +378,7 @@ async def test_a_lost_lease_and_a_slow_clean_up_are_one_fault(services: ServiceC
     assert (faults.count, bool(faults.suspect_until_ms)) == (1, True)
 
 
-async def test_a_new_voter_relieves_a_leader_that_cannot_serve(
+async def test_a_new_voter_relieves_an_ineligible_leader(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
     services = ServiceCluster(nodes, nursery)

@@ -18,7 +18,7 @@ from nefia.state.commands import PledgeTenure
 from tests.node.cluster import Cluster
 
 SECRET = b"s" * SECRET_BYTES
-PLEDGE = commitment_of(SECRET)
+COMMITMENT = commitment_of(SECRET)
 
 
 async def pledge(cluster: Cluster, pledged: str) -> None:
@@ -29,8 +29,8 @@ async def pledge(cluster: Cluster, pledged: str) -> None:
 
 @pytest.fixture
 async def proofs(cluster: Cluster) -> FenceProofs:
-    """A follower's, of a cluster whose leader has given that pledge."""
-    await pledge(cluster, PLEDGE)
+    """Return the `FenceProofs` of a follower whose leader has published that commitment."""
+    await pledge(cluster, COMMITMENT)
     return cluster.up["n2"].node.fence_proofs
 
 
@@ -41,46 +41,46 @@ async def proves(proofs: FenceProofs, pledge: str) -> bool:
     return False
 
 
-async def test_the_secret_proves_it_however_often_it_comes(proofs: FenceProofs) -> None:
+async def test_the_secret_is_a_proof_however_often_it_arrives(proofs: FenceProofs) -> None:
     for _ in range(2):
         proofs.on_datagram(SECRET)
-        assert await proves(proofs, PLEDGE)
+        assert await proves(proofs, COMMITMENT)
     assert not await proves(proofs, commitment_of(b"another"))
 
 
-async def test_a_secret_may_come_before_its_pledge_is_applied(cluster: Cluster) -> None:
-    """A leader that dies at once has told nobody that its `acquired` is committed."""
+async def test_a_secret_may_arrive_before_its_commitment_is_applied(cluster: Cluster) -> None:
+    """A leader that dies at once has not announced that its `acquired` is committed."""
     proofs = cluster.up["n2"].node.fence_proofs
     proofs.on_datagram(SECRET)
-    await pledge(cluster, PLEDGE)
-    assert await proves(proofs, PLEDGE)
+    await pledge(cluster, COMMITMENT)
+    assert await proves(proofs, COMMITMENT)
 
 
-async def test_rubbish_does_not_push_a_proof_out(proofs: FenceProofs) -> None:
+async def test_garbage_does_not_evict_a_proof(proofs: FenceProofs) -> None:
     proofs.on_datagram(SECRET)
     for number in range(2 * MAX_EARLY):
         proofs.on_datagram(number.to_bytes(SECRET_BYTES))
-    assert await proves(proofs, PLEDGE)
+    assert await proves(proofs, COMMITMENT)
 
 
-async def test_nothing_else_does(proofs: FenceProofs) -> None:
-    for data in (b"", SECRET[1:], SECRET + b"s", PLEDGE.encode(), bytes.fromhex(PLEDGE)):
+async def test_nothing_but_the_secret_is_a_proof(proofs: FenceProofs) -> None:
+    for data in (b"", SECRET[1:], SECRET + b"s", COMMITMENT.encode(), bytes.fromhex(COMMITMENT)):
         proofs.on_datagram(data)
-    assert not await proves(proofs, PLEDGE)
+    assert not await proves(proofs, COMMITMENT)
     proofs.on_datagram(SECRET)
     assert not await proves(proofs, ""), "without a pledge only time tells"
 
 
-async def test_who_hears_no_greeting_says_so(proofs: FenceProofs) -> None:
+async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) -> None:
     for _ in range(5):
         await trio.sleep(GREETING_SECONDS)
-        proofs.on_datagram(PLEDGE.encode())
+        proofs.on_datagram(COMMITMENT.encode())
     assert proofs.warning == ""
     await trio.sleep(SILENCE_SECONDS + 1)
     assert "UDP from n1" in proofs.warning
 
 
-async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: FenceProofs) -> None:
+async def test_a_port_that_is_taken_is_reported_and_waited_for(proofs: FenceProofs) -> None:
     async with trio.open_nursery() as nursery:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", 0))
@@ -91,7 +91,7 @@ async def test_a_port_that_is_taken_is_told_and_waited_for(proofs: FenceProofs) 
         await trio.sleep(GREETING_SECONDS)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as guard:
             guard.sendto(SECRET, address)
-        assert await proves(proofs, PLEDGE)
+        assert await proves(proofs, COMMITMENT)
         assert proofs.warning == ""
         nursery.cancel_scope.cancel()
 
@@ -103,10 +103,10 @@ async def test_the_leader_has_nothing_to_warn_of(cluster: Cluster, proofs: Fence
     assert cluster.up["n1"].node.fence_proofs.warning == ""
 
 
-async def test_no_greeting_is_missed_of_a_leader_that_has_pledged_nothing(
+async def test_no_greeting_is_expected_from_a_leader_without_a_commitment(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:
-    """As when `services:` was emptied: the last pledge stays in the state."""
+    """This happens when `services:` is emptied: the last commitment stays in the state."""
     await cluster.up["n1"].node.transfers.transfer("n3")
     await trio.sleep(2 * SILENCE_SECONDS)
     assert proofs.warning == ""

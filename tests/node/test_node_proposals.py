@@ -1,4 +1,4 @@
-"""The queue of changes: how many wait, what goes into one entry, when their time is up."""
+"""The queue of proposals: its length, its batching into entries, and its timeouts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def filled(count: int, ends: list[End]) -> Proposals:
     return proposals
 
 
-def test_a_batch_holds_what_was_asked_for_in_its_order() -> None:
+def test_a_batch_holds_the_proposals_in_order() -> None:
     ends: list[End] = []
     proposals = filled(3, ends)
     payload, batch = proposals.next_batch(7)
@@ -57,7 +57,7 @@ def test_a_batch_is_bounded_in_bytes_but_never_empty() -> None:
 
 
 def test_a_batch_is_bounded_in_the_tasks_that_it_may_change() -> None:
-    """A thousand claims of a thousand tasks each are 50 kB, and would take ten seconds to apply."""
+    """A thousand claims of a thousand tasks each are 50 kB, but would take ten seconds to apply."""
     proposals = Proposals()
     for _ in range(5):
         proposals.add(ClaimTasks("w", "", "", 1000, 1000), "", lambda _: None, deadline=math.inf)
@@ -72,7 +72,7 @@ def test_too_many_are_refused_until_some_are_in_the_log() -> None:
     proposals.add(AdvanceTime(), "", lambda _: None, deadline=math.inf)
 
 
-def test_who_has_waited_too_long_learns_whether_it_may_still_happen() -> None:
+def test_a_timed_out_proposal_says_whether_it_may_still_happen() -> None:
     ends: list[End] = []
     proposals = filled(2, ends)
     proposals.next_batch(0)
@@ -91,7 +91,7 @@ def test_who_has_waited_too_long_learns_whether_it_may_still_happen() -> None:
     assert not proposals
 
 
-def test_what_is_not_in_the_log_can_be_refused_without_a_trace() -> None:
+def test_a_proposal_that_is_not_in_the_log_is_refused_without_a_trace() -> None:
     ends: list[End] = []
     proposals = filled(2, ends)
     gone = NoLeader("none")
@@ -100,7 +100,7 @@ def test_what_is_not_in_the_log_can_be_refused_without_a_trace() -> None:
     assert not proposals
 
 
-def test_a_greedy_client_neither_delays_nor_shuts_out_another() -> None:
+def test_a_flooding_client_neither_delays_nor_shuts_out_another() -> None:
     proposals = filled(MAX_WAITING, [])
     for name in "ab":
         proposals.add(AdvanceTime(), name, lambda _: None, math.inf, client="modest")

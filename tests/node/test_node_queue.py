@@ -1,4 +1,4 @@
-"""Claims that wait, watching, and how long things are kept, on real nodes."""
+"""Waiting claims, watchers and retention, on real nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SOON_SECONDS = 0.1
 
 
 def claim_of(cluster: Cluster, name: str, **params: Any) -> Call:
-    """A claim under way that waits for a task."""
+    """Start a claim that waits for a task."""
     return cluster.begin(name, "queue_claim", **{"worker": name, "wait": "60s"} | params)
 
 
@@ -38,7 +38,7 @@ def claims_in_log(cluster: Cluster) -> int:
 # Waiting claims.
 
 
-async def test_a_push_wakes_one_claim_for_each_task_in_the_order_of_their_coming(
+async def test_a_push_wakes_one_claim_for_each_task_in_order_of_arrival(
     cluster: Cluster,
 ) -> None:
     claims = []
@@ -51,7 +51,7 @@ async def test_a_push_wakes_one_claim_for_each_task_in_the_order_of_their_coming
     await trio.sleep(SOON_SECONDS)
     assert [claim.task is not None for claim in claims] == [True, False, False, False]
     assert claims[0].ended_at - began < SOON_SECONDS
-    assert cluster.up["n1"].raft.log.last_index == proposed + 2  # nobody claimed in vain
+    assert cluster.up["n1"].raft.log.last_index == proposed + 2  # No claim was proposed in vain.
     await cluster.ask("n1", "queue_push", tasks=[{"payload": 2}, {"payload": 3}])
     await trio.sleep(SOON_SECONDS)
     assert [claim.task is not None for claim in claims] == [True, True, True, False]
@@ -117,10 +117,10 @@ async def test_the_end_of_a_lease_wakes_a_claim(cluster: Cluster) -> None:
     assert claim.ended_at - began < 5 + 1 + SOON_SECONDS
 
 
-async def test_the_next_is_woken_where_the_first_does_not_come(
+async def test_the_next_claim_is_woken_if_the_first_has_left(
     cluster: Cluster, nursery: trio.Nursery
 ) -> None:
-    """Its client may have gone at that very moment."""
+    """The first claim's client may have left at that very moment."""
     waiters = cluster.up["n1"].node.waiters
     woken: list[float] = []
 
@@ -138,7 +138,7 @@ async def test_the_next_is_woken_where_the_first_does_not_come(
 
 
 async def test_a_claim_that_gives_up_leaves_nothing_behind(cluster: Cluster) -> None:
-    """Else the next one would be woken only after it."""
+    """Otherwise the next claim would be woken only after it."""
     given_up = claim_of(cluster, "n1", wait="2s")
     await cluster.until(lambda: given_up.over)
     assert given_up.result == {"task": None}
@@ -167,9 +167,7 @@ async def test_a_claim_ends_with_its_leader(cluster: Cluster, how: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["crash", "isolate", "pause", "leave"])
-async def test_a_claim_that_is_forwarded_goes_on_with_the_next_leader(
-    cluster: Cluster, how: str
-) -> None:
+async def test_a_forwarded_claim_continues_with_the_next_leader(cluster: Cluster, how: str) -> None:
     claim = claim_of(cluster, "n2", forward=True)
     await trio.sleep(1)
     if how == "leave":
@@ -189,7 +187,7 @@ async def test_a_claim_that_is_forwarded_goes_on_with_the_next_leader(
 
 @asynccontextmanager
 async def watched(node: Node, actions: Any, **params: Any) -> AsyncIterator[list[dict[str, Any]]]:
-    """All events so far; the list grows by itself."""
+    """Return a list to which each event is appended as it arrives."""
     request = parse_request(json_bytes({"action": "watch", **params}))
     assert isinstance(request, AdminRequest), request
     seen: list[dict[str, Any]] = []
@@ -222,7 +220,7 @@ async def test_a_leader_and_a_follower_show_what_they_apply(cluster: Cluster, na
         await cluster.ask("n1", "session_touch", id=session["id"])
         await cluster.push("n1", "secret", max_attempts=3)
         for end in ("fail", "none", "ack"):
-            await trio.sleep(11)  # for the backoff, and the lease
+            await trio.sleep(11)  # Wait out the backoff and the lease.
             task = (await cluster.ask("n1", "queue_claim", worker="w", lease="1s"))["task"]
             params = {"id": task["id"], "token": task["token"]}
             if end == "fail":
@@ -240,7 +238,7 @@ async def test_a_leader_and_a_follower_show_what_they_apply(cluster: Cluster, na
         assert (done["id"], done["state"], done["attempt"]) == ("1", "done", 3)
 
 
-async def test_what_expires_shows_too(nursery: trio.Nursery) -> None:
+async def test_expiries_are_shown_too(nursery: trio.Nursery) -> None:
     kept = SetRetention(task_retention_ms=DAY_MS, session_gc_ms=60_000)
     cluster = Cluster(nursery, settings=evolve(SETTINGS, retention=kept))
     await cluster.form("n1", "n2")
@@ -301,7 +299,7 @@ async def test_watchers_are_bounded(cluster: Cluster, monkeypatch: pytest.Monkey
         pass
 
 
-# How long things are kept.
+# Retention.
 
 
 @pytest.mark.slow
@@ -312,7 +310,7 @@ async def test_the_leaders_configuration_comes_into_force(nursery: trio.Nursery)
     await cluster.until(lambda: {p.machine.retention for p in cluster.up.values()} == {kept})
     indexes = cluster.up["n1"].raft.log.last_index
     await trio.sleep(100)
-    assert cluster.up["n1"].raft.log.last_index == indexes  # it is said once
+    assert cluster.up["n1"].raft.log.last_index == indexes  # The setting is proposed only once.
     await cluster.push("n1", 1)
     await cluster.ask("n1", "queue_cancel", id="1")
     await trio.sleep(62)

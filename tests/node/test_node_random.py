@@ -1,4 +1,4 @@
-"""The promise as a whole: whatever happens, what was acknowledged is there, once, everywhere."""
+"""Under random faults, each acknowledged change is applied exactly once on every node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ RECOVERY_SECONDS = 30.0
 
 
 class Client:
-    """Pushes one task after the other, each until it is acknowledged, under one request id."""
+    """Pushes tasks one at a time, and retries each with the same request id until it is
+    acknowledged."""
 
     def __init__(self, cluster: Cluster, number: int, random: Random) -> None:
         self.acknowledged: list[str] = []
@@ -61,7 +62,7 @@ async def _run(seed: int) -> None:
             for client in clients:
                 pushing.start_soon(client.run)
             await faults(cluster, random, FAULT_SECONDS)
-            await _mend(cluster)
+            await _end_faults(cluster)
             for client in clients:
                 client.done = True
         await cluster.until(cluster.is_calm, RECOVERY_SECONDS)
@@ -69,7 +70,7 @@ async def _run(seed: int) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _mend(cluster: Cluster) -> None:
+async def _end_faults(cluster: Cluster) -> None:
     for name in sorted(cluster.paused):
         cluster.resume(name)
     cluster.heal()
@@ -100,7 +101,7 @@ def test_nothing_acknowledged_is_lost_or_done_twice(seed: int) -> None:
 
 
 def test_the_same_seed_gives_the_same_history() -> None:
-    """Else a failing seed could not be looked at again."""
+    """Otherwise a failing seed could not be replayed."""
     histories: list[list[tuple[str, int, float]]] = []
     for _ in range(2):
         history: list[tuple[str, int, float]] = []

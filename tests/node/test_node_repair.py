@@ -74,7 +74,7 @@ async def test_two_corrupt_snapshots_and_a_third_node_that_lags(nursery: trio.Nu
 
 
 async def test_a_member_applies_its_log_to_make_the_snapshot(nursery: trio.Nursery) -> None:
-    """Without a leader, only the question tells it that those entries are committed."""
+    """Without a leader, only the request tells it that those entries are committed."""
     cluster = await formed(nursery)
     await compact(cluster, "n1", "n2")
     cluster.crash("n3")
@@ -142,7 +142,7 @@ async def test_entries_of_another_branch_do_not_fill_the_end_of_a_log(
 async def test_a_node_without_its_snapshot_votes_and_stores_but_never_leads(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its leader is of the previous release, which is sent nothing that it does not know."""
+    """Its leader runs the previous release, and must get no message that it does not know."""
     cluster = with_snapshots(nursery, SETTINGS)
     cluster.settings = evolve(cluster.settings, features=2)
     await cluster.form(*ALL)
@@ -191,7 +191,7 @@ async def test_a_member_that_cannot_send_is_passed_over(nursery: trio.Nursery) -
     await repaired(cluster, 10, *ALL)
 
 
-async def test_why_says_what_is_missing_and_where(nursery: trio.Nursery) -> None:
+async def test_why_names_the_missing_entries_and_where_they_are(nursery: trio.Nursery) -> None:
     cluster = await formed(nursery)
     cluster.crash("n3")
     await fill(cluster, 5, seed=2)

@@ -1,4 +1,4 @@
-"""Snapshots of real nodes: taken, compacted behind, begun with, restored (5)."""
+"""Real nodes take snapshots, compact their logs, start from snapshots and restore them."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from tests.node.snapshots import (
     with_snapshots,
 )
 
-# Taking them.
+# Taking snapshots.
 
 
 @pytest.mark.slow
-async def test_one_is_taken_when_enough_was_applied(nursery: trio.Nursery) -> None:
+async def test_a_snapshot_is_taken_when_enough_was_applied(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 50)
@@ -58,7 +58,7 @@ async def test_one_is_taken_when_enough_was_applied(nursery: trio.Nursery) -> No
     await fill(cluster, 1)
 
 
-async def test_fewer_are_left_alone_however_long(nursery: trio.Nursery) -> None:
+async def test_no_snapshot_is_taken_below_the_threshold(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, evolve(FEW, threshold=500))
     await cluster.form("n1")
     await fill(cluster, 30)
@@ -66,7 +66,7 @@ async def test_fewer_are_left_alone_however_long(nursery: trio.Nursery) -> None:
     assert held(cluster, "n1") == []
 
 
-async def test_a_long_log_calls_for_one(nursery: trio.Nursery) -> None:
+async def test_a_long_log_triggers_a_snapshot(nursery: trio.Nursery) -> None:
     settings = SnapshotSettings(trailing_logs=TRAILING, max_log_bytes=100_000)
     cluster = with_snapshots(nursery, settings)
     await cluster.form("n1")
@@ -91,7 +91,7 @@ async def test_large_entries_are_not_kept_by_their_number(nursery: trio.Nursery)
     assert 100_000 < sizes < 300_000
 
 
-async def test_on_request(nursery: trio.Nursery) -> None:
+async def test_a_snapshot_is_taken_on_request(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.start("n1")
     with pytest.raises(NotInitialized):
@@ -110,7 +110,7 @@ async def test_on_request(nursery: trio.Nursery) -> None:
     assert held(cluster, "n1") == [first["index"] + 1, first["index"]]
 
 
-async def test_changes_made_meanwhile_are_not_in_it(nursery: trio.Nursery) -> None:
+async def test_changes_made_during_a_snapshot_are_not_in_it(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1")
     await fill(cluster)
@@ -149,10 +149,10 @@ async def test_a_full_disk_costs_the_snapshot_only(nursery: trio.Nursery) -> Non
     assert not cluster.failures
 
 
-# Beginning with them.
+# Starting from snapshots.
 
 
-async def test_a_corrupt_one_leaves_the_one_before(nursery: trio.Nursery) -> None:
+async def test_a_corrupt_snapshot_falls_back_to_the_previous_one(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1")
     await fill(cluster, 3)
@@ -169,7 +169,9 @@ async def test_a_corrupt_one_leaves_the_one_before(nursery: trio.Nursery) -> Non
     assert tasks(cluster, "n1") == before
 
 
-async def test_without_a_sound_one_the_state_comes_from_the_leader(nursery: trio.Nursery) -> None:
+async def test_without_a_sound_snapshot_the_state_comes_from_the_leader(
+    nursery: trio.Nursery,
+) -> None:
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 20)
@@ -189,11 +191,11 @@ async def test_without_a_sound_one_the_state_comes_from_the_leader(nursery: trio
     assert tasks(cluster, "n3") == before
 
 
-# Putting one back.
+# Restoring a snapshot.
 
 
 async def saved(cluster: Cluster, name: str) -> list[Step]:
-    """What `nefia snapshot restore` would send, of the newest snapshot of a node."""
+    """Return the steps that `nefia snapshot restore` would send for a node's newest snapshot."""
     await cluster.ask(name, "snapshot")
     info, data = max(cluster.disks[name].shelf.snapshots.values(), key=lambda each: each[0].order)
     records = list(read_records(BytesIO(data), info, "it"))
@@ -235,8 +237,8 @@ async def test_restored_state_is_on_all_nodes_and_begins_an_epoch(nursery: trio.
     assert {process.raft.term >> 40 for process in cluster.up.values()} == {1}
 
 
-async def test_who_watches_is_told_that_all_has_changed(nursery: trio.Nursery) -> None:
-    """On a node that gets the steps as they come, and on one that gets them in one go."""
+async def test_a_watcher_is_told_that_everything_has_changed(nursery: trio.Nursery) -> None:
+    """One node applies the steps as they come, and another all at once."""
     cluster = with_snapshots(nursery, BY_HAND)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 5)
@@ -263,7 +265,7 @@ async def test_who_watches_is_told_that_all_has_changed(nursery: trio.Nursery) -
 
 
 async def test_a_restore_that_is_cut_short_changes_nothing(nursery: trio.Nursery) -> None:
-    """And no snapshot is taken meanwhile, since only the log has what has come in."""
+    """No snapshot is taken meanwhile, since only the log has the steps received so far."""
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 10)
@@ -277,7 +279,7 @@ async def test_a_restore_that_is_cut_short_changes_nothing(nursery: trio.Nursery
     assert held(cluster, "n1") == taken
     cluster.crash("n1")
     leader = await cluster.new_leader("n1")
-    await send(cluster, leader, made[-1:])  # whoever leads has all that came before
+    await send(cluster, leader, made[-1:])  # Any leader has all the earlier steps.
     await cluster.until(lambda: len(tasks(cluster, leader)) == 10)
     await cluster.restart("n1")
     await send(cluster, await cluster.new_leader(), made[:-1])
@@ -291,12 +293,15 @@ DAYS = 3
 RARELY = SnapshotSettings(threshold=500, interval=120.0, trailing_logs=200)
 
 
-@pytest.mark.timeout(600)  # some seconds of processor time, of which a busy machine may give little
+# It takes some seconds of CPU time, which a busy machine may give slowly.
+@pytest.mark.timeout(600)
 @pytest.mark.slow
 async def test_days_of_rare_writes_leaves_little_behind(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Time entries go on while tasks can expire, one a minute. Timers are long, to be quick."""
+    """Time entries continue, one a minute, while tasks can expire. Long timers keep the test
+    fast.
+    """
     for chore in (
         "cluster.member_reconciler.CHECK",
         "monitors.config_drift.CHECK",
@@ -322,15 +327,15 @@ async def test_days_of_rare_writes_leaves_little_behind(
     assert len(held(cluster, "n1")) == RARELY.retain
     sizes = sum(len(data) for _, data in disk.shelf.snapshots.values())
     assert sizes < 20_000
-    assert len(tasks(cluster, "n1")) < 30  # of the last day
+    assert len(tasks(cluster, "n1")) < 30  # Only the last day's tasks remain.
 
 
 @pytest.mark.parametrize("snapshots", [FEW, BY_HAND], ids=["by a snapshot", "by the log"])
 @pytest.mark.slow
-async def test_who_was_away_for_many_restores_comes_back(
+async def test_a_node_that_missed_many_restores_rejoins(
     nursery: trio.Nursery, snapshots: SnapshotSettings
 ) -> None:
-    """It takes the others' term for a lie until it has long had no leader that it can follow."""
+    """It treats the others' term as forged until it has been without a leader for a long time."""
     cluster = with_snapshots(nursery, snapshots)
     await cluster.form("n1", "n2", "n3")
     await fill(cluster, 1)

@@ -1,4 +1,4 @@
-"""A recovered cluster says so when those whom it has left out run beside it."""
+"""A recovered cluster warns if the nodes that it left out run as a cluster of their own."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.node.cluster import Cluster
 
 
 async def recover_alone(cluster: Cluster, *peers: str) -> None:
-    """All stop, and n1 starts with what `recover` writes."""
+    """Stop all nodes, and start n1 with the data that `recover` writes."""
     raft, disk = cluster.up["n1"].raft, cluster.disks["n1"]
     for name in [*cluster.up]:
         cluster.crash(name)
@@ -29,25 +29,25 @@ async def recover_alone(cluster: Cluster, *peers: str) -> None:
     await cluster.start("n1", peers=peers)
 
 
-async def amiss_soon(cluster: Cluster) -> list[str]:
+async def wait_for_warning(cluster: Cluster) -> list[str]:
     await trio.sleep(2 * ASK_SECONDS)
     return degradations(cluster.up["n1"].node.status())
 
 
-async def test_it_warns_for_as_long_as_they_have_a_leader(cluster: Cluster) -> None:
+async def test_it_warns_while_the_old_nodes_have_a_leader(cluster: Cluster) -> None:
     await recover_alone(cluster, "n2", "n3")
     await cluster.start("n2")
-    assert await amiss_soon(cluster) == [], "one of three runs no services"
+    assert await wait_for_warning(cluster) == [], "one of three runs no services"
     await cluster.start("n3")
-    [warning] = await amiss_soon(cluster)
+    [warning] = await wait_for_warning(cluster)
     assert "(according to n2, n3), so the services may run twice" in warning
     cluster.crash("n3")
-    assert await amiss_soon(cluster) == []
+    assert await wait_for_warning(cluster) == []
 
 
-async def test_who_merely_comes_by_is_not_believed(cluster: Cluster) -> None:
+async def test_an_unsolicited_report_is_not_believed(cluster: Cluster) -> None:
     await recover_alone(cluster)
     for name in ("n2", "n3"):
         await cluster.start(name)
         cluster.up["n1"].node.on_other_cluster(name, f"{name}:9700")
-    assert await amiss_soon(cluster) == []
+    assert await wait_for_warning(cluster) == []

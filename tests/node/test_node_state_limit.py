@@ -1,4 +1,4 @@
-"""How a cluster comes to its state limit, and what its nodes say about it."""
+"""How a cluster chooses its state limit, and how its nodes report it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAYLOAD = "x" * 100_000
 
 
 def having(nodes, memory_mib=512, limit_mib=None, **settings):
-    """The machine and the nefia.yaml of the nodes that start from now on."""
+    """Set the memory and the configured limit of the nodes that start from now on."""
     nodes.settings = evolve(
         SETTINGS,
         memory=lambda: memory_mib * MIB,
@@ -29,7 +29,7 @@ def having(nodes, memory_mib=512, limit_mib=None, **settings):
 
 
 async def limits(nodes):
-    """In MiB, on all nodes, once they have had time to change."""
+    """Return all nodes' limits in MiB, after giving them time to change."""
     await trio.sleep(8)
     found = {process.machine.budget.limit_bytes for process in nodes.up.values()}
     return {each and each // MIB for each in found}
@@ -62,7 +62,7 @@ async def fill(nodes):
 @pytest.mark.parametrize(
     ("memory_mib", "limit_mib"), [(100, 16), (256, 32), (512, 96), (4096, 992), (65536, 4096)]
 )
-def test_the_limit_that_a_memory_gives(memory_mib, limit_mib):
+def test_the_limit_derived_from_the_memory(memory_mib, limit_mib):
     assert derived_limit(memory_mib * MIB) == limit_mib * MIB
 
 

@@ -13,8 +13,8 @@ POISON = "poison"
 
 
 @pytest.fixture(autouse=True)
-def _mistake(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of ours: half of what a claim by a worker of that name does is done, then it raises."""
+def _planted_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plant a bug: a claim by the worker named `POISON` is half applied, and then raises."""
     replace = TaskIndex.replace
 
     def raises(self: TaskIndex, old: Task, new: Task) -> None:
@@ -38,7 +38,7 @@ async def all_hold(cluster: Cluster, tasks: int) -> None:
         assert process.node.status()["failed_index"] is not None
 
 
-async def test_all_nodes_are_as_they_were_and_go_on(cluster: Cluster) -> None:
+async def test_all_nodes_keep_their_state_and_continue(cluster: Cluster) -> None:
     term = cluster.up["n1"].raft.term
     await cluster.push("n1", 1)
     await poisoned(cluster, "n1")
@@ -46,13 +46,13 @@ async def test_all_nodes_are_as_they_were_and_go_on(cluster: Cluster) -> None:
     await all_hold(cluster, tasks=2)
     assert not cluster.failures
     assert cluster.up["n1"].raft.term == term, "nobody else had to lead"
-    await poisoned(cluster, "n1")  # the first outcome, under its request id
+    await poisoned(cluster, "n1")  # The same request id returns the first outcome.
     events = (await cluster.ask("n1", "history"))["events"]
     failed = [event for event in events if event["kind"] == "command_failed"]
     assert [event["index"] for event in failed] == [cluster.up["n2"].machine.failed_index]
 
 
-async def test_so_does_one_that_applies_the_log_later(cluster: Cluster) -> None:
+async def test_a_node_that_applies_the_log_later_rebuilds_too(cluster: Cluster) -> None:
     cluster.crash("n3")
     await cluster.push("n1", 1)
     await poisoned(cluster, "n1")
@@ -65,7 +65,7 @@ async def test_so_does_one_that_applies_the_log_later(cluster: Cluster) -> None:
     assert not cluster.failures
 
 
-async def test_several_on_the_way_are_found_one_after_the_other(cluster: Cluster) -> None:
+async def test_several_failing_entries_are_found_one_after_the_other(cluster: Cluster) -> None:
     cluster.crash("n3")
     for number in range(3):
         await cluster.push("n1", number)

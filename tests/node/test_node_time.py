@@ -1,4 +1,4 @@
-"""Cluster time on real nodes, and that an idle cluster is idle."""
+"""Cluster time on real nodes, and that an idle cluster writes nothing."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def lives(cluster: Cluster, session_id: str) -> bool:
 
 
 async def lifetime(cluster: Cluster, session_id: str, since: float) -> float:
-    """Waits until a reader no longer finds the session; looks again and again near its end."""
+    """Wait until a reader no longer finds the session, polling often near its end."""
     await trio.sleep_until(since + IDLE_TIMEOUT_SECONDS - 2.0)
     while await lives(cluster, session_id):  # noqa: ASYNC110
         await trio.sleep(0.05)
@@ -40,7 +40,7 @@ def cluster_ms(cluster: Cluster, name: str) -> int:
 
 
 def time_entries(cluster: Cluster) -> list[int]:
-    """The cluster times of all `AdvanceTime` entries, from a disk that has them all."""
+    """Return the cluster times of all `AdvanceTime` entries, from a disk that has them all."""
     leader = cluster.leader
     assert leader is not None
     changes = [
@@ -76,7 +76,7 @@ async def test_a_leader_change_neither_shortens_nor_prolongs(cluster: Cluster, h
 
 @pytest.mark.slow
 async def test_a_power_cut_of_all_costs_at_most_a_minute(cluster: Cluster) -> None:
-    """All that is lost is the time since the last time entry, and for which nobody ran."""
+    """Only the time since the last time entry is lost, plus the time during which no node ran."""
     opened = (await cluster.ask("n1", "session_open", host="web"))["session"]
     for _ in range(3):
         await trio.sleep(50)
@@ -97,7 +97,7 @@ async def test_a_power_cut_of_all_costs_at_most_a_minute(cluster: Cluster) -> No
 async def test_time_that_a_later_leader_does_not_know_of_does_not_come_back(
     cluster: Cluster,
 ) -> None:
-    """One node has heard the time all along, when the others come back from a power cut."""
+    """One node has followed the time all along, when the others return from a power cut."""
     await cluster.ask("n1", "queue_push", payload="stamped")
     await trio.sleep(40)
     cluster.isolate("n3")
@@ -118,7 +118,7 @@ async def test_time_that_a_later_leader_does_not_know_of_does_not_come_back(
 async def test_time_entries_come_once_a_minute_while_something_can_expire(
     quiet_cluster: Cluster,
 ) -> None:
-    """Nothing but a task that is delayed by an hour."""
+    """The state holds only a task that is delayed by an hour."""
     await quiet_cluster.push("n1", 1, delay="1h")
     before = quiet_cluster.up["n1"].raft.log.last_index
     await trio.sleep(190)

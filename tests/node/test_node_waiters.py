@@ -20,7 +20,7 @@ WATCH = parse_request(b'{"action":"watch","events":["queue"]}')
 SOON_SECONDS = 0.1
 
 
-async def test_a_change_looks_only_at_those_whom_it_may_concern(
+async def test_a_change_checks_only_the_claims_that_it_may_concern(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine = cluster.up["n1"].machine
@@ -49,10 +49,10 @@ async def test_a_change_looks_only_at_those_whom_it_may_concern(
 
 
 @pytest.mark.parametrize("why", ["push", "isolate"])
-async def test_those_who_are_woken_together_come_in_turns(
+async def test_claims_that_are_woken_together_take_turns(
     cluster: Cluster, nursery: trio.Nursery, why: str
 ) -> None:
-    """Each then claims, or is told that its leader leads no more."""
+    """Each then claims, or is told that the node has lost leadership."""
     waiters = cluster.up["n1"].node.waiters
     came: list[int] = []
     with counted_rounds() as rounds:
@@ -80,10 +80,10 @@ async def test_those_who_are_woken_together_come_in_turns(
     ]
 
 
-async def test_workers_that_wait_on_a_follower_hold_no_place_that_others_need(
+async def test_workers_that_wait_on_a_follower_hold_no_slot_that_others_need(
     cluster: Cluster,
 ) -> None:
-    """Sixteen of them once kept everybody on that node from having anything changed."""
+    """Waiting claims must not use up the slots for forwarding changes."""
     for number in range(MANY // 4):
         cluster.begin("n2", "queue_claim", worker="w", wait="60s", queue=f"q{number}", forward=True)
     await trio.sleep(1)
@@ -92,7 +92,7 @@ async def test_workers_that_wait_on_a_follower_hold_no_place_that_others_need(
     assert trio.current_time() - began < SOON_SECONDS
 
 
-async def test_one_that_ends_there_is_given_nothing(cluster: Cluster) -> None:
+async def test_a_claim_that_ends_on_a_follower_gets_no_task(cluster: Cluster) -> None:
     with trio.move_on_after(1):
         await cluster.ask("n2", "queue_claim", worker="gone", wait="60s", forward=True)
     await trio.sleep(SOON_SECONDS)
@@ -102,10 +102,10 @@ async def test_one_that_ends_there_is_given_nothing(cluster: Cluster) -> None:
     assert (task["state"], task["attempt"]) == ("pending", 0)
 
 
-async def test_what_a_watcher_has_not_read_is_bounded_in_bytes(
+async def test_unread_events_of_a_watcher_are_bounded_in_bytes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It comes some at a time, and what was missed is told where it is missing."""
+    """Events come in small batches, and a gap is reported at the point where it occurred."""
     labels = {"l": "x" * 1000}
     opened = (await cluster.ask("n1", "session_open", host="web", labels=labels))["session"]
     size_bytes = cluster.up["n1"].machine.get_session(opened["id"]).size_bytes
@@ -116,7 +116,8 @@ async def test_what_a_watcher_has_not_read_is_bounded_in_bytes(
             await cluster.ask("n1", "session_touch", id=opened["id"])
         assert size_bytes > RECORD_OVERHEAD_BYTES
         assert len(await watcher.take()) == 2
-        await cluster.push("n1", 1)  # there is room again, but it comes after what was missed
+        # There is room again, but this event must follow the report of the gap.
+        await cluster.push("n1", 1)
         last, missed = await watcher.take()
         assert not isinstance(last, dict)
         assert missed == {"event": "missed", "count": 3}
@@ -124,10 +125,10 @@ async def test_what_a_watcher_has_not_read_is_bounded_in_bytes(
         assert len(await watcher.take()) == 1
 
 
-async def test_a_watcher_lets_others_come_between(
+async def test_a_watcher_yields_to_other_tasks(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where each line that it is sent goes out at once, so that nothing has to wait."""
+    """That holds even if each line is sent at once, so that the watcher never has to wait."""
     monkeypatch.setattr(watchers, "TAKEN_BYTES", 1)
     process = cluster.up["n1"]
     with counted_rounds() as rounds:

@@ -1,4 +1,4 @@
-"""Workers that die, stall and come late, while nodes crash, freeze and are cut off."""
+"""Workers that die, stall and answer late, while nodes crash, freeze and are partitioned."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from nefia.base.errors import NefiaError
 from tests.node.cluster import SETTINGS, Cluster, overlapping
 from tests.node.simulated import run_seed
 from tests.node.test_node_leadership import faults
-from tests.node.test_node_random import RECOVERY_SECONDS, _mend
+from tests.node.test_node_random import RECOVERY_SECONDS, _end_faults
 
 FAULT_SECONDS = 20.0
 TASKS = 40
-HABITS = ("good", "good", "dies", "late", "stubborn")
+BEHAVIOURS = ("good", "good", "dies", "late", "stubborn")
 LEASE_SECONDS = 2.0
 LATE_SECONDS = 6.0
 ASK_SECONDS = 5.0
@@ -27,12 +27,12 @@ UNKNOWN = {"timeout", "no_leader", "not_leader", "no_quorum", "shutting_down", "
 
 @define
 class Ledger:
-    """What workers were told: claims as (task, token), and answers accepted and refused."""
+    """The answers that workers got: claims as (task, token), and accepted and refused acks."""
 
     claims: list[tuple[str, int]] = field(factory=list)
     accepted: dict[str, list[int]] = field(factory=lambda: defaultdict(list))
     refused: Counter[str] = field(factory=Counter)
-    """By habit."""
+    """The counts by the worker's behaviour."""
     codes: set[str] = field(factory=set)
     done: bool = False
 
@@ -42,36 +42,38 @@ class Worker:
     name: str
     cluster: Cluster
     ledger: Ledger
-    habit: str
+    behaviour: str
     random: Random
     requests: int = 0
 
     async def run(self) -> None:
         while not self.ledger.done:
-            task = (await self.ask("queue_claim", worker=self.habit, lease="2s", wait="1s"))["task"]
+            task = (await self.ask("queue_claim", worker=self.behaviour, lease="2s", wait="1s"))[
+                "task"
+            ]
             if task is None:
                 continue
             self.ledger.claims.append((task["id"], task["token"]))
-            if self.habit == "dies":
-                # Not so that it is the first in line each time when its own lease ends.
+            if self.behaviour == "dies":
+                # Pause, so that this worker is not always first in line when its own lease ends.
                 await trio.sleep(self.random.uniform(0, LEASE_SECONDS))
                 continue
-            if self.habit == "late":
+            if self.behaviour == "late":
                 await trio.sleep(LATE_SECONDS)
-            for _ in range(2 if self.habit == "stubborn" else 1):
+            for _ in range(2 if self.behaviour == "stubborn" else 1):
                 await self.acknowledge(task)
 
     async def acknowledge(self, task: dict[str, Any]) -> None:
         try:
-            await self.ask("queue_ack", id=task["id"], token=task["token"], result=self.habit)
+            await self.ask("queue_ack", id=task["id"], token=task["token"], result=self.behaviour)
         except NefiaError as error:
-            self.ledger.refused[self.habit] += 1
+            self.ledger.refused[self.behaviour] += 1
             self.ledger.codes.add(error.code)
         else:
             self.ledger.accepted[task["id"]].append(task["token"])
 
     async def ask(self, action: str, **params: Any) -> dict[str, Any]:
-        """Of any node, under one request id, until the outcome is known."""
+        """Ask any node, with one request id, until the outcome is known."""
         self.requests += 1
         request_id = f"{self.name}.{self.requests}"
         while True:
@@ -89,7 +91,7 @@ class Worker:
 
 
 async def push_all(cluster: Cluster) -> None:
-    """One is ready after the other, for as long as there are faults."""
+    """Push tasks that become ready one after another for as long as the faults last."""
     gap_ms = round(FAULT_SECONDS * 1000 / TASKS)
     tasks = [{"payload": n, "max_attempts": 1000, "delay": f"{n * gap_ms}ms"} for n in range(TASKS)]
     await cluster.ask("n1", "queue_push", tasks=tasks)
@@ -103,12 +105,12 @@ async def _run(seed: int) -> None:
         await cluster.form("n1", "n2", "n3")
         await push_all(cluster)
         async with trio.open_nursery() as working:
-            for number, habit in enumerate(HABITS):
+            for number, behaviour in enumerate(BEHAVIOURS):
                 own = Random(seed * 10 + number)
-                worker = Worker(f"worker-{number}", cluster, ledger, habit, own)
+                worker = Worker(f"worker-{number}", cluster, ledger, behaviour, own)
                 working.start_soon(worker.run)
             await faults(cluster, random, FAULT_SECONDS)
-            await _mend(cluster)
+            await _end_faults(cluster)
             await cluster.until(lambda: len(ledger.accepted) == TASKS)
             ledger.done = True
         await cluster.until(cluster.is_calm, RECOVERY_SECONDS)

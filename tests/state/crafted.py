@@ -1,7 +1,7 @@
 """Crafted snapshots, as any client that may call `snapshot_restore` could send them.
 
-Each has one thing wrong, and did something to every node when it was let in: the fault named here,
-at the next claim, expiry or answer.
+Each has one defect. Its name says what would happen on every node at the next claim, expiry or
+answer if the snapshot were accepted.
 """
 
 from __future__ import annotations

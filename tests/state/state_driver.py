@@ -1,4 +1,4 @@
-"""Drives a `Machine` as a leader would: consecutive entries, stamped with a time that is set."""
+"""Drives a `Machine` as a leader would, with consecutive entries and a time that the test sets."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NEW_SESSION = OpenSession(
 
 @define
 class Driver:
-    """`host`: of the program whose machine is in this one, if any."""
+    """`host` is the embedding program's state machine, if there is one."""
 
     machine: Machine = field(factory=Machine)
     now_ms: int = 1_000_000

@@ -1,6 +1,6 @@
-"""Changes of many kinds, random but the same for a seed, each with regard to what is there by then.
+"""Generates a deterministic random sequence of changes, each fitted to the state so far.
 
-They come in runs, as under load: many pushes, or answers of many workers, one after the other.
+The changes come in runs, as under load: many pushes in a row, or many workers' answers.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 QUEUES = ("", "a", "a", "b", "_own")
 HOSTS = ("", "", "h1", "h2")
-WORTH_REMEMBERING = 60
+RECENT = 60
 LONGEST_RUN = 40
 RETENTIONS = ((0, 0), (9_000, 70), (HOUR_MS, 1), (DAY_MS, 9))
 TO_RETRY = (TaskState.DEAD, TaskState.CANCELLED)
@@ -41,7 +41,7 @@ class _Dice:
         return self.below(100) < percent
 
 
-class _Teller:
+class _ChangeGenerator:
     def __init__(self, seed: int) -> None:
         self._dice = _Dice(seed)
         self._tasks: dict[str, Task] = {}
@@ -63,7 +63,7 @@ class _Teller:
         self._deck = tuple([kind for weight, kind in kinds for _ in range(weight)])
 
     def changes(self, number: int) -> Iterator[Change]:
-        """`note` takes the outcome of each before the next is asked for."""
+        """Yield changes. The caller passes each outcome to `note` before it takes the next."""
         now_ms = 1_000
         kind, run = self._deck[0], 0
         for _ in range(number):
@@ -81,7 +81,7 @@ class _Teller:
             for task in outcome.tasks:
                 self._tasks.pop(task.id, None)
                 self._tasks[task.id] = task
-            for task_id in list(self._tasks)[:-WORTH_REMEMBERING]:
+            for task_id in list(self._tasks)[:-RECENT]:
                 del self._tasks[task_id]
 
     def _request_id(self) -> str:
@@ -89,10 +89,10 @@ class _Teller:
             return ""
         if self._dice.happens(70):
             self._request_ids.append(f"r-{len(self._request_ids)}")
-        return self._dice.one_of(self._request_ids[-WORTH_REMEMBERING:])
+        return self._dice.one_of(self._request_ids[-RECENT:])
 
     def _task(self, state: TaskState | None = None) -> tuple[str, int]:
-        """Id and token of a task as it was lately, mostly one in this state."""
+        """Return the id and token of a recent task, usually one in this state."""
         known = [task for task in self._tasks.values() if state in (None, task.state)]
         if not known or self._dice.happens(5):
             return self._dice.one_of((("999999", 1), ("1", 0), ("01", 1)))
@@ -132,12 +132,12 @@ class _Teller:
             case 1:
                 return c.AckTask(task_id, token, dice.one_of((b"null", b"[1, 2, 3]")))
             case 2 if self._request_ids:
-                return c.ReleaseClaim(dice.one_of(self._request_ids[-WORTH_REMEMBERING:]))
+                return c.ReleaseClaim(dice.one_of(self._request_ids[-RECENT:]))
         retry_after_ms = dice.one_of((None, 0, 700, -2))
         return c.FailTask(task_id, token, dice.one_of(("", "no route")), retry_after_ms)
 
     def _session(self) -> c.Command:
-        dice, session_id = self._dice, self._dice.one_of(self._sessions[-WORTH_REMEMBERING:])
+        dice, session_id = self._dice, self._dice.one_of(self._sessions[-RECENT:])
         match dice.below(4):
             case 0:
                 self._sessions.append(f"{len(self._sessions):016x}")
@@ -153,12 +153,14 @@ class _Teller:
 
 
 def told(seed: int, number: int) -> tuple[list[Change], list[Outcome], Machine]:
-    """`number` changes, what came of each, and the state behind them; each has an entry."""
-    teller, machine = _Teller(seed), Machine()
+    """Return `number` changes, their outcomes and the final state. Each change has its own
+    entry.
+    """
+    generator, machine = _ChangeGenerator(seed), Machine()
     changes: list[Change] = []
     outcomes: list[Outcome] = []
-    for change in teller.changes(number):
+    for change in generator.changes(number):
         changes.append(change)
         outcomes += machine.apply(machine.applied_index + 1, [change])
-        teller.note(outcomes[-1])
+        generator.note(outcomes[-1])
     return changes, outcomes, machine

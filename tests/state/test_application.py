@@ -1,4 +1,4 @@
-"""An embedded state machine: its inputs, its failures, and what nefia keeps of it."""
+"""An embedded state machine: its inputs, its failures, and the state that nefia keeps for it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_it_gets_commands_in_order_with_cluster_time(driver: Driver) -> None:
     assert driver.do(word(b"a")) == ApplicationOutcome(b"1")
     driver.wait(500)
     assert driver.do(word(b"b")) == ApplicationOutcome(b"2")
-    driver.wait(-10_000)  # a leader whose clock is behind
+    driver.wait(-10_000)  # The leader's clock is behind.
     driver.do(word(b"c"))
     assert words_of(driver.machine).words == [b"a", b"b", b"c"]
     assert words_of(driver.machine).times == [1_000_000, 1_000_500, 1_000_500]
@@ -53,7 +53,7 @@ def test_a_request_id_is_performed_once(driver: Driver) -> None:
     assert words_of(driver.machine).words == [b"a"]
 
 
-def test_what_it_refuses_is_an_outcome(driver: Driver) -> None:
+def test_a_refusal_is_an_outcome(driver: Driver) -> None:
     refusal = Refusal("refused", "Nothing is no word.")
     assert driver.do(word(b""), "r-1") == refusal
     assert driver.do(word(b""), "r-1") == refusal
@@ -62,7 +62,7 @@ def test_what_it_refuses_is_an_outcome(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("body", [b"raise", b"too long", b"no bytes"])
-def test_what_is_no_refusal_is_a_failure(driver: Driver, body: bytes) -> None:
+def test_any_other_exception_is_a_failure(driver: Driver, body: bytes) -> None:
     with pytest.raises(CommandFailed) as caught:
         driver.do(word(body))
     error = caught.value.__cause__
@@ -106,14 +106,15 @@ def test_a_snapshot_is_of_the_moment_when_it_began(driver: Driver) -> None:
     assert after_a_change(driver) == [b"a"]
 
 
-def test_that_moment_is_the_program_s_to_keep(driver: Driver) -> None:
-    """What the test before is worth: this machine's generator looks too late."""
+def test_the_program_must_capture_that_moment_itself(driver: Driver) -> None:
+    """This shows that the previous test can fail: this machine's generator reads the state too
+    late."""
     driver.machine = Machine(application=hosted(Lazy))
     assert after_a_change(driver) == [b"a", b"b"]
 
 
 def after_a_change(driver: Driver) -> list[bytes]:
-    """The words in a snapshot during which one was added."""
+    """Return the words in a snapshot during which a word was added."""
     driver.do(word(b"a"))
     records = driver.machine.snapshot_records()
     first = next(records)
@@ -121,14 +122,14 @@ def after_a_change(driver: Driver) -> list[bytes]:
     return words_of(Machine.from_records([first, *records], Words)).words
 
 
-def test_a_failing_snapshot_is_told_as_such(driver: Driver) -> None:
+def test_a_failing_snapshot_is_reported_as_such(driver: Driver) -> None:
     driver.do(word())
     words_of(driver.machine).words.append("text")  # type: ignore[arg-type]
     with pytest.raises(MachineFailed, match="a snapshot"):
         list(driver.machine.snapshot_records())
 
 
-def test_a_failing_restore_is_told_as_such(driver: Driver) -> None:
+def test_a_failing_restore_is_reported_as_such(driver: Driver) -> None:
     class Broken(Words):
         def restore(self, chunks: object) -> None:
             raise KeyError("nothing fits")
@@ -140,7 +141,7 @@ def test_a_failing_restore_is_told_as_such(driver: Driver) -> None:
 
 
 def test_until_its_first_command_it_leaves_no_trace(driver: Driver) -> None:
-    """So the nodes of a cluster of daemons may become nodes of a program, one after the other."""
+    """This lets a cluster of daemons become a program's nodes, one node at a time."""
     kinds = [kind for kind, _ in driver.machine.snapshot_records()]
     assert kinds == ["counters"]
     assert words_of(driver.restored()).words == []
@@ -149,7 +150,7 @@ def test_until_its_first_command_it_leaves_no_trace(driver: Driver) -> None:
 
 
 def test_the_digest_notices_another_answer(driver: Driver) -> None:
-    """Of a machine that goes by something else than its commands."""
+    """It catches a machine that depends on something other than its commands."""
     other = Driver.of(Words)
     for each in (driver, other):
         each.do(word(b"a"))
@@ -160,7 +161,7 @@ def test_the_digest_notices_another_answer(driver: Driver) -> None:
     assert driver.machine.digest() != other.machine.digest()
 
 
-def test_the_chain_stands_for_all_that_came(driver: Driver) -> None:
+def test_the_hash_chain_covers_all_commands(driver: Driver) -> None:
     driver.do(word(b"a"))
     first = state_of(driver.machine)
     driver.do(word(b""))

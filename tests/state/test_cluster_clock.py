@@ -53,7 +53,8 @@ def test_a_late_heartbeat_does_not_set_the_clock_back() -> None:
 
 
 def test_a_later_leader_counts_though_it_is_behind() -> None:
-    """It was restarted, and this node had heard more of its predecessor than any entry says."""
+    """The leader was restarted, and this node has heard a later time from its predecessor than any
+    entry holds."""
     clock = ClusterClock(0.0, 0)
     clock.heard(1.0, 1, 60_000)
     clock.heard(2.0, 2, 20_000)

@@ -1,6 +1,5 @@
-"""Request ids: "repeating one within an hour of cluster time answers with the first
-outcome and changes nothing, also after a leader change and a snapshot".
-"""
+"""Request ids. Repeating one within an hour of cluster time returns the first outcome and changes
+nothing, even after a leader change or a snapshot."""
 
 from __future__ import annotations
 
@@ -48,7 +47,7 @@ def test_after_an_hour_the_id_is_new_again() -> None:
 
 
 def test_the_answer_is_the_first_one_even_if_the_task_has_moved_on() -> None:
-    """Else a late worker would be handed the token of whoever has the task now."""
+    """Otherwise a late worker would get the token of the task's current holder."""
     driver = Driver()
     driver.do(PUSH)
     first = driver.do(CLAIM, "r")
@@ -66,7 +65,7 @@ def test_the_same_id_with_other_content_is_a_conflict() -> None:
     assert driver.machine.queue_stats()["default"].pending == 1
 
 
-def test_what_the_leader_makes_up_is_not_content() -> None:
+def test_values_that_the_leader_generates_are_not_content() -> None:
     again = replace(NEW_SESSION, id="f" * 16, ttl_ms=1, idle_timeout_ms=1)
     first, second = twice(Driver(), NEW_SESSION, again)
     assert first == second
@@ -123,10 +122,10 @@ def test_beyond_the_limit_new_ids_are_overloaded_until_old_ones_are_forgotten(
     assert driver.push(request_id="r3").id == "4"
 
 
-def test_what_the_answers_take_is_bounded_alike_on_every_node(
+def test_remembered_answers_are_bounded_equally_on_every_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Few that are large count like many that are small, also after a restart from a snapshot."""
+    """A few large answers count like many small ones, even after a restart from a snapshot."""
     driver = Driver()
     session = driver.open(labels={"l": "x" * 1000})
     monkeypatch.setattr(deduplication, "MAX_REQUESTS_BYTES", 3 * session.size_bytes - 100)
@@ -153,7 +152,7 @@ def test_forgetting_is_bounded_and_an_overdue_id_is_new(monkeypatch: pytest.Monk
     assert driver.machine.next_expiry_ms() == driver.now_ms + HOUR_MS
 
 
-def test_outcomes_survive_a_snapshot_and_the_tasks_they_speak_of() -> None:
+def test_outcomes_outlive_a_snapshot_and_their_tasks() -> None:
     driver = Driver()
     driver.wait(1)
     driver.push(b'"payload"')
@@ -185,7 +184,9 @@ def test_a_snapshot_does_not_repeat_payloads_and_results() -> None:
 
 
 def test_a_task_that_is_as_its_outcome_left_it_is_in_memory_once() -> None:
-    """After a restart too: with a request id for each push, all else would be there twice."""
+    """That holds after a restart too. Otherwise a request id on each push would double the
+    memory.
+    """
     driver = Driver()
     driver.task(PUSH, "push")
     for _ in range(2):
@@ -217,10 +218,10 @@ def test_sessions_are_remembered_likewise() -> None:
     assert driver.machine.get_session(session.id).last_used_ms == driver.now_ms - 5
 
 
-# Claims whose answer nobody has heard.
+# Claims whose answer no client has read.
 
 
-def test_what_a_claim_has_brought_can_be_given_back_as_if_it_had_never_been() -> None:
+def test_a_claim_can_be_released_without_a_trace() -> None:
     driver = Driver()
     driver.push(max_attempts=1)
     seen: list[WatchEvent] = []
@@ -236,7 +237,7 @@ def test_what_a_claim_has_brought_can_be_given_back_as_if_it_had_never_been() ->
     assert driver.restored().digest() == driver.machine.digest()
 
 
-def test_but_not_once_it_was_repeated_since_somebody_may_have_begun() -> None:
+def test_a_repeated_claim_is_not_released_since_work_may_have_begun() -> None:
     driver = Driver()
     driver.push()
     claimed = driver.task(CLAIM, "claim")
@@ -247,7 +248,7 @@ def test_but_not_once_it_was_repeated_since_somebody_may_have_begun() -> None:
     assert driver.task(CLAIM, "claim") == claimed
 
 
-def test_nor_when_its_lease_is_over_or_it_was_no_claim() -> None:
+def test_an_expired_claim_or_another_request_is_not_released() -> None:
     driver = Driver()
     driver.do(PUSH, "push")
     driver.do(CLAIM, "claim")

@@ -20,7 +20,8 @@ EMPTY_BYTES = 16 * 1024
 
 
 def long(n, size_bytes):
-    """The text that takes most memory: one character makes Python keep four bytes for each."""
+    """Return the text that takes most memory: one wide character makes Python use four bytes for
+    each."""
     return f"😀{n}".ljust(size_bytes - 3, "x")
 
 
@@ -69,14 +70,14 @@ SHAPES = {
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_record_counts_more_than_it_takes(shape, ids):
-    """As loaded from a snapshot, where records share least."""
+    """The records are loaded from a snapshot, where they share the fewest objects."""
     driver = limited(2**30)
     driver.do(c.AdvanceTime())
     for n in range(COUNT):
         for step, command in enumerate(SHAPES[shape](n)):
             outcome = driver.do(command, f"{n}-{step}".ljust(128, "r") if ids else "")
             assert not isinstance(outcome, Refusal)
-    # Now and then a load rebuilds Python's table of interned strings, which is not the state's.
+    # A load sometimes rebuilds Python's table of interned strings, which is not part of the state.
     taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
     assert 1.5 * (taken_bytes - EMPTY_BYTES) <= driver.machine.budget.used_bytes
 

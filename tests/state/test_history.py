@@ -1,4 +1,4 @@
-"""The history: what it takes from the log, and that it is bounded and the same everywhere."""
+"""The event history is derived from the log, bounded, and equal on all nodes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def elected(machine: Machine, time_ms: int, utc_ms: int, term: int = 2) -> None:
     machine.apply(machine.applied_index + 1, [Change(time_ms, "", event)])
 
 
-def test_what_a_configuration_changed_is_in_the_history_with_it() -> None:
+def test_a_configuration_change_is_recorded_with_its_entry() -> None:
     machine = Machine()
     configure(machine, members("a", kind=BOOTSTRAPPED, node_id="a", utc_ms=WALL_MS), term=1)
     elected(machine, time_ms=5_000, utc_ms=WALL_MS + 60_000)
@@ -60,7 +60,7 @@ def test_what_a_configuration_changed_is_in_the_history_with_it() -> None:
 
 
 def test_times_are_those_of_the_leaders_wall_clock() -> None:
-    """Cluster time stands still while no node runs; what is past must not move by that."""
+    """Cluster time stops while no node runs, and that must not shift the times of past events."""
     machine = Machine()
     elected(machine, time_ms=1_000, utc_ms=WALL_MS)
     configure(machine, members("a", kind=ADDED, node_id="b", time_ms=4_000))
@@ -103,7 +103,7 @@ def test_an_answer_is_bounded_in_bytes() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, MAX_EVENTS + 3])
-def test_a_snapshot_holds_it_and_the_digest_stands_for_it(count: int) -> None:
+def test_snapshot_and_digest_include_the_history(count: int) -> None:
     machine = Machine()
     empty = machine.digest()
     for number in range(count):
@@ -126,7 +126,7 @@ def test_two_histories_that_differ_have_different_digests() -> None:
 
 
 def test_a_new_epoch_raises_the_tokens() -> None:
-    """Whoever holds a token of before a recovery, or of a node left out, holds a smaller one."""
+    """Tokens from before a recovery, or from a node that it left out, are smaller."""
     driver = Driver()
     driver.push()
     driver.push()
@@ -148,7 +148,7 @@ def test_epochs() -> None:
     assert first_of_next_epoch(first_of_next_epoch(1)) == 2 << EPOCH_SHIFT
 
 
-def test_the_feature_level_is_what_all_voters_support() -> None:
+def test_the_feature_level_is_the_highest_that_all_voters_support() -> None:
     configuration = members("abc", "d")
     assert configuration.features == 0
     for member in configuration.members:

@@ -1,4 +1,4 @@
-"""The state limit: what is admitted, the reserves, and that all nodes count alike."""
+"""The state limit: admission, the reserves, and equal accounting on all nodes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def used(driver):
 
 
 def fill(driver, make, *, ids=False):
-    """Does `make(n)` until it is refused; returns how often it was not."""
+    """Apply `make(n)` until it is refused, and return how often it was accepted."""
     for n in range(10_000):
         outcome = driver.do(make(n), new_id() if ids else "")
         if isinstance(outcome, Refusal):
@@ -60,7 +60,7 @@ def reloaded(machine):
 
 
 def drain(driver):
-    """Claims and acks every task, all under request ids; returns how many."""
+    """Claim and ack every task with request ids, and return their number."""
     done = 0
     while tasks := driver.do(CLAIM, new_id()).tasks:
         driver.task(c.AckTask(tasks[0].id, tasks[0].token, b'"sent"'), new_id())
@@ -294,7 +294,7 @@ def random_command(random, driver):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_that_loads_a_snapshot_counts_and_decides_alike(seed):
+def test_a_node_that_loads_a_snapshot_counts_and_decides_the_same(seed):
     random, driver = Random(seed), limited(MIB)
     driver.do(c.SetRetention(60_000, 60_000))
     refused = 0

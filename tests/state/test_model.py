@@ -1,7 +1,7 @@
-"""The machine against a model that is too simple to be wrong, and against itself restored.
+"""Compares the state machine with a naive model, and with a copy restored from a snapshot.
 
-The model keeps plain lists, looks at everything every time and removes what is over at once. It
-knows nothing of tokens that were lost, orders, indexes, pages or bounds.
+The model keeps plain lists, scans everything each time and removes expired records at once. It has
+no lost tokens, sort orders, indexes, pages or bounds.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ OnTask: TypeAlias = Answer | commands.CancelTask | commands.RetryTask
 
 
 @define
-class Life:
-    """A task of the model. `lost` holds the token of a lease that ran out, else 0."""
+class ModelTask:
+    """A task of the model. `lost` is the token of an expired lease, or 0."""
 
     id: int
     new: NewTask
@@ -60,9 +60,9 @@ class Life:
 @define
 class Model:
     now: int = 0
-    tasks: list[Life] = field(factory=list)
+    tasks: list[ModelTask] = field(factory=list)
     sessions: dict[str, tuple[int, int, int]] = field(factory=dict)
-    """By id: when opened, when last used, idle timeout."""
+    """Maps each id to its opening time, last use and idle timeout."""
     answered: dict[str, tuple[int, object, object]] = field(factory=dict)
     pushed: int = 0
     tokens: int = 0
@@ -72,7 +72,8 @@ class Model:
         self.now = max(self.now, now)
         self._pass_time()
         content: Command = command
-        if isinstance(command, commands.OpenSession):  # The leader makes up id and lifetimes.
+        # The leader generates the id and the lifetimes.
+        if isinstance(command, commands.OpenSession):
             content = replace(command, id="", idle_timeout_ms=0)
         if request in self.answered:
             _, first, answer = self.answered[request]
@@ -100,11 +101,11 @@ class Model:
         }
         self.answered = {name: old for name, old in self.answered.items() if old[0] > self.now}
 
-    def _kept(self, task: Life) -> int:
+    def _kept(self, task: ModelTask) -> int:
         return max(self.retention, DAY_MS) if task.new.key else self.retention
 
-    def _holder(self, new: NewTask) -> Life | None:
-        """The task that has the key of `new`."""
+    def _holder(self, new: NewTask) -> ModelTask | None:
+        """Return the task that has the key of `new`."""
         for task in self.tasks:
             ended = task.state in OVER and task.ended_at + DAY_MS <= self.now
             if new.key and not ended and (task.new.queue, task.new.key) == (new.queue, new.key):
@@ -154,10 +155,10 @@ class Model:
         if (holder := self._holder(new)) is not None:
             return holder.id
         self.pushed += 1
-        self.tasks.append(Life(self.pushed, new, self.now + new.delay_ms))
+        self.tasks.append(ModelTask(self.pushed, new, self.now + new.delay_ms))
         return self.pushed
 
-    def ready(self, queue: str, host: str) -> list[Life]:
+    def ready(self, queue: str, host: str) -> list[ModelTask]:
         return [
             task
             for task in self.tasks
@@ -239,7 +240,7 @@ def essence(outcome: Outcome) -> object:
     return None
 
 
-def likeness(task: Task) -> tuple[object, ...]:
+def comparable(task: Task) -> tuple[object, ...]:
     lease_end = task.lease_expires_ms if task.state is TaskState.LEASED else 0
     return (task.number, task.state.value, task.attempt, task.token, lease_end, task.payload)
 
@@ -343,7 +344,7 @@ class Behaviour(RuleBasedStateMachine):
         assert machine.next_ready_ms("a", "h") == twin.next_ready_ms("a", "h")
 
     @invariant()
-    def holds_what_the_model_holds(self) -> None:
+    def matches_the_model(self) -> None:
         machine, model = self.driver.machine, self.model
         assert [session.id for session in machine.list_sessions()[0]] == sorted(model.sessions)
         for queue_name in ("", "a"):
@@ -356,7 +357,7 @@ class Behaviour(RuleBasedStateMachine):
                     )
                 for state in (None, TaskState.PENDING, TaskState.DONE):
                     found, _ = machine.list_tasks(queue_name, state, host)
-                    assert [likeness(task) for task in found] == [
+                    assert [comparable(task) for task in found] == [
                         (t.id, t.state, t.attempt, t.token, leased(t), t.new.payload)
                         for t in model.tasks
                         if queue_name in ("", t.new.queue)
@@ -365,18 +366,18 @@ class Behaviour(RuleBasedStateMachine):
                     ]
 
 
-def leased(task: Life) -> int:
+def leased(task: ModelTask) -> int:
     return task.lease_end if task.state == "leased" else 0
 
 
-class Hurried(Behaviour):
-    """With room for one expiry at a time the model is no measure, but the twin is."""
+class OneExpiryAtATime(Behaviour):
+    """With one expiry at a time the model does not apply, but the twin still does."""
 
     def compare(self, command: Command, request: str, outcome: Outcome) -> None:
         pass
 
     @invariant()
-    def holds_what_the_model_holds(self) -> None:
+    def matches_the_model(self) -> None:
         pass
 
 
@@ -395,4 +396,4 @@ def test_behaviour() -> None:
 def test_behaviour_with_one_expiry_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", 1)
-    run_state_machine_as_test(Hurried, settings=SETTINGS)
+    run_state_machine_as_test(OneExpiryAtATime, settings=SETTINGS)

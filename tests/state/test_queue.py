@@ -258,7 +258,7 @@ def test_extend_prolongs_and_never_shortens() -> None:
 
 
 @pytest.mark.parametrize("task_id", ["7", "", "x", "-1", "01", " 1", "\u0661", "9" * 50])
-def test_what_is_no_task_is_not_found(task_id: str) -> None:
+def test_an_unknown_task_is_not_found(task_id: str) -> None:
     driver = Driver()
     driver.push()
     assert driver.refused(CancelTask(task_id)) == "not_found"
@@ -284,7 +284,7 @@ def test_a_failed_task_comes_back_after_its_backoff_until_it_is_dead() -> None:
     assert (dead.state, dead.finished_ms) == (TaskState.DEAD, driver.now_ms)
 
 
-def test_the_worker_may_say_when_to_try_again() -> None:
+def test_the_worker_may_say_when_to_retry() -> None:
     driver = Driver()
     driver.push()
     claimed = driver.claim()
@@ -337,7 +337,7 @@ def test_cancel() -> None:
 
 
 def test_remove_leaves_nothing_behind() -> None:
-    """Of ready, delayed and finished tasks, with and without a key."""
+    """That holds for ready, delayed and finished tasks, with and without a key."""
     driver = Driver()
     empty = Driver().machine.queue_stats("")
     driver.push()
@@ -352,7 +352,7 @@ def test_remove_leaves_nothing_behind() -> None:
     assert driver.claims() == []
 
 
-def test_what_a_worker_has_is_not_removed_nor_what_was_named_with_it() -> None:
+def test_a_leased_task_blocks_the_removal_of_all_named_with_it() -> None:
     driver = Driver()
     driver.push()
     driver.push()
@@ -362,7 +362,7 @@ def test_what_a_worker_has_is_not_removed_nor_what_was_named_with_it() -> None:
 
 
 @pytest.mark.parametrize("state", [TaskState.DONE, TaskState.DEAD])
-def test_what_is_over_cannot_be_cancelled(state: TaskState) -> None:
+def test_a_finished_task_cannot_be_cancelled(state: TaskState) -> None:
     driver = Driver()
     task = finished_dead(driver)
     if state is TaskState.DONE:
@@ -373,7 +373,7 @@ def test_what_is_over_cannot_be_cancelled(state: TaskState) -> None:
     assert driver.refused(CancelTask(task.id)) == "conflict"
 
 
-def test_retry_gives_another_life() -> None:
+def test_retry_requeues_a_task() -> None:
     driver = Driver()
     dead = finished_dead(driver)
     reborn = driver.task(RetryTask(dead.id))
@@ -384,7 +384,7 @@ def test_retry_gives_another_life() -> None:
     assert driver.task(RetryTask(dead.id)).state is TaskState.PENDING
 
 
-def test_a_retried_task_is_not_removed_with_its_former_life() -> None:
+def test_a_retried_task_is_not_removed_by_its_earlier_retention() -> None:
     driver = Driver()
     dead = finished_dead(driver)
     driver.wait(DAY_MS - 1)
@@ -396,7 +396,7 @@ def test_a_retried_task_is_not_removed_with_its_former_life() -> None:
 # Bounds.
 
 
-def test_what_is_overdue_is_done_in_bounded_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overdue_work_is_done_in_bounded_portions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 2)
     driver = Driver()
     for _ in range(5):
@@ -466,7 +466,7 @@ def test_lists_are_filtered_and_come_in_pages() -> None:
     assert ids(queue="none") == []
 
 
-def test_a_cursor_that_is_none_of_ours_is_refused() -> None:
+def test_a_foreign_cursor_is_refused() -> None:
     with pytest.raises(InvalidArgument):
         Driver().machine.list_tasks(cursor="x")
 
@@ -486,14 +486,14 @@ def test_stats_count_by_queue_and_state() -> None:
     assert driver.machine.queue_stats("none")["none"].oldest_pending_ms is None
 
 
-# nefia's own queues, whose names begin with an underscore: there for who asks by name.
+# nefia's internal queues begin with an underscore, and are visible only when named.
 
 OWN = "_reactor"
 
 
 @pytest.fixture
 def driver() -> Driver:
-    """Tasks 1 and 3 are nefia's own, 2 and 4 a user's; 3 and 4 are for a host."""
+    """Tasks 1 and 3 are internal, and 2 and 4 a user's. Tasks 3 and 4 are for a host."""
     driver = Driver()
     for host in ("", "web-1"):
         driver.push(queue=OWN, host=host)
@@ -505,7 +505,7 @@ def listed(driver: Driver, **filters: str) -> list[int]:
     return [task.number for task in driver.machine.list_tasks(**filters)[0]]  # type: ignore[arg-type]
 
 
-def test_a_claim_of_any_queue_passes_them_by(driver: Driver) -> None:
+def test_a_claim_of_any_queue_skips_internal_queues(driver: Driver) -> None:
     assert driver.machine.ready("", "") == 2
     assert [task.number for task in driver.claims(limit=9)] == [2, 4]
     assert driver.claims(host="web-1") == []
@@ -513,21 +513,21 @@ def test_a_claim_of_any_queue_passes_them_by(driver: Driver) -> None:
     assert [task.number for task in driver.claims(OWN, limit=9)] == [1, 3]
 
 
-def test_so_does_a_list(driver: Driver) -> None:
+def test_a_list_skips_internal_queues(driver: Driver) -> None:
     assert listed(driver) == [2, 4]
     assert listed(driver, host="web-1") == [4]
     assert listed(driver, queue=OWN) == [1, 3]
     assert listed(driver, queue=OWN, host="web-1") == [3]
 
 
-def test_but_they_are_counted_by_name(driver: Driver) -> None:
+def test_internal_queues_are_counted_by_name(driver: Driver) -> None:
     assert list(driver.machine.queue_stats()) == [OWN, "mail"]
     assert driver.machine.queue_stats()[OWN].pending == 2
     assert driver.machine.queue_rates(OWN).pushed > 0
 
 
-def test_all_else_is_as_for_every_queue(driver: Driver) -> None:
-    """Leases that end, snapshots, and that finished tasks go for good."""
+def test_internal_queues_otherwise_work_like_any_queue(driver: Driver) -> None:
+    """That covers lease expiry, snapshots and the removal of finished tasks."""
     driver.claims(OWN, limit=2, lease_ms=1_000)
     driver.wait(1_001)
     driver.do(CancelTask("2"))

@@ -55,7 +55,7 @@ def push(number: int) -> PushTasks:
 
 
 def source() -> Machine:
-    """Tasks 1 to 3, the first done, the second leased; a session."""
+    """Return a state with a session and tasks 1 to 3, the first done and the second leased."""
     log = Log()
     for number in range(3):
         log.do(push(number))
@@ -94,7 +94,7 @@ def test_numbers_and_tokens_go_on_beyond_both() -> None:
     assert pushed.tasks[0].number == 21
     claimed = log.do(ClaimTasks("w", "", "", 30_000, 1, False), LATER_MS)
     assert isinstance(claimed, TasksOutcome)
-    assert claimed.tasks[0].number == 2  # its lease has run out meanwhile
+    assert claimed.tasks[0].number == 2  # Its lease has expired meanwhile.
     assert claimed.tasks[0].token == (1 << EPOCH_SHIFT) + 1
 
 
@@ -163,7 +163,7 @@ def test_steps_out_of_order_are_refused() -> None:
 
 
 def refused(log: Log, steps: Iterable[Command]) -> bool:
-    """Before it is proposed, or when it is applied."""
+    """Return whether the restore is refused, either before it is proposed or when it is applied."""
     try:
         for step in steps:
             validate(step)
@@ -175,7 +175,7 @@ def refused(log: Log, steps: Iterable[Command]) -> bool:
 
 
 @pytest.mark.parametrize("what", CRAFTED)
-def test_what_no_state_holds_is_refused(what: str) -> None:
+def test_an_impossible_state_is_refused(what: str) -> None:
     log = Log()
     assert refused(log, CRAFTED[what])
     assert not log.machine.replaced
@@ -185,11 +185,11 @@ def test_what_no_state_holds_is_refused(what: str) -> None:
     "counters",
     [{"ready_before_ms": BEGIN.time_ms + 1, "ready_before_task": 1}, {"last_task": 2**64 - 1}],
 )
-def test_what_only_a_lying_leader_has_committed_is_refused(counters: dict[str, int]) -> None:
+def test_an_impossible_state_from_a_lying_leader_is_refused(counters: dict[str, int]) -> None:
     assert isinstance(Log().do(replace(BEGIN, **counters)), Refusal)
 
 
-def test_the_same_without_the_faults_is_taken() -> None:
+def test_the_same_state_without_defects_is_accepted() -> None:
     assert not refused(Log(), SOUND)
 
 
@@ -201,7 +201,8 @@ def test_records_come_once_and_in_order() -> None:
     for bad_sessions, bad_tasks in (
         ([], [*tasks, tasks[0]]),
         ([], tasks[::-1]),
-        ([], [msgspec.structs.replace(tasks[0], number=4)]),  # beyond the last that was given out
+        # The number is above the last that was assigned.
+        ([], [msgspec.structs.replace(tasks[0], number=4)]),
         (sessions * 2, []),
     ):
         log = Log()
@@ -213,7 +214,7 @@ def test_records_come_once_and_in_order() -> None:
 
 @pytest.mark.parametrize("bad", [b"", b"\xc1", b"\x91\x9b\xa1\xff", b"\x91\x90", b"\x93"])
 def test_bytes_that_are_no_records_are_refused(bad: bytes) -> None:
-    """An exception would end every node, and again at each start."""
+    """An exception would stop every node, and again at each start."""
     log = Log()
     begin, *_ = steps("r-1", source().snapshot_records(), 5)
     for sessions, tasks in ((bad, b"\x90"), (b"\x90", bad)):
@@ -222,16 +223,16 @@ def test_bytes_that_are_no_records_are_refused(bad: bytes) -> None:
 
 
 @pytest.mark.parametrize("number", [-1, MAX_RESTORED + 1, 2**64 - 1])
-def test_steps_with_numbers_that_cannot_be_counted_on_from_are_refused(number: int) -> None:
-    """They would be in the log, and what follows from them could not be written down."""
+def test_steps_with_numbers_too_large_to_increment_are_refused(number: int) -> None:
+    """They would be in the log, and the numbers that follow from them could not be encoded."""
     begin = BeginRestore("r-1", 0, 0, number, 0, 0)
     for step in (begin, RestorePart("r-1", number, b"\x90", b"\x90"), EndRestore("r-1", number, 0)):
         with pytest.raises(InvalidArgument):
             validate(decode_step(encode_step(step)))
 
 
-def test_keys_belong_to_whom_they_belong_after_a_restart_too() -> None:
-    """Of several tasks that had a key, one that is not finished has it; else the last of them."""
+def test_keys_keep_their_holders_after_a_restart() -> None:
+    """Of several tasks that had a key, an unfinished one holds it, or else the last."""
     day_ms = 24 * 3_600_000
     old = Log()
     old.do(push(1))
@@ -249,7 +250,7 @@ def test_keys_belong_to_whom_they_belong_after_a_restart_too() -> None:
         assert (outcome.tasks[0].id, outcome.changed) == ("1", (False,))
 
 
-def test_what_is_not_gone_on_with_is_given_up() -> None:
+def test_an_abandoned_restore_is_discarded() -> None:
     log = Log()
     begin, part, end = steps("r-1", source().snapshot_records(), 5)
     assert isinstance(begin, BeginRestore)

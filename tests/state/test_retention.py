@@ -80,7 +80,7 @@ def test_a_task_with_a_key_stays_while_its_key_is_held() -> None:
 
 
 def long_kept(driver: Driver) -> None:
-    """Tasks 1 and 2 are cancelled and had the same key; the second has it still."""
+    """Tasks 1 and 2 are cancelled and had the same key, which the second still holds."""
     driver.do(SetRetention(7 * DAY_MS, 60_000))
     driver.push(key="k")
     driver.do(CancelTask("1"))
@@ -108,10 +108,10 @@ def test_a_task_that_is_kept_longer_than_its_key(restored: bool) -> None:
     assert driver.refused(CancelTask("2")) == "not_found"
 
 
-# What is told.
+# Statistics.
 
 
-def test_what_is_ready_and_since_when() -> None:
+def test_statistics_show_ready_tasks_and_their_age() -> None:
     driver = Driver()
     driver.push(priority=1)
     driver.wait(10)
@@ -154,7 +154,7 @@ def test_rates_are_those_of_the_last_minute() -> None:
 
 
 def test_a_task_that_ended_at_the_very_beginning_gives_its_key_back_too() -> None:
-    """Cluster time begins at 0, so that 0 is a time like any other."""
+    """Cluster time begins at 0, so 0 is a valid time."""
     driver = Driver(now_ms=0)
     driver.do(SetRetention(3 * DAY_MS, 60_000))
     first = driver.push(key="once")

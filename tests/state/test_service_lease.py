@@ -33,7 +33,7 @@ def test_nobody_releases_the_tenure_of_a_later_term() -> None:
     assert held(driver.machine) == (5, True)
 
 
-def test_a_pledge_counts_for_the_tenure_that_it_came_with() -> None:
+def test_a_commitment_counts_for_its_own_tenure() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
     assert driver.machine.service_lease.commitment_for(4) == "f" * 64
@@ -43,13 +43,13 @@ def test_a_pledge_counts_for_the_tenure_that_it_came_with() -> None:
     assert driver.machine.service_lease.commitment_for(6) == ""
 
 
-def test_a_pledge_ends_with_its_epoch() -> None:
+def test_a_commitment_ends_with_its_epoch() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
     assert driver.machine.service_lease.commitment_for(first_of_next_epoch(3)) == ""
 
 
-def test_so_does_a_release() -> None:
+def test_a_release_ends_with_its_epoch() -> None:
     driver = Driver()
     driver.do(PledgeTenure(3, "f" * 64))
     assert not driver.machine.service_lease.is_released_for(4)
@@ -58,7 +58,7 @@ def test_so_does_a_release() -> None:
     assert not driver.machine.service_lease.is_released_for(first_of_next_epoch(3))
 
 
-def test_what_was_learned_is_remembered_replaced_and_forgotten() -> None:
+def test_a_stored_value_is_remembered_replaced_and_forgotten() -> None:
     driver = Driver()
     driver.do(Remember("wg0", "b", "1"))
     driver.do(Remember("wg0", "a", "2"))
@@ -71,14 +71,14 @@ def test_what_was_learned_is_remembered_replaced_and_forgotten() -> None:
     assert list(driver.machine.service_lease.remembered("wg0")) == ["b"]
 
 
-def test_only_so_much_is_remembered() -> None:
+def test_stored_values_are_bounded() -> None:
     driver = Driver()
     for number in range(MAX_MEMORIES):
         driver.do(Remember("wg0", str(number), "x"))
     refusal = driver.do(Remember("wg0", "one more", "x"))
     assert isinstance(refusal, Refusal)
     assert refusal.code == "overloaded"
-    driver.do(Remember("wg0", "7", "y"))  # what is known may still change
+    driver.do(Remember("wg0", "7", "y"))  # An existing value may still change.
     assert driver.machine.service_lease.remembered("wg0")["7"] == "y"
     driver.do(Remember(DRAINED, "n1", YES))
     assert driver.machine.service_lease.remembered(DRAINED) == {"n1": YES}

@@ -174,7 +174,7 @@ def test_expired_sessions_are_collected_once_an_interval() -> None:
     assert driver.machine.next_expiry_ms() is None
 
 
-def test_an_expired_session_stands_in_nobodys_way() -> None:
+def test_an_expired_session_blocks_nothing() -> None:
     driver = Driver(now_ms=0)
     driver.open(id="a" * 16, idle_timeout_ms=1000)
     driver.wait(1000)
@@ -206,7 +206,7 @@ def test_the_number_of_sessions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
     assert driver.session(another, "r").id == another.id
 
 
-def test_so_are_the_bytes_of_all_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_bytes_of_all_sessions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = Driver()
     first = driver.open(labels={"l": "x" * 1000})
     second = driver.open(id="f" * 16)

@@ -1,4 +1,4 @@
-"""The peers of tunnels: addresses are given once, and what is removed stays removed."""
+"""Tunnel peers: each address is assigned once, and a removed peer stays removed."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_no_address_is_given_twice() -> None:
         {"allowed_ips": ("10.0.0.0/8",)},
     ],
 )
-def test_what_is_anothers_is_refused_in_its_tunnel(fields: dict[str, Any]) -> None:
+def test_a_value_of_another_peer_is_refused_in_its_tunnel(fields: dict[str, Any]) -> None:
     driver = Driver()
     add(driver, "a", allowed_ips=("10.8.0.0/16",))
     remove(driver, "gone")
@@ -103,7 +103,7 @@ def test_what_is_anothers_is_refused_in_its_tunnel(fields: dict[str, Any]) -> No
         {"sealed_key": b"plain"},
     ],
 )
-def test_what_is_not_for_wg_comes_in_by_no_way(fields: dict[str, Any]) -> None:
+def test_values_that_wg_would_reject_are_refused_on_every_path(fields: dict[str, Any]) -> None:
     driver, command = Driver(), addition("a", **fields)
     record = replace(TunnelPeer("wg0", "a", key("a"), ()), **fields)
     restores = (kind("r", 0, (record,)) for kind in (RestoreTunnelPeers, RestoreTunnelPeersV3))
@@ -158,7 +158,7 @@ def test_a_restore_brings_peers_but_none_that_was_removed_or_has_expired() -> No
 
 
 @pytest.mark.parametrize("public_key", [key("a"), key("b")])
-def test_peers_that_cannot_be_together_are_no_state(public_key: str) -> None:
+def test_a_restore_with_conflicting_peers_is_refused(public_key: str) -> None:
     driver = Driver()
     peer = add(driver, "a")
     twin, saved = replace(peer, public_key=public_key), list(driver.machine.snapshot_records())
@@ -194,7 +194,7 @@ def test_an_addition_is_compared_only_with_overlapping_peers(
 @pytest.mark.parametrize(
     "fields", [{"name": "Jürgen"}, {"name": "太郎"}, {"keepalive_seconds": 25}]
 )
-def test_what_the_last_release_refuses_needs_level_3(fields) -> None:
+def test_values_that_the_last_release_refuses_need_level_3(fields) -> None:
     driver, command = Driver(), addition("a", **fields)
     assert driver.refused(command) == "invalid_argument"
     peer = driver.do(at_level_3(command)).peer

@@ -31,7 +31,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def recorded(seed: int) -> str:
-    """A line: the seed, the digest, and a hash over all outcomes and the snapshot."""
+    """Return a line with the seed, the digest, and a hash of all outcomes and the snapshot."""
     _, outcomes, machine = told(seed, CHANGES)
     parts = [_encode(outcome) for outcome in outcomes]
     parts += [RECORDS.encode(record) for _, record in machine.snapshot_records()]
@@ -39,13 +39,13 @@ def recorded(seed: int) -> str:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_came_of_it_when_it_was_recorded_comes_of_it_now(seed: int) -> None:
+def test_the_results_equal_the_recorded_ones(seed: int) -> None:
     assert recorded(seed) == FIXTURE.read_text().splitlines()[seed]
 
 
 @define
 class Seen:
-    """All that can be seen of changes that came in entries of a size, but for the entries."""
+    """All observable results of changes in entries of one size, except the entries themselves."""
 
     outcomes: list[Outcome] = field(factory=list)
     happenings: list[WatchEvent] = field(factory=list)
@@ -75,7 +75,7 @@ class Seen:
 
 @pytest.mark.parametrize("expiries", [1, 1_000])
 def test_entries_may_be_cut_anywhere(expiries: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pushes that follow one another in an entry are put where they belong together."""
+    """Consecutive pushes in one entry are inserted together, which must not change the result."""
     for module in (queue, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", expiries)
     for seed in SEEDS:

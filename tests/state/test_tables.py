@@ -86,7 +86,7 @@ def test_a_snapshot_stays_as_it_was(changes: list[tuple[int, int, bool]]) -> Non
 
 @given(st.integers(0, 3 * BLOCK_SIZE), st.lists(st.integers(0, 2 * BLOCK_SIZE), max_size=4))
 def test_many_records_come_at_once(first: int, counts: list[int]) -> None:
-    """As if one by one, and into no snapshot that was taken before."""
+    """The result equals single inserts, and earlier snapshots do not change."""
     many, one_by_one = NumberedTable[Record](), NumberedTable[Record]()
     seen: list[tuple[Record | None, Record | None]] = []
     many.observe = lambda old, new: seen.append((old, new))
@@ -105,7 +105,7 @@ def test_many_records_come_at_once(first: int, counts: list[int]) -> None:
     assert (len(many), many.digest()) == (len(one_by_one), one_by_one.digest())
 
 
-def test_who_observes_is_told_of_each_change() -> None:
+def test_an_observer_is_told_of_each_change() -> None:
     table: NumberedTable[Record] = NumberedTable()
     seen: list[tuple[Record | None, Record | None]] = []
     table.observe = lambda old, new: seen.append((old, new))
@@ -116,7 +116,7 @@ def test_who_observes_is_told_of_each_change() -> None:
     assert seen == [(None, first), (first, second), (second, None)]
 
 
-def test_what_is_not_there() -> None:
+def test_missing_records() -> None:
     table: NumberedTable[Record] = NumberedTable([(3, Record("3"))])
     assert table.get(4) is None
     assert table.get(10**9) is None

@@ -87,7 +87,7 @@ def test_the_life_of_a_session() -> None:
     assert all(isinstance(happening.record, Session) for happening in seen)
 
 
-def test_nobody_is_told_any_more() -> None:
+def test_no_events_come_after_unsubscribing() -> None:
     driver = Driver()
     seen = watched(driver)
     driver.machine.watch(None)

@@ -1,4 +1,4 @@
-"""A program's own state machine, for tests: it keeps words in order, and does as it is told."""
+"""An application state machine for tests. It keeps a list of words, and fails on request."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Words:
 
 
 class Lazy(Words):
-    """Wrong: what it gives out is what there is when it is asked, not when the snapshot began."""
+    """A faulty machine. Its snapshot shows the state when it is read, not when it began."""
 
     def snapshot(self) -> Iterable[bytes]:
         return self._later()
