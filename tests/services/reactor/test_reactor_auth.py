@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
@@ -233,9 +234,11 @@ class TestReload:
 
     async def test_another_address_needs_a_restart(self) -> None:
         async with started() as stage:
-            old = stage.reactor.config.listen
-            with pytest.raises(ServiceFailed, match=f"still listens on {old}"):
-                await stage.reload(listen="127.0.0.1:1")
+            config = stage.reactor.config
+            assert not stage.reactor.adopt(evolve(config, listen="127.0.0.1:1"))
+            assert not stage.reactor.adopt(evolve(config, check_tcp="127.0.0.1:1"))
+            assert stage.reactor.config is config
+            assert stage.reactor.adopt(evolve(config, rules=()))
 
 
 class RedirectingNetwork(RecordingNetwork):
