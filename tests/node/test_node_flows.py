@@ -92,7 +92,7 @@ async def test_a_tenure_begins_with_the_commit_and_resends_all(gateway: Gateway)
 
 
 @pytest.mark.parametrize(
-    "trouble", ["does not run", "has not answered", "hears no other node", "is full"]
+    "failure", ["does not run", "has not answered", "hears no other node", "is full"]
 )
 async def test_a_failure_blocks_nothing_and_is_reported_while_it_lasts(
     gateway: Gateway, failure: str
