@@ -155,7 +155,9 @@ class Receiver:
 
     def connected(self) -> list[str]:
         """Return the members to which this node has a connection."""
-        return [each["id"] for each in self._node().status()["peers"] if each["connected"]]
+        node = self._node()
+        others = node.replica.raft.log.configuration.ids - {node.replica.raft.node_id}
+        return [peer for peer in sorted(others) if node.certificate_of(peer)]
 
     def _is_server(self, node_id: str) -> bool:
         report = self._node().member_health.report_of(node_id)
@@ -236,7 +238,7 @@ class Receiver:
 
     async def _check(self, peer: str, version: Version) -> Answer:
         data = await self._fetch(version, [peer])
-        is_sender = peer == self._config().node_id
+        is_sender = peer == self._node().replica.raft.node_id
         lines = await self.on_disk(self._review, self._config(), data, is_sender)
         return Answer(lines=tuple(lines))
 
