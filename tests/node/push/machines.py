@@ -1,0 +1,161 @@
+"""Nodes in simulated time that take part in pushes, each with a real configuration directory."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+from pathlib import Path
+
+import trio
+from attrs import define
+
+from nefia.admin.actions import statement as statement_actions
+from nefia.admin.actions.dispatcher import Dispatcher
+from nefia.admin.actions.session import SessionLifetimes
+from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.config import Config, load
+from nefia.config.push.bundle import KIND, check_audience, digest_of, pack
+from nefia.daemon.push.receiver import Receiver
+from nefia.daemon.push.sender import Sender
+from nefia.daemon.startup import finish_push
+from nefia.daemon.statements import Statements
+from nefia.services.embedded import EmbeddedService
+from nefia.services.factory import ServiceFactory
+from nefia.tls import operator_key
+from nefia.tls.keystore import OPERATOR_PIN, write_files
+from tests.node.cluster import Cluster, Process
+
+SALT = b"sixteen bytes..."
+
+
+@define
+class Daemon:
+    path: Path
+    config: Config = None
+    receiver: Receiver = None
+    sender: Sender = None
+    scope: trio.CancelScope = None
+
+    def load(self):
+        state_dir = str(self.path.parent.with_name("state"))
+        return load(self.path, state_dir=state_dir, environ={}, is_root=os.geteuid() == 0)
+
+    async def reload(self):
+        self.config = self.load()
+        return True
+
+
+class UnfencedService(EmbeddedService):
+    def must_be_gone_by(self, when):
+        """The kernel's timer knows nothing of simulated time."""
+
+
+class Machines(Cluster):
+    """`starts`: each start of the service, with the node and the content of its script."""
+
+    def __init__(self, nursery, directory):
+        super().__init__(nursery)
+        self.started = self._add_parts
+        self.root = directory
+        self.keys = operator_key.new_files()
+        self.daemons: dict[str, Daemon] = {}
+        self.starts: list[tuple[str, str]] = []
+
+    def directory(self, name):
+        return self.root / name / "etc"
+
+    def edit(self, name, script):
+        """Give the node a service whose script is `script`."""
+        directory = self.directory(name)
+        (directory / "job.sh").write_text(script)
+        (directory / "job.sh").chmod(0o755)
+        service = f"{{name: job, kind: command, run: [{directory}/job.sh]}}"
+        (directory / "nefia.yaml").write_text(f"# This is {name}.\nservices:\n  - {service}\n")
+
+    def script(self, name):
+        path = self.directory(name) / "job.sh"
+        return path.read_text() if path.exists() else ""
+
+    def files(self):
+        return {path: path.read_bytes() for path in self.root.rglob("*") if path.is_file()}
+
+    def versions(self):
+        servers = sorted(self.up.keys() - self.witnesses)
+        return [self.daemons[name].receiver.in_force.number for name in servers]
+
+    def _add_parts(self, process: Process):
+        name, node = process.name, process.node
+        directory = self.directory(name)
+        if not directory.exists():
+            is_witness = name in self.witnesses
+            write_files(directory, {OPERATOR_PIN: self.keys[OPERATOR_PIN]} if is_witness else self.keys)
+            (directory / "nefia.yaml").write_text(f"# This is {name}.\n")
+            directory.with_name("state").mkdir(mode=0o700)
+            if not is_witness:
+                self.edit(name, "first")
+        daemon = self.daemons[name] = Daemon(directory / "nefia.yaml", scope=trio.CancelScope())
+        finish_push(daemon.path)
+        daemon.config = daemon.load()
+        node.certificate_of = node._mesh.met  # The network in memory has no TLS.
+        statements = Statements(directory, lambda: node)
+        parts = lambda: daemon.config, lambda: node, statements
+        daemon.receiver = Receiver(*parts, daemon.reload)
+        daemon.sender = Sender(*parts, daemon.receiver)
+        subject = statement_actions.ACTIONS, statement_actions.StatementActions(statements.commit)
+        process.actions = Dispatcher(node, SessionLifetimes(1, 1), tls_subjects=[subject])
+        self.nursery.start_soon(self._run_parts, process, daemon, statements)
+
+    async def _run_parts(self, process, daemon, statements):
+        async def serve(*_):
+            self.starts.append((process.name, self.script(process.name)))
+            await trio.sleep_forever()
+
+        with daemon.scope:
+            async with trio.open_nursery() as nursery:
+                ServiceFactory(
+                    process.node,
+                    (),
+                    guard=None,
+                    clock=process.clock,
+                    network=None,
+                    nursery=nursery,
+                    own=[UnfencedService("job", serve, nursery, end=lambda: None)],
+                    hold=lambda: daemon.receiver.why_behind(),
+                )
+                for part in (statements, daemon.receiver, daemon.sender):
+                    nursery.start_soon(part.run)
+
+    def crash(self, name):
+        self.daemons[name].scope.cancel()
+        super().crash(name)
+
+    # The command's side.
+
+    def signed(self, name, version, *, is_check=False):
+        cluster_id = self.up[name].node.cluster_id
+        audience = check_audience(cluster_id) if is_check else cluster_id
+        digest = digest_of(pack(self.daemons[name].load(), SALT))
+        return operator_key.sign(self.directory(name), audience, KIND, version, digest)
+
+    async def check(self, name):
+        statement = self.signed(name, 1, is_check=True)
+        return await self._call(name, partial(self.daemons[name].sender.check, statement, SALT))
+
+    async def send(self, name, statement):
+        return await self._call(name, partial(self.daemons[name].sender.push, statement, SALT))
+
+    async def push_script(self, name, script):
+        self.edit(name, script)
+        checked = await self.check(name)
+        return await self.send(name, self.signed(name, checked["version"]))
+
+    async def _call(self, name, function):
+        process = self.up[name]
+        with trio.CancelScope() as call:
+            process.calls.add(call)
+            try:
+                return await function()
+            except NefiaError:
+                if self.up.get(name) is process:
+                    raise
+        raise OutcomeUnknown("the daemon ended")
