@@ -25,8 +25,8 @@ import trio
 from attrs import evolve
 
 from nefia.admin import SOCKET_NAME
+from nefia.admin.actions import certificate, statement
 from nefia.admin.actions import config as config_actions
-from nefia.admin.actions import statement
 from nefia.admin.actions.action import Action
 from nefia.admin.actions.cluster import overrides_checks
 from nefia.admin.actions.dispatcher import Dispatcher
@@ -81,6 +81,7 @@ from nefia.services.systemd_units import remove_gates
 from nefia.storage.file_store import FileStore, open_store
 
 if TYPE_CHECKING:
+    from nefia.daemon.certificates import CertificateManager
     from nefia.daemon.http.server import HttpListener
     from nefia.daemon.invitations import Inviter
     from nefia.daemon.push.receiver import Receiver
@@ -195,6 +196,7 @@ class Daemon:
         self._rotation = self._set_up_tls(config.cluster)
         self._inviter = self._make_inviter() if self._rotation and config.path else None
         self._statements = self._make_statements()
+        self._certificates = self._make_certificates()
         self._receiver: Receiver | None = None
         self._sender: Sender | None = None
         if self._statements is not None and serve is None:
@@ -255,11 +257,22 @@ class Daemon:
         self._receiver = Receiver(*parts, self._reload_services)
         self._sender = Sender(*parts, self._receiver)
 
+    def _make_certificates(self) -> CertificateManager | None:
+        if self._rotation is None or self._statements is None:
+            return None
+        from nefia.daemon.certificates import CertificateManager
+
+        renews = self._config.cluster.tls_auto_renew
+        return CertificateManager(
+            self._rotation, self._statements, lambda: self.node, renews=renews
+        )
+
     def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
-        if self._statements is None:
+        if self._statements is None or self._certificates is None:
             return []
         subjects: list[tuple[Sequence[Action], object]] = [
-            (statement.ACTIONS, statement.StatementActions(self._statements.commit))
+            (statement.ACTIONS, statement.StatementActions(self._statements.commit)),
+            (certificate.ACTIONS, certificate.CertificateActions(self._certificates)),
         ]
         if (sender := self._sender) is not None:
             handlers = config_actions.ConfigActions(sender.check, sender.push)
@@ -318,6 +331,8 @@ class Daemon:
         await nursery.start(self._supervise_node)
         if self._rotation is not None:
             nursery.start_soon(self._rotation.run)
+        if self._certificates is not None:
+            nursery.start_soon(self._certificates.run)
         if self._inviter is not None:
             nursery.start_soon(self._inviter.run)
         self._started.set()
@@ -590,6 +605,8 @@ class Daemon:
         """Add the state of certificates, connection tracking, virtual IPs and the last reload."""
         if self._rotation is not None:
             self._rotation.annotate(status)
+        if self._certificates is not None:
+            self._certificates.annotate(status)
         warnings = [status.get("warning"), self._reloader.warning]
         if self._statements is not None:
             warnings.append(self._statements.warning)

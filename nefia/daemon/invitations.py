@@ -44,11 +44,11 @@ from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
 from nefia.config.service_files import File, current_text, directory_of, files_of, read_files
 from nefia.node.node import Node
+from nefia.tls.authority import load_ca
 from nefia.tls.certificates import (
     NODE_LIFETIME,
     KeyPair,
     parse_certificates,
-    private_key,
     sign_node,
     untrusted,
 )
@@ -72,7 +72,6 @@ from nefia.tls.keystore import (
     OPERATOR_PIN,
     STATEMENTS,
     read_file,
-    read_secret,
     write_file,
 )
 from nefia.tls.openssl import ec, serialization
@@ -239,21 +238,15 @@ class Inviter:
 
     def _load_ca(self) -> KeyPair:
         """Load the CA certificate and its key. Raises TLSFailed if this member lacks the key."""
-        path = self._files.ca.with_name(CA_KEY)
         try:
-            key = read_secret(path)
-            public = private_key(key).public_key()
-            authorities = parse_certificates(read_file(self._files.ca))
-        except (Permission, ValueError) as error:
+            return load_ca(self._files)
+        except TLSFailed as error:
             raise TLSFailed(
-                f"this member cannot invite, since it cannot use the CA key: {error}",
-                hint="run the command on the member where nefia cluster init --tls was run, or put "
-                f"the key beside tls_ca_file as {CA_KEY}, readable only by the daemon's user",
+                error.message,
+                hint="run the command on the member with the CA key (`ca_key_on` in nefia cluster "
+                f"status -o json), or put the key beside tls_ca_file as {CA_KEY}, readable only by "
+                "the daemon's user. If it is lost, run nefia cert rotate-ca",
             ) from None
-        for certificate in authorities:
-            if certificate.public_key() == public:
-                return KeyPair(certificate.public_bytes(serialization.Encoding.PEM), key)
-        raise TLSFailed(f"{path} is not the key of a CA in {self._files.ca}")
 
     async def _save(self) -> None:
         """Save the invitations. If that fails, they only get lost when the daemon stops."""

@@ -206,6 +206,12 @@ class ClusterConfig:
         "certificates that name none. `false` accepts them from the CA, and logs a warning at "
         "each start.",
     )
+    tls_auto_renew: bool = setting(
+        BOOLEAN,
+        True,
+        "Renew a certificate from nefia's own CA at half of its life, through the member that has "
+        "the CA key. `false` suits a CA key that is kept offline: status then does not ask for it.",
+    )
     may_lead: bool = setting(
         BOOLEAN,
         True,
