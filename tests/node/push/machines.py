@@ -88,7 +88,9 @@ class Machines(Cluster):
         directory = self.directory(name)
         if not directory.exists():
             is_witness = name in self.witnesses
-            write_files(directory, {OPERATOR_PIN: self.keys[OPERATOR_PIN]} if is_witness else self.keys)
+            write_files(
+                directory, {OPERATOR_PIN: self.keys[OPERATOR_PIN]} if is_witness else self.keys
+            )
             (directory / "nefia.yaml").write_text(f"# This is {name}.\n")
             directory.with_name("state").mkdir(mode=0o700)
             if not is_witness:

@@ -100,7 +100,9 @@ async def test_a_node_that_was_off_starts_nothing_until_it_has_caught_up(
 
 
 @pytest.mark.parametrize("pusher", ["n1", "n2"])
-@pytest.mark.parametrize("event", ["push_begins", "pending", "push_stored", "push_committed", "push_installed"])
+@pytest.mark.parametrize(
+    "event", ["push_begins", "pending", "push_stored", "push_committed", "push_installed"]
+)
 async def test_the_leader_is_killed_at_each_step(three, monkeypatch, pusher, event):
     class Log:
         def info(self, name, **_):
