@@ -6,6 +6,7 @@ atomic write installs the result.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
@@ -68,7 +69,7 @@ def own_issuer(
     return next((ca for ca in own if _has_signed(ca, certificate)), None)
 
 
-def _has_extensions(certificate: x509.Certificate, kinds: list[type[x509.ExtensionType]]) -> bool:
+def _has_extensions(certificate: x509.Certificate, kinds: Sequence[type]) -> bool:
     return [type(each.value) for each in certificate.extensions] == kinds
 
 

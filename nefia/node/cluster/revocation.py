@@ -24,7 +24,7 @@ def require_revocable(
     if revoked + len(keys) > MAX_REVOCATIONS:
         raise InvalidArgument(
             f"{revoked} keys are already revoked, and the limit is {MAX_REVOCATIONS}",
-            hint="replace the CA (docs/certificates.md), or remove the node without --revoke",
+            hint="remove the node without --revoke, and then run nefia cert rotate-ca",
         )
 
 
