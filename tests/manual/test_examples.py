@@ -327,6 +327,31 @@ def certificates(reader: Reader, site: Site) -> None:
 
 
 @scenario
+def replace_ca(reader: Reader, site: Site) -> None:
+    """`script` plays the terminal at which the operator confirms the keys."""
+    command = "nefia cert rotate-ca"
+    reader.replacements = {command: f"echo y | script -qec '{command}' /dev/null"}
+    authorities = [node.path("/etc/nefia/cluster-ca.pem") for node in site.nodes]
+    old = authorities[0].read_text()
+    reader.follow(on=site.nodes[0])
+    [new] = {path.read_text() for path in authorities}
+    assert old not in new
+
+
+@scenario
+def operator_key(reader: Reader, site: Site) -> None:
+    first, *others = site.nodes
+    while reader.unread:
+        printed = reader.type(reader.take(), first)
+        for node in others:
+            node.type(printed)
+    key = first.path("/etc/nefia/operator-key.pem").read_text()
+    for node in others:
+        node.install("/etc/nefia/operator-key.pem", key, 0o600)
+    others[0].type("nefia cert rotate-ca --dry-run")
+
+
+@scenario
 def sessions(reader: Reader, site: Site) -> None:
     """The managed host is played by an `ssh` that runs the command in a local shell."""
     for node in site.nodes:

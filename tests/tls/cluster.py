@@ -1,0 +1,199 @@
+"""Three daemons in one event loop, with real files, real TLS on loopback and an operator key."""
+
+import json
+import shutil
+import tempfile
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from nefia.base.errors import NefiaError
+from nefia.cli import rotate_ca
+from nefia.cli.framework import Setup
+from nefia.config import load
+from nefia.daemon import certificates, statements
+from nefia.daemon import daemon as daemon_module
+from nefia.net import link
+from nefia.node.replication.forwarding import result_of
+from nefia.tls import operator_key
+from nefia.tls.authority import key_of
+from nefia.tls.certificates import CA_LIFETIME, make_ca, make_node
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import (
+    CA,
+    CA_KEY,
+    CERT,
+    KEY,
+    OPERATOR_PIN,
+    TlsFiles,
+    tls_paths,
+    write_files,
+)
+from tests.processes import free_ports
+from tests.waiting import LIMIT_SECONDS
+
+LIFETIME = timedelta(days=100)
+DUE = timedelta(days=60)
+"""The age of a certificate that is due for renewal."""
+
+
+def ago(age):
+    return datetime.now(UTC) - age
+
+
+def new_ca(name="nefia node-1"):
+    return make_ca(name, CA_LIFETIME, ago(LIFETIME))
+
+
+def write_credentials(directory, ca, node_id, age=timedelta()):
+    pair = make_node(ca, node_id, LIFETIME, ago(age))
+    files = {CA: ca.certificate, CERT: pair.certificate, KEY: pair.key}
+    write_files(directory, files, replace=True)
+    return TlsFiles(directory / CERT, directory / KEY, directory / CA)
+
+
+async def soon(condition):
+    """Wait for `condition`, asking less often than `eventually` because it reads files."""
+    with trio.fail_after(LIMIT_SECONDS):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.03)
+
+
+class Member:
+    def __init__(self, cluster, node_id, port, age):
+        self.id, self.address = node_id, f"127.0.0.1:{port}"
+        self.directory = cluster.directory / node_id
+        self.files = write_credentials(self.directory, cluster.ca, node_id, age)
+        self.daemon = None
+        self._nursery = cluster.nursery
+        self.setup = Setup()
+        self.setup.config = str(self.directory / "nefia.yaml")
+        self.configure()
+
+    def configure(self, **more):
+        cluster = {"enabled": True, "node_id": self.id, "tls_enabled": True, **more}
+        cluster |= {"bind_addr": self.address, "advertise_addr": self.address}
+        config = {"state_dir": str(self.directory / "state")}
+        config["cluster"] = cluster | tls_paths(self.directory)
+        Path(self.setup.config).write_text(json.dumps(config))
+
+    async def start(self):
+        config = load(Path(self.setup.config), state_dir=None, environ={}, is_root=False)
+        daemon, self._ended = daemon_module.Daemon(config), trio.Event()
+
+        async def run(task_status):
+            async with daemon.opened() as nursery:
+                await daemon.start(nursery)
+                task_status.started(nursery.cancel_scope)
+            self._ended.set()
+
+        self._scope = await self._nursery.start(run)
+        self.daemon = daemon
+
+    async def kill(self):
+        self.daemon = None
+        self._scope.cancel()
+        await self._ended.wait()
+
+    async def ask(self, action, **params):
+        return result_of(await self.daemon.answer(json.dumps({"action": action} | params).encode()))
+
+    async def rotate_ca(self, confirmed, *without, dry_run=False):
+        run = partial(rotate_ca.rotate_ca, self.setup, confirmed, without, dry_run=dry_run)
+        await trio.to_thread.run_sync(run)
+
+    @property
+    def node(self):
+        return self.daemon.node
+
+    @property
+    def warning(self):
+        return self.node.status().get("warning", "")
+
+    @property
+    def credentials(self):
+        return load_credentials(self.files, self.id)
+
+    @property
+    def key(self):
+        return key_of(self.credentials.certificate)
+
+    def contents(self):
+        return {path.name: path.read_bytes() for path in self.directory.iterdir() if path.is_file()}
+
+
+class Cluster:
+    """`holder` has the CA key. All have the operator key but the last, which only pins it."""
+
+    def __init__(self, directory, nursery, ca, age, holder):
+        self.directory, self.nursery, self.ca = directory, nursery, ca
+        ports = enumerate(free_ports(3), 1)
+        self.members = [Member(self, f"node-{n}", port, age) for n, port in ports]
+        keys = operator_key.new_files()
+        for member in self.members[:-1]:
+            write_files(member.directory, keys)
+        write_files(self.members[-1].directory, {OPERATOR_PIN: keys[OPERATOR_PIN]})
+        if holder is not None:
+            write_files(self.members[holder].directory, {CA_KEY: ca.key})
+
+    async def form(self):
+        first, *others = self.members
+        for member in self.members:
+            await member.start()
+        await first.ask("init")
+        await self.leader()
+        for member in others:
+            await first.ask("add_peer", id=member.id, addr=member.address)
+        await soon(lambda: all(map(self._knows_all_keys, self.members)))
+
+    def _knows_all_keys(self, member):
+        log, commit_index = member.node.replica.raft.log, member.node.replica.raft.commit_index
+        known = log.configuration_at(commit_index)[1]
+        return len(known.voters) == len(self.members) and all(m.keys for m in known.members)
+
+    @property
+    def running(self):
+        return [member for member in self.members if member.daemon]
+
+    async def leader(self):
+        await soon(lambda: any(member.node.leads for member in self.running))
+        return next(member for member in self.running if member.node.leads)
+
+    async def require_connected(self):
+        """Show that each running member can open a new connection to each other one."""
+        for member in self.running:
+            reports = (await member.ask("certificates"))["members"]
+            answering = [each["id"] for each in reports if each["report"]]
+            assert answering == [each.id for each in self.running], reports
+
+
+@asynccontextmanager
+async def tls_cluster(*, ca=None, age=timedelta(), holder=0, formed=True):
+    directory = Path(tempfile.mkdtemp(prefix="nefia-"))  # A socket's path must be short.
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(certificates, "TICK_SECONDS", 0.05)
+            patch.setattr(certificates, "RECHECK_SECONDS", 0.3)
+            patch.setattr(certificates, "PATIENCE_SECONDS", 0.0)
+            patch.setattr(statements, "RETRY_SECONDS", 0.1)
+            patch.setattr(rotate_ca, "POLL_SECONDS", 0.2)
+            patch.setattr(link, "RENEWAL_SECONDS", 0.02)
+            patch.setattr(daemon_module, "freeze_objects", lambda: None)
+            async with trio.open_nursery() as nursery:
+                cluster = Cluster(directory, nursery, ca or new_ca(), age, holder)
+                if formed:
+                    await cluster.form()
+                yield cluster
+                nursery.cancel_scope.cancel()
+    finally:
+        shutil.rmtree(directory)
+
+
+async def error_of(call):
+    with pytest.raises(NefiaError) as caught:
+        await call
+    return caught.value

@@ -1,0 +1,193 @@
+"""`nefia cert rotate-ca`: the steps in every order, and the command on a running cluster."""
+
+from datetime import timedelta
+from itertools import permutations
+
+import pytest
+import trio
+
+from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
+from nefia.cli import rotate_ca
+from nefia.tls import authority, operator_key
+from nefia.tls.authority import key_of, parse_certificate
+from nefia.tls.ca_rotation import RETIRED_CA_KEY, Plan, Progress, Step
+from nefia.tls.credentials import load_credentials
+from nefia.tls.keystore import CA, CA_KEY, KEY, OPERATOR_PIN, write_files
+from tests.tls.certificates import bake, signer, write
+from tests.tls.cluster import LIFETIME, ago, error_of, new_ca, soon, tls_cluster, write_credentials
+
+NOW = timedelta()
+IDS = ("a", "b", "c")
+
+
+def name_of(ca):
+    return key_of(parse_certificate(ca.certificate))
+
+
+def plan_for(old, new, certificates):
+    return Plan(
+        ca=new.certificate.decode(),
+        ca_key=name_of(new),
+        replaces=[name_of(old)],
+        certificates=certificates,
+        left_out={},
+    )
+
+
+def explore(plan):
+    """Return every reachable state of three members, as the number of steps that each has taken."""
+    old, new = plan.replaces[0], plan.ca_key
+    stages = [
+        Progress(*each)
+        for each in (([old], old), ([old, new], old), ([old, new], new), ([new], new))
+    ]
+    seen, open_states = set(), [(0, 0, 0)]
+    while open_states:
+        seen.add(state := open_states.pop())
+        progress = {node_id: stages[taken] for node_id, taken in zip(IDS, state, strict=True)}
+        for n, node_id in enumerate(IDS):
+            step = plan.next_step(node_id, progress[node_id])
+            others = {each: progress[each] for each in IDS if each != node_id}
+            following = (*state[:n], state[n] + 1, *state[n + 1 :])
+            if step and not plan.blockers(step, others) and following not in seen:
+                open_states.append(following)
+    refusals = [
+        state
+        for state in seen
+        for one, other in permutations(state, 2)
+        if stages[one].issuer not in stages[other].trusted
+    ]
+    return seen, refusals
+
+
+def test_members_accept_each_other_in_every_order_of_steps_because_they_wait(monkeypatch):
+    plan = plan_for(new_ca(), new_ca(), dict.fromkeys(IDS, ""))
+    seen, refusals = explore(plan)
+    assert (3, 3, 3) in seen
+    assert not refusals
+    monkeypatch.setattr(Plan, "blockers", lambda *_: [])
+    assert explore(plan)[1]
+
+
+def test_a_member_that_does_not_answer_blocks_all_but_the_first_step():
+    plan = plan_for(new_ca(), new_ca(), {})
+    assert [plan.blockers(step, {"b": None}) for step in Step] == [[], ["b"], ["b"]]
+
+
+def test_the_steps_leave_other_cas_alone_and_may_be_repeated(tmp_path):
+    old, new, foreign = new_ca(), new_ca(), signer("other").pem
+    files = write_credentials(tmp_path, old, "a")
+    files.ca.write_bytes(foreign + old.certificate)
+    write_files(tmp_path, {CA_KEY: old.key})
+    pem = authority.certify(new, load_credentials(files).certificate, "a", LIFETIME, ago(NOW))
+    plan = plan_for(old, new, {"a": pem.decode()})
+    plan.pending_key(files).write_bytes(new.key)
+    for step in Step:
+        assert plan.next_step("a", Progress.of(load_credentials(files))) is step
+        plan.take(step, files, "a", ago(NOW))
+        plan.take(step, files, "a", ago(NOW))
+        assert (tmp_path / CA_KEY).exists() == (step is Step.DISTRUST), "nobody invites meanwhile"
+    assert (files.ca.read_bytes(), files.cert.read_bytes()) == (foreign + new.certificate, pem)
+    assert (tmp_path / CA_KEY).read_bytes() == new.key
+    assert (tmp_path / RETIRED_CA_KEY).read_bytes() == old.key
+
+
+def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
+    loaded = load_credentials(write(tmp_path, bake("both", "a")))
+    plan = plan_for(new_ca(), new_ca(), {"a": ""})
+    plan.replaces.extend(map(key_of, loaded.cas))
+    assert plan.next_step("a", Progress.of(loaded)) is None
+    report = {"certificate": authority.pem_of(loaded.certificate).decode()}
+    with pytest.raises(Exception, match="not from nefia's own CA"):
+        rotate_ca._candidate({"id": "a", "report": report}, loaded.cas, "")
+
+
+def test_a_plan_of_a_later_format_is_refused():
+    plan = plan_for(new_ca(), new_ca(), {})
+    assert Plan.decode(plan.encode()) == plan
+    with pytest.raises(NewerFormat):
+        Plan.decode(plan.encode().replace(b'"format":1', b'"format":2'))
+
+
+def has_finished(member, old):
+    loaded = member.daemon._rotation.in_use
+    return len(loaded.cas) == 1 and key_of(loaded.cas[0]) != name_of(old)
+
+
+async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys):
+    async with tls_cluster(holder=None) as cluster:
+        leader, follower, pinning = cluster.members
+        keys = [member.key for member in cluster.members]
+        before = [member.contents() for member in cluster.members]
+        term = leader.node.status()["term"]
+
+        await follower.rotate_ca([], dry_run=True)
+        shown = capsys.readouterr().out
+        assert all(key in shown for key in keys)
+        assert isinstance(await error_of(follower.rotate_ca([])), InvalidArgument)
+        assert isinstance(await error_of(follower.rotate_ca(keys[:2])), Conflict)
+        assert isinstance(await error_of(follower.rotate_ca([*keys[:2], "0" * 64])), Conflict)
+        assert isinstance(await error_of(follower.rotate_ca(keys, leader.id)), Conflict)
+        assert isinstance(await error_of(pinning.rotate_ca(keys)), NotFound)
+        pin = pinning.directory / OPERATOR_PIN
+        pin.write_bytes(operator_key.new_files()[OPERATOR_PIN])
+        refusal = await error_of(follower.rotate_ca(keys))
+        assert (type(refusal), pinning.id in refusal.message) == (Permission, True)
+        pin.write_bytes(before[2][OPERATOR_PIN])
+        assert [member.contents() for member in cluster.members] == before
+
+        await follower.rotate_ca(keys)
+        for member, earlier in zip(cluster.members, before, strict=True):
+            assert has_finished(member, cluster.ca)
+            assert member.contents()[KEY] == earlier[KEY]
+            assert member.contents()[CA] == follower.contents()[CA]
+            assert (CA_KEY in member.contents()) == (member is follower)
+        await cluster.require_connected()
+        await soon(lambda: all(m.node.status().get("ca_key_on") for m in cluster.members))
+        assert not any(member.warning for member in cluster.members)
+        assert (leader.node.leads, leader.node.status()["term"]) == (True, term)
+        assert (await follower.ask("invite", id="node-4"))["token"]
+
+
+@pytest.mark.parametrize("step", Step)
+async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
+    async with tls_cluster() as cluster:
+        leader, follower, _ = cluster.members
+        manager, reached = leader.daemon._certificates, trio.Event()
+        take = manager._take
+
+        async def take_until_killed(plan, next_step):
+            if next_step is step:
+                reached.set()
+                await trio.sleep_forever()
+            await take(plan, next_step)
+
+        manager._take = take_until_killed
+        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        await follower.rotate_ca([member.key for member in cluster.members])
+        await reached.wait()
+        await leader.kill()
+        if step is not Step.DISTRUST:
+            await soon(lambda: f"rotation waits for {leader.id}," in follower.warning)
+        await cluster.require_connected()
+        await leader.start()
+        await soon(lambda: all(has_finished(member, cluster.ca) for member in cluster.members))
+        await cluster.require_connected()
+
+
+async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_stay():
+    async with tls_cluster() as cluster:
+        leader, follower, absent = cluster.members
+        await leader.ask("add_peer", id="node-9", addr="127.0.0.1:9", preflight=False, wait=False)
+        await leader.ask("remove_peer", id="node-9", revoke=True)
+        revoked = leader.node.replica.raft.log.configuration.revoked_names
+        await absent.kill()
+        await leader.rotate_ca([leader.key, follower.key])
+        assert leader.contents()[RETIRED_CA_KEY] == cluster.ca.key
+        assert leader.node.replica.raft.log.configuration.revoked_names == revoked != ()
+        assert f"replaced without {absent.id}" in follower.warning
+        await absent.start()
+        members = (await leader.ask("certificates"))["members"]
+        assert "is not signed by a CA" in members[2]["error"]
+        await leader.ask("remove_peer", id=absent.id)
+        assert "replaced without" not in leader.warning
