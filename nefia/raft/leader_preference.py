@@ -49,6 +49,8 @@ class Eligibility:
     """Orders voters of equal ability. The higher priority is preferred."""
     reason: str = ""
     """A clause that says why `ability` is not FIT, or "" if it is."""
+    drift: str = ""
+    """The settings in which it differs from the leader, or "". It would undo a change."""
 
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]
@@ -70,10 +72,10 @@ class TransferCandidate:
     """Its priority counts only once `steady_seconds` reaches this."""
 
 
-def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, int]:
-    """Return a sort key that is larger for a better leader."""
+def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
+    """Return a sort key that is larger for a better leader. Drift is worse than a past failure."""
     known = eligibility.get(node_id, UNKNOWN)
-    return known.ability, known.priority
+    return min(known.ability, Ability.SUSPECT), not known.drift, known.ability, known.priority
 
 
 def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:
