@@ -6,9 +6,11 @@ from itertools import pairwise
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.base.errors import CannotServe, NotLeader, NotMember, PeerUnreachable
 from nefia.daemon.http.probes import not_serving
+from nefia.raft.timing import Options
 from nefia.state.cluster.placement import FAULTS
 from nefia.state.commands import Remember
 from tests.node.cluster import Cluster
@@ -18,6 +20,18 @@ from tests.node.test_node_services import moved
 
 @pytest.fixture
 async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:
+    made = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3")
+    await run_on(made, "n1")
+    return made
+
+
+@pytest.fixture
+async def quiet_services(nodes: Cluster, nursery: trio.Nursery, monkeypatch) -> ServiceCluster:
+    """Like `services`, with a quarter of the heartbeats and pings, for tests of many minutes."""
+    monkeypatch.setattr("nefia.net.interfaces.MAX_PING_SECONDS", 4.0)
+    options = Options(heartbeat_timeout=4.0, election_timeout=4.0, leader_lease=2.0)
+    nodes.settings = evolve(nodes.settings, options=options, transport_timeout=40.0)
     made = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
     await run_on(made, "n1")
@@ -203,7 +217,8 @@ async def test_the_preferred_node_leads_again(services: ServiceCluster) -> None:
 
 
 @pytest.mark.slow
-async def test_leadership_does_not_move_between_equal_nodes(services: ServiceCluster) -> None:
+async def test_leadership_does_not_move_between_equal_nodes(quiet_services: ServiceCluster) -> None:
+    services = quiet_services
     services.cluster.crash("n1")
     await run_on(services, "n2")
     await services.cluster.restart("n1")
@@ -214,8 +229,9 @@ async def test_leadership_does_not_move_between_equal_nodes(services: ServiceClu
 @pytest.mark.parametrize("up_seconds", [16.0, 1.0])
 @pytest.mark.slow
 async def test_a_flapping_interface_rarely_moves_the_services(
-    services: ServiceCluster, up_seconds: float
+    quiet_services: ServiceCluster, up_seconds: float
 ) -> None:
+    services = quiet_services
     services.prefer("n1", 80)
     began = trio.current_time()
     while trio.current_time() < began + 600:
@@ -223,7 +239,7 @@ async def test_a_flapping_interface_rarely_moves_the_services(
         await trio.sleep(1)
         services.links_down["n1"].set(False)
         await trio.sleep(up_seconds)
-    assert moves(services) <= 6
+    assert 1 <= moves(services) <= 6
     assert not services.lives.overlaps()
 
 

@@ -347,7 +347,8 @@ class Checkers:
     def sending(self, node: SimulatedNode, raft: Raft, message: Message) -> None:
         """No message depends on state that is not yet durable."""
         disk = node.disk
-        require(disk.hard_state.term >= message.term, f"{message} says a term that is not durable")
+        if disk.hard_state.term < message.term:  # `require` would format every message.
+            raise Violation(f"{message} says a term that is not durable")
         repair = disk.hard_state.repair
         silent = repair is not None and repair.has_amnesia
         require(not silent or type(message) is RepairReply, f"{node.id} counts while it heals")
@@ -391,8 +392,8 @@ class Checkers:
         disk, log = node.disk, raft.log
         if index <= min(disk.base_index, log.base_index):
             return
-        stored = index <= disk.base_index or disk.term_at(index) is not None
-        require(stored, f"{node.id} says {message}, but its disk ends at {disk.last_index}")
+        if index > disk.base_index and disk.term_at(index) is None:
+            raise Violation(f"{node.id} says {message}, but its disk ends at {disk.last_index}")
         # A newer leader may have replaced entries in the same pass that produced this reply.
         if message.term == raft.term and index > max(disk.base_index, log.base_index):
             require(
