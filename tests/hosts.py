@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import fork_server
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN
 
@@ -73,7 +74,7 @@ class Host(Opened):
         return done.stdout
 
     def start(self, *argv: str) -> subprocess.Popen[str]:
-        return subprocess.Popen(
+        return fork_server.Process(
             (*self.prefix, *argv), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -32,6 +31,7 @@ from nefia.guard.ipc import (
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.linux.syscalls import boottime
+from tests import fork_server
 from tests.waiting import LIMIT_SECONDS, until
 
 PROGRAM = ("-m", "nefia.guard")
@@ -64,7 +64,7 @@ class GuardProcess:
         if not listens:
             command += ["--connection", str(theirs.fileno())]
         with theirs, self.log.open("ab") as log:
-            self.process = subprocess.Popen(
+            self.process = fork_server.Process(
                 command, stderr=log, pass_fds=[theirs.fileno()], start_new_session=True
             )
         if listens:

@@ -38,6 +38,8 @@ ln -s "$1" /var/lib/nefia
 """
 """/var/lib/nefia is a link, because guards that share a process table tell their children apart
 by the real path of the state directory."""
+NEFIA = (sys.executable, "-m", "nefia")
+_NEEDS_A_SHELL = re.compile(r"[|&;<>()$`\\*?~{\n]")
 
 
 def parse(text: str) -> dict:
@@ -68,10 +70,10 @@ class Machine(Daemon):
         file.chmod(mode)
 
     def argv(self, *arguments: str) -> list[str]:
-        return [*self.prefix, "nefia", *arguments]
+        return [*self.prefix, *NEFIA, *arguments]
 
     def program(self) -> list[str]:
-        return ["nefia", "daemon"]
+        return [*NEFIA, "daemon"]
 
     def type(self, command: str) -> str:
         """Run a command line that must succeed, and return its output."""
@@ -79,7 +81,10 @@ class Machine(Daemon):
             case ["systemctl", *words, "nefia"]:
                 self._systemctl(" ".join(words))
                 return ""
-        done = self.run([*self.prefix, "bash", "-o", "pipefail", "-c", command])
+            case ["nefia", *words] if not _NEEDS_A_SHELL.search(command):
+                done = self.cli(*words)
+            case _:
+                done = self.run([*self.prefix, "bash", "-o", "pipefail", "-c", command])
         assert done.returncode == 0, f"{self.node_id}# {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 

@@ -33,7 +33,7 @@ from nefia.services.guard_client.client import (
 )
 from nefia.services.guard_client.external_service import MAX_READS
 from nefia.services.interface import Guard, Service, Tenure
-from tests import ROOT
+from tests import ROOT, fork_server
 from tests.guard.guard_driver import GuardProcess, hook, shell
 from tests.guard.guard_driver import guard as guard_process
 from tests.processes import lives, pid_in
@@ -409,6 +409,7 @@ async def test_a_guard_knows_its_node_before_any_tenure(tmp_path: Path) -> None:
         assert b"NEFIA_NODE_ID=node-1" in environment_of(guard_of(tmp_path))
 
 
+@pytest.mark.executes  # It finds the guard by its command line.
 async def test_one_that_listens_is_taken(tmp_path: Path) -> None:
     with guard_process(tmp_path, listens=True) as process:
         process.connection.close()
@@ -466,7 +467,7 @@ async def test_a_guard_of_another_version_is_replaced(
 def stub_daemon(state_dir: Path, script: str, *, lease: float) -> Iterator[subprocess.Popen[bytes]]:
     command = [sys.executable, "-m", "tests.services.stub_daemon"]
     with (state_dir / "log").open("wb") as log:
-        daemon = subprocess.Popen(
+        daemon = fork_server.Process(
             [*command, str(state_dir), str(lease), script], cwd=ROOT, stdout=log, stderr=log
         )
     try:

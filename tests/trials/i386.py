@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests import ROOT
+from tests import ROOT, fork_server
 from tools.debian_system import system
 
 TESTS = ("kill_timer", "frozen_guard", "cgroups", "loop", "address", "kernel_lease")
@@ -54,6 +54,7 @@ def main() -> int:
         python.chmod(0o755)
         subprocess.run([python, "-c", "import sys; assert sys.maxsize < 2**32"], check=True)
         sys.executable = str(python)
+        fork_server.PROGRAMS.clear()
         files = [str(ROOT / f"tests/guard/test_{name}.py") for name in TESTS]
         return pytest.main([*files, *sys.argv[1:]])
 
