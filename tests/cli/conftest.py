@@ -1,4 +1,4 @@
-"""What every test of the command line rests on."""
+"""Fixtures for all tests of the command line."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither this machine's configuration nor its user's is looked at."""
+    """Keep the tests from reading this machine's or this user's configuration."""
     for name in ("NEFIA_CONFIG", "NEFIA_STATE_DIR", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "no-config"))

@@ -1,6 +1,6 @@
-"""Commands against a daemon of canned answers, behind a real socket.
+"""A fake daemon with canned answers on a real socket, for testing commands.
 
-It checks requests as the real one does.
+It validates requests as the real daemon does.
 """
 
 from __future__ import annotations
@@ -48,10 +48,8 @@ Answer = dict[str, Any] | NefiaError | Callable[[AdminRequest], Any] | None
 
 
 class FakeDaemon(Opened):
-    """`answers` by action: a result, an error, a function that gives either, or None for silence.
-
-    `requests` are those that came, in order.
-    """
+    """`answers` maps each action to a result, an error, a function that returns either, or None for
+    no answer. `requests` records the requests in order."""
 
     def __init__(self, state_dir: Path, **answers: Answer) -> None:
         self.answers = answers
@@ -76,7 +74,7 @@ class FakeDaemon(Opened):
                 connection, _ = self._listener.accept()
             except OSError:
                 return
-            # A command that is interrupted leaves in the middle of its request.
+            # An interrupted command disconnects in the middle of its request.
             with suppress(ConnectionError), connection, connection.makefile("rb") as lines:
                 for line in lines:
                     connection.sendall(self._answer(line))
@@ -101,7 +99,7 @@ def run(*args: str, stdin: str | None = None) -> Result:
 
 
 def ask(tmp_path: Path, action: str, answer: Any, *args: str, **options: Any) -> tuple[Result, Any]:
-    """The command's result and the one request that it made."""
+    """Run a command, and return its result and the one request that it made."""
     with FakeDaemon(tmp_path, **{action: answer}) as daemon:
         result = run(*args, **options)
     assert len(daemon.requests) == 1, result.stderr

@@ -1,4 +1,4 @@
-"""`nefia cert`: what it writes, with which modes, and what it refuses."""
+"""`nefia cert`: the files that it writes, their modes, and its refusals."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def done(*arguments: str) -> Result:
 
 @pytest.fixture
 def place(tmp_path: Path) -> Path:
-    """Where an authority is."""
+    """A directory with a CA."""
     directory = tmp_path / "pki"
     done("cert", "ca", "--directory", str(directory))
     return directory
@@ -35,7 +35,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_what_is_made_is_what_a_daemon_takes(place: Path) -> None:
+def test_a_daemon_accepts_the_generated_files(place: Path) -> None:
     result = done("cert", "issue", "--node", "node-1", "--directory", str(place))
     node = place / "node-1"
     assert str(node / CERT) in result.stdout
@@ -63,7 +63,7 @@ def test_nothing_is_replaced_unasked(place: Path) -> None:
     assert (place / "node-1" / CERT).read_bytes() != before
 
 
-def test_an_authority_is_never_replaced(place: Path) -> None:
+def test_a_ca_is_never_replaced(place: Path) -> None:
     before = (place / CA_KEY).read_bytes()
     assert run("cert", "ca", "--directory", str(place)).exit_code == EXIT_FAILED
     assert (place / CA_KEY).read_bytes() == before
@@ -81,7 +81,7 @@ def test_an_authority_is_never_replaced(place: Path) -> None:
         (("inspect", "no-such-file"), EXIT_PERMISSION, "cannot be read: No such file"),
     ],
 )
-def test_what_is_refused(
+def test_refused_arguments(
     arguments: tuple[str, ...], code: int, why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""The command line against a fake daemon: outputs to the letter, errors, exit codes."""
+"""The command line against a fake daemon: exact output, errors and exit codes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ MEMBERS = {
 
 
 class TestStatus:
-    def test_is_to_the_letter(self, tmp_path: Path) -> None:
+    def test_is_exact(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "status", STATUS, "cluster", "status")
         assert result.stdout == (
             "Node ID:    node-1\nState:      Leader\nIs Leader:  true\nLeader ID:  node-1\n"
@@ -105,14 +105,16 @@ class TestStatus:
         assert YAML(typ="safe").load(as_yaml.stdout) == STATUS
 
     @pytest.mark.parametrize(("healthy", "code"), [(True, 0), (False, 3)])
-    def test_check_tells_a_degraded_cluster(self, tmp_path: Path, healthy: bool, code: int) -> None:
+    def test_check_reports_a_degraded_cluster(
+        self, tmp_path: Path, healthy: bool, code: int
+    ) -> None:
         status = STATUS | {"healthy": healthy}
         result, _ = ask(tmp_path, "status", status, "cluster", "status", "--check")
         assert result.exit_code == code
 
 
 class TestMembers:
-    def test_are_to_the_letter(self, tmp_path: Path) -> None:
+    def test_are_exact(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "members", MEMBERS, "cluster", "members")
         assert result.stdout == (
             "ID       ADDRESS           STATE      LOCAL\n"
@@ -229,7 +231,7 @@ class TestErrors:
         ("at", "pattern", "is_said"),
         [(1, "nefia.*", True), (1, "*", True), (1, "disk.*", False), (0, "*", False)],
     )
-    def test_a_reactor_behind_what_it_should_tell_of(
+    def test_a_reactor_listed_after_the_services_that_it_reports_on(
         self, tmp_path: Path, at: int, pattern: str, is_said: bool
     ) -> None:
         rule = {"name": "a", "match": {"type": pattern}, "do": [{"action": "alert"}]}
@@ -241,7 +243,7 @@ class TestErrors:
         assert result.exit_code == 0
         assert ("while app fails to start" in result.stderr) is is_said
 
-    def test_no_colour_but_on_a_terminal(self, tmp_path: Path) -> None:
+    def test_no_colour_except_on_a_terminal(self, tmp_path: Path) -> None:
         result, _ = ask(tmp_path, "members", MEMBERS, "cluster", "members")
         assert "\x1b" not in result.output
 
@@ -275,7 +277,7 @@ class TestGlobalOptions:
 
 
 class TestMembership:
-    def test_add_peer_sends_what_was_asked(self, tmp_path: Path) -> None:
+    def test_add_peer_sends_its_arguments(self, tmp_path: Path) -> None:
         answer = {"changed": True, "member": member("n", "a:1", "Follower", voter=True)}
         result, request = ask(
             tmp_path, "add_peer", answer, "cluster", "add-peer", "--id", "n", "--addr", "a:1",
@@ -304,7 +306,7 @@ class TestMembership:
         assert request.params.wait is True
         assert "nothing was changed" in result.stdout
 
-    def test_add_peer_says_that_a_learner_is_none_yet(self, tmp_path: Path) -> None:
+    def test_add_peer_says_that_a_learner_does_not_vote_yet(self, tmp_path: Path) -> None:
         answer = {"changed": True, "member": member("n", "a:1", "Learner", voter=False)}
         result, _ = ask(tmp_path, "add_peer", answer, "cluster", "add-peer", "n", "--addr", "a:1")
         assert "is a learner" in result.stdout
@@ -342,7 +344,7 @@ class TestInit:
         assert result.exit_code == 5
         assert "c0ffee" in result.stderr
 
-    def test_if_needed_is_content_with_it(self, tmp_path: Path) -> None:
+    def test_if_needed_accepts_an_existing_cluster(self, tmp_path: Path) -> None:
         error = errors.AlreadyInitialized("this node is in cluster c0ffee", cluster_id="c0ffee")
         result, _ = ask(tmp_path, "init", error, "cluster", "init", "--if-needed")
         assert result.exit_code == 0
@@ -353,7 +355,7 @@ class TestInit:
         assert result.exit_code == 2
 
 
-class TestAlone:
+class TestWithoutDaemon:
     def test_version(self) -> None:
         assert run("version").stdout == f"nefia {__version__} (build {build_id()})\n"
 
@@ -404,7 +406,7 @@ class TestProcess:
         said = subprocess.check_output([sys.executable, "-Ec", code], stderr=subprocess.STDOUT)
         assert said == b"done\nnext\n"
 
-    def test_a_closed_pipe_is_no_news(self, tmp_path: Path) -> None:
+    def test_a_closed_pipe_is_no_error(self, tmp_path: Path) -> None:
         many = {"tasks": [TASK] * 2000, "cursor": None}
         with FakeDaemon(tmp_path, queue_list=many):
             child = process(tmp_path, "queue", "list", "-o", "json")
@@ -442,8 +444,8 @@ class TestProcess:
         assert heavy.isdisjoint(done.stderr.split())
 
 
-class TestWhatWasRefused:
-    """What is refused is said at once, with what helps, and under the right exit code."""
+class TestRefusals:
+    """A refusal comes at once, with a helpful hint and the right exit code."""
 
     @pytest.mark.parametrize(
         ("args", "what"),
@@ -452,7 +454,7 @@ class TestWhatWasRefused:
             (("queue", "ack", "1", "1", "--result", '{"size":1e999}'), "1e999 is too large"),
         ],
     )
-    def test_numbers_that_none_can_hold(
+    def test_numbers_that_are_too_large(
         self, tmp_path: Path, args: tuple[str, ...], what: str
     ) -> None:
         with FakeDaemon(tmp_path) as daemon:
@@ -461,8 +463,8 @@ class TestWhatWasRefused:
         assert what in result.stderr
         assert "Nothing was changed." in result.stderr
 
-    def test_a_daemon_with_too_many_clients_is_no_absent_one(self, tmp_path: Path) -> None:
-        """It answers before anything is asked, and closes."""
+    def test_a_daemon_with_too_many_clients_is_not_reported_as_absent(self, tmp_path: Path) -> None:
+        """The daemon answers before any request, and closes the connection."""
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(tmp_path / "admin.sock"))
             listener.listen()
@@ -480,12 +482,12 @@ class TestWhatWasRefused:
             "error: overloaded: 512 clients.\nNothing was changed. Try again later.\n"
         )
 
-    def test_check_tells_an_address_that_is_waited_for(self, tmp_path: Path) -> None:
+    def test_check_reports_an_address_that_is_waited_for(self, tmp_path: Path) -> None:
         late = errors.AddressUnavailable("cannot listen on 10.0.0.1:9700")
         result, _ = ask(tmp_path, "status", late, "cluster", "status", "--check")
         assert result.exit_code == 3
 
-    def test_check_tells_a_failed_disk(self, tmp_path: Path) -> None:
+    def test_check_reports_a_failed_disk(self, tmp_path: Path) -> None:
         failed = errors.DiskFailed("The disk of /var/lib/nefia failed", full=False)
         result, _ = ask(tmp_path, "status", failed, "cluster", "status", "--check")
         assert result.exit_code == 3

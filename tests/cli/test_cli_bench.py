@@ -1,4 +1,4 @@
-"""`nefia bench` against a real daemon of one node; what goes wrong against a fake one."""
+"""`nefia bench` against a real single-node daemon, and its errors against a fake one."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def daemon() -> Iterator[Daemon]:
 
 
 def counts(daemon: Daemon, queue: str) -> dict[str, int]:
-    """How many tasks are in which state, without the states that none is in."""
+    """Count the tasks in each state, omitting empty states."""
     stats = daemon.call("queue_stats", queue=queue)["queues"].get(queue, {})
     return {state.value: stats[state.value] for state in TaskState if stats.get(state.value)}
 
 
 def bench_of(daemon: Daemon, queue: str, *options: str) -> dict[str, Any]:
-    """What it has measured."""
+    """Run the benchmark and return its measurements."""
     at = ("--state-dir", str(daemon.state_dir), "--queue", queue, "-o", "json")
     result = run("bench", *at, *options)
     assert (result.exit_code, result.stderr) == (0, "")
@@ -103,7 +103,8 @@ class TestOnARealDaemon:
 
     def test_a_duration_ends_it(self, daemon: Daemon) -> None:
         measured = bench_of(daemon, "d", "--duration", "1s")
-        assert measured["seconds"] > 0.5  # until the last answer, which may come before the end
+        # It is measured until the last answer, which may come before the duration ends.
+        assert measured["seconds"] > 0.5
         assert counts(daemon, "d") == {}
 
     def test_ctrl_c_shows_what_was_measured(self, daemon: Daemon) -> None:
@@ -135,7 +136,7 @@ class TestOnARealDaemon:
         child = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=theirs)
         os.close(theirs)
         shown = ""
-        with suppress(OSError):  # How a terminal says that its last user has left.
+        with suppress(OSError):  # A pty raises this once its last user has closed it.
             while True:
                 shown += os.read(ours, 65_536).decode()
         os.close(ours)
@@ -151,7 +152,7 @@ class TestOnARealDaemon:
         assert imported.isdisjoint({"trio", "cattrs", "structlog", "msgpack"})
 
 
-class TestWhatIsPushed:
+class TestPushedTasks:
     def test_is_out_of_every_workers_reach(self, tmp_path: Path) -> None:
         answers: dict[str, Answer] = {
             "queue_push": {"task": TASK, "changed": True},
@@ -169,7 +170,7 @@ class TestWhatIsPushed:
         assert push.request_id == ""
         assert remove.forward
 
-    def test_a_leader_has_nothing_to_pass_on(self, tmp_path: Path) -> None:
+    def test_a_leader_forwards_nothing(self, tmp_path: Path) -> None:
         members = {"members": [LEADER | {"local": True}]}
         with FakeDaemon(tmp_path, members=members, queue_push=Overloaded("no")) as daemon:
             run("bench", "--count", "1")
@@ -184,14 +185,14 @@ class TestWhatIsPushed:
 
 
 class TestErrors:
-    def test_nothing_measured(self, tmp_path: Path) -> None:
+    def test_nothing_is_measured(self, tmp_path: Path) -> None:
         error = NotLeader("this node is not the leader", leader_id="n", leader_addr="a:1")
         with FakeDaemon(tmp_path, members=MEMBERS, queue_push=error):
             result = run("bench")
         assert (result.exit_code, result.stdout) == (1, "")
         assert result.stderr.startswith("error: not_leader: ")
 
-    def test_a_refusal_ends_it_and_what_was_measured_is_shown(self, tmp_path: Path) -> None:
+    def test_a_refusal_ends_it_and_the_measurements_are_shown(self, tmp_path: Path) -> None:
         pushed = 0
 
         def push(request: AdminRequest) -> object:
@@ -216,7 +217,7 @@ class TestErrors:
         assert "note: up to 6 tasks are left in the queue nefia-bench." in result.stderr
         assert "error: timeout: no answer within 0.05 s; 3 requests" in result.stderr
 
-    def test_tasks_that_cannot_be_removed_are_told(
+    def test_tasks_that_cannot_be_removed_are_reported(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(trial_tasks, "RETRY_SECONDS", 0.0)
@@ -228,7 +229,7 @@ class TestErrors:
             result = run("bench", "--count", "1")
         assert "up to 1 tasks are left" in result.stderr
 
-    def test_removing_is_tried_again(self, tmp_path: Path) -> None:
+    def test_removing_is_retried(self, tmp_path: Path) -> None:
         removals = [Overloaded("not now"), {}]
         answers: dict[str, Answer] = {
             "queue_push": {"task": TASK, "changed": True},
@@ -267,7 +268,7 @@ class TestErrors:
 
 
 def answer(connection: socket.socket, most: list[int]) -> None:
-    """Answer one request at a time; `most` is told how many were waiting before each answer."""
+    """Answer one request at a time. `most` records how many were waiting before each answer."""
     waiting: list[bytes] = []
     data = b""
     with connection:
@@ -287,7 +288,7 @@ def answer(connection: socket.socket, most: list[int]) -> None:
 
 @contextmanager
 def loading(plan: LoadPlan) -> Iterator[tuple[Load, socket.socket]]:
-    """A load that is under way, and the other end of its connection; waits until it has ended."""
+    """Yield a running load and the server side of its connection, then wait for its end."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
         load = Load(ours, Calls(lambda number: b"%d\n" % number), plan)
@@ -335,7 +336,7 @@ class TestLoad:
         assert (load.error, load.outstanding) == (None, 3)
 
     @pytest.mark.parametrize("how", [socket.SHUT_RDWR, socket.SHUT_WR])
-    def test_a_connection_that_breaks_leaves_doubt(self, how: int) -> None:
+    def test_a_broken_connection_leaves_outcomes_unknown(self, how: int) -> None:
         with loading(LoadPlan(3, 100)) as (load, other):
             other.shutdown(how)
         assert load.error is not None
@@ -361,7 +362,7 @@ class TestLoad:
 
 
 class TestProcesses:
-    def test_who_listens_where(self) -> None:
+    def test_the_process_that_listens_on_a_port(self) -> None:
         with (
             socket.create_server(("127.0.0.1", 0)) as listener,
             socket.create_connection(listener.getsockname()) as client,
@@ -388,7 +389,7 @@ class TestProcesses:
             address = f"[::1]:{listener.getsockname()[1]}"
             assert listeners_at({"here": address}) == {"here": os.getpid()}
 
-    def test_who_serves_a_socket(self, daemon: Daemon) -> None:
+    def test_the_process_that_serves_a_socket(self, daemon: Daemon) -> None:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(daemon.socket))
             assert server_of(connection) == daemon.pid

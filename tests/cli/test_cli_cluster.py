@@ -1,4 +1,4 @@
-"""`nefia cluster history|recover` and what membership commands show besides their one line."""
+"""`nefia cluster history|recover`, and the detailed output of membership commands."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_dry_run_shows_before_and_after(
     assert result.stderr == "Nothing was changed.\n"
 
 
-def test_a_transfer_tells_how_long_its_phases_took(tmp_path: Path) -> None:
+def test_a_transfer_reports_how_long_its_phases_took(tmp_path: Path) -> None:
     answer = {
         "leader_id": "node-2",
         "term": 5,
@@ -84,7 +84,7 @@ def test_a_transfer_tells_how_long_its_phases_took(tmp_path: Path) -> None:
     assert vars(request.params) == {"to": "node-2", "reason": "upgrade"}
 
 
-def test_a_transfer_to_who_leads_says_so(tmp_path: Path) -> None:
+def test_a_transfer_to_the_leader_says_so(tmp_path: Path) -> None:
     answer = {"leader_id": "node-2", "term": 5, "phases": {}}
     arguments = ("cluster", "transfer-leader", "--to", "node-2")
     result, _ = ask(tmp_path, "transfer_leader", answer, *arguments)
@@ -96,7 +96,7 @@ def test_a_transfer_to_who_leads_says_so(tmp_path: Path) -> None:
 
 @pytest.fixture
 def stopped(tmp_path: Path) -> tuple[str, ...]:
-    """The options of a stopped node-1, the only one left of three."""
+    """The options for a stopped node-1, the only survivor of three."""
 
     async def make() -> None:
         store = await open_store(tmp_path / "cluster", "node-1")
@@ -141,7 +141,7 @@ def test_recover_plans_and_recovers(stopped: tuple[str, ...]) -> None:
     assert "node-2: there is no such voter; the voters are node-1" in again.stderr
 
 
-def test_recover_says_who_is_missing(stopped: tuple[str, ...]) -> None:
+def test_recover_names_the_missing_nodes(stopped: tuple[str, ...]) -> None:
     refused = run(*stopped, "cluster", "recover", "--lost", "node-2")
     assert refused.exit_code == 5
     assert "the voter node-3 is listed neither" in refused.stderr

@@ -1,4 +1,4 @@
-"""What `nefia config check` says of a file that is correct."""
+"""The output of `nefia config check` for a valid file."""
 
 from pathlib import Path
 

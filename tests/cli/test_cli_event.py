@@ -1,4 +1,4 @@
-"""`nefia event send`, to Reactors that are there and to none."""
+"""`nefia event send`, with and without a reachable Reactor."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def token_file(tmp_path: Path) -> Path:
 
 
 def written(directory: Path, config: ReactorConfig, *, enabled: bool) -> str:
-    """A nefia.yaml with this Reactor; its path."""
+    """Write a nefia.yaml with this Reactor, and return its path."""
     cluster = {
         "enabled": enabled,
         "node_id": "n1",
@@ -144,7 +144,7 @@ def test_a_refused_event_is_not_to_be_repeated(tmp_path) -> None:
     assert "--id" not in result.stderr
 
 
-def test_nobody_there_and_how_to_repeat_it() -> None:
+def test_an_unreachable_reactor_gives_the_command_to_retry() -> None:
     url = f"ws://127.0.0.1:{free_ports(1)[0]}"
     result = run(*SEND, "--url", url, "--timeout", "200ms", "--id", "seven")
     assert result.exit_code == 4
@@ -163,7 +163,7 @@ def test_nobody_there_and_how_to_repeat_it() -> None:
         (("--severity", "bad"), "severity"),
     ],
 )
-def test_what_is_wrong(options: tuple[str, ...], says: str) -> None:
+def test_invalid_arguments(options: tuple[str, ...], says: str) -> None:
     result = run(*SEND, "--url", "ws://127.0.0.1:1", *options)
     assert result.exit_code == 2
     assert says in result.stderr

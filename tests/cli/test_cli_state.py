@@ -35,7 +35,7 @@ class TestSessions:
         assert request.params.user == "root"
         assert result.stdout == "0123456789abcdef\n"
 
-    def test_update_sends_only_what_was_given(self, tmp_path: Path) -> None:
+    def test_update_sends_only_the_given_fields(self, tmp_path: Path) -> None:
         _, request = ask(
             tmp_path, "session_update", {"session": SESSION}, "session", "update", "01234567",
             "--cwd", "/tmp",
@@ -49,7 +49,7 @@ class TestSessions:
         assert request.consistency == "local"
         assert "Host:          web-1\n" in result.stdout
 
-    def test_list_cuts_what_is_long(self, tmp_path: Path) -> None:
+    def test_list_truncates_long_values(self, tmp_path: Path) -> None:
         answer = {"sessions": [SESSION], "cursor": "0123456789abcdef"}
         result, request = ask(
             tmp_path, "session_list", answer, "session", "list", "--limit", "1", "--host", "web-1"
@@ -129,7 +129,7 @@ class TestQueue:
         assert request.params == AckTask("7", 5, b"null")
         assert result.stdout == "Task 12 is done.\n"
 
-    def test_fail_says_when_it_is_tried_again(self, tmp_path: Path) -> None:
+    def test_fail_says_when_it_is_retried(self, tmp_path: Path) -> None:
         pending = {"task": TASK | {"state": "pending"}}
         result, request = ask(
             tmp_path, "queue_fail", pending, "queue", "fail", "7", "5", "--error", "e",
@@ -196,8 +196,8 @@ class TestQueue:
         assert result.exit_code == 2
         assert "either a PAYLOAD or a --batch" in result.stderr
 
-    def test_a_list_as_json_is_all_of_it(self, tmp_path: Path) -> None:
-        """One valid object, whatever the number of pages, and each record on a line of its own."""
+    def test_a_list_as_json_is_complete(self, tmp_path: Path) -> None:
+        """The output is one valid object for any number of pages, with one record on each line."""
 
         def page(request: AdminRequest) -> dict[str, Any]:
             first = int(request.params.cursor or 0)
@@ -240,14 +240,14 @@ class TestQueue:
         read = json.loads if form == "json" else YAML(typ="safe", pure=True).load
         assert read(result.stdout) == {"task": task}
 
-    def test_a_payload_cannot_play_with_the_terminal(self, tmp_path: Path) -> None:
+    def test_a_payload_cannot_control_the_terminal(self, tmp_path: Path) -> None:
         task = TASK | {"error": "\x1b]0;owned\x07", "payload": "\x1b[2J"}
         result, _ = ask(tmp_path, "queue_get", {"task": task}, "queue", "show", "12")
         assert "\x1b" not in result.stdout
 
 
-class TestWhoIsAsked:
-    """Commands pass on by themselves what is the leader's."""
+class TestForwarding:
+    """Commands automatically forward the requests that need the leader."""
 
     @pytest.mark.parametrize(
         ("action", "answer", "args"),

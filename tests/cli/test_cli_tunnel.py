@@ -1,4 +1,4 @@
-"""`nefia tunnel`: the files that it writes, and what it asks of the daemon."""
+"""`nefia tunnel`: the files that it writes, and its requests to the daemon."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_an_outcome_that_stays_unknown_says_what_to_do(tmp_path: Path) -> None:
     assert not file.exists()
 
 
-def test_nobody_is_added_whose_configuration_would_be_lost(tmp_path: Path) -> None:
+def test_no_peer_is_added_whose_configuration_would_be_lost(tmp_path: Path) -> None:
     file = tmp_path / "a.conf"
     file.write_text("another key")
     with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}) as fake:
@@ -73,7 +73,7 @@ def test_nobody_is_added_whose_configuration_would_be_lost(tmp_path: Path) -> No
         (("--dns", "10.0.0.1,corp.example.org"), ["DNS = 10.0.0.1, corp.example.org"]),
     ],
 )
-def test_what_a_client_is_told(tmp_path: Path, options, lines) -> None:
+def test_the_client_configuration(tmp_path: Path, options, lines) -> None:
     hub = {"hub": HUB | {"mtu": 1300}}
     with FakeDaemon(tmp_path, tunnel_list=hub, tunnel_add=ADDED):
         assert set(lines) <= set(run("tunnel", "add", "a", *options).stdout.splitlines())
@@ -90,7 +90,7 @@ def test_a_route_leaves_out_the_hubs_endpoint(tmp_path: Path) -> None:
     "options",
     [("--dns", "10.0.0.300"), ("--dns", "a;b"), ("--mtu", "9"), ("--mtu", "900", "--full-tunnel")],
 )
-def test_nobody_is_added_with_a_configuration_that_cannot_work(tmp_path: Path, options) -> None:
+def test_no_peer_is_added_with_a_configuration_that_cannot_work(tmp_path: Path, options) -> None:
     with FakeDaemon(tmp_path, tunnel_list={"hub": HUB}) as fake:
         assert run("tunnel", "add", "a", *options).exit_code == EXIT_USAGE
     assert {each.action for each in fake.requests} <= {"tunnel_list"}

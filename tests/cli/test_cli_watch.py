@@ -72,13 +72,13 @@ def checked(tmp_path: Path, shown: Answer, services: Answer, *options: str) -> R
         return run("cluster", "status", "--check", *options)
 
 
-def test_check_of_a_sound_cluster(tmp_path: Path) -> None:
+def test_check_of_a_healthy_cluster(tmp_path: Path) -> None:
     result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": "running"}))
     assert (result.exit_code, result.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("state", ["waiting", "starting"])
-def test_check_of_a_follower_tells_what_fails_on_the_leader(tmp_path: Path, state: str) -> None:
+def test_check_of_a_follower_reports_failures_on_the_leader(tmp_path: Path, state: str) -> None:
     result = checked(tmp_path, status(BOTH), on_leader(FAILED | {"state": state}))
     assert result.exit_code == 3
     assert result.stderr == (
@@ -110,7 +110,7 @@ def test_check_of_a_follower_lets_services_move(tmp_path: Path, services: Answer
 
 
 @pytest.mark.parametrize("form", ["table", "wide", "json"])
-def test_check_of_a_degraded_one(tmp_path: Path, form: str) -> None:
+def test_check_of_a_degraded_cluster(tmp_path: Path, form: str) -> None:
     result = checked(tmp_path, SICK, on_leader(), "-o", form)
     assert result.exit_code == 3
     assert result.stderr == (
@@ -146,7 +146,7 @@ class TestWatch:
         [line] = [line for line in result.stdout.splitlines() if line.startswith("hub")]
         assert line.split() == ["hub", "wireguard", "failed", "node-7", "no", "wg"]
 
-    def test_what_fails_is_shown_and_does_not_end_it(self, tmp_path: Path) -> None:
+    def test_a_failure_is_shown_and_does_not_end_it(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, **self.answers(members=NoLeader("no leader is known"))):
             result = run("cluster", "watch")
         assert result.exit_code == 0
@@ -164,7 +164,7 @@ class TestWatch:
         assert result.exit_code == 2
 
     def test_on_a_terminal_it_goes_on(self, tmp_path: Path) -> None:
-        """Until Ctrl-C, and no more often than it says."""
+        """It refreshes until Ctrl-C, and no more often than it says."""
         ours, theirs = pty.openpty()
         command = [sys.executable, "-m", "nefia", "cluster", "watch", "--interval", "200ms"]
         with FakeDaemon(tmp_path, **self.answers()) as daemon:
@@ -215,7 +215,7 @@ END = {"ok": False, "error": {"code": "shutting_down", "message": "stops", "chan
 
 @contextmanager
 def streaming(directory: Path, *lines: dict[str, Any]) -> Iterator[list[dict[str, Any]]]:
-    """A daemon that answers one request with these lines, and closes; the requests that came."""
+    """A daemon that answers one request with these lines and closes. Yields its requests."""
     asked: list[dict[str, Any]] = []
 
     def serve() -> None:

@@ -1,4 +1,4 @@
-"""What a shell gets to complete: names that the daemon knows, and nothing where none answers."""
+"""Shell completion offers the names that the daemon knows, and nothing without a daemon."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ QUEUES = {"queues": {"default": {"pending": 0}, "mail": {"pending": 2}}, "cursor
 
 
 def completed(place: Path, *words: str) -> list[str]:
-    """As bash asks, for the last of the words."""
+    """Complete the last word, as bash would request it."""
     asked = {"_NEFIA_COMPLETE": "bash_complete", "COMP_WORDS": " ".join(("nefia", *words))}
     asked |= {"COMP_CWORD": str(len(words)), "NEFIA_STATE_DIR": str(place)}
     done = subprocess.run(
@@ -84,7 +84,7 @@ def test_fish_shows_whole_descriptions(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(which("zsh") is None, reason="needs zsh")
 def test_zsh_completes_at_the_second_tab_too(tmp_path: Path) -> None:
-    """With the script in `fpath`, where an installation puts it."""
+    """The script is in `fpath`, where an installation puts it."""
     (tmp_path / "_nefia").write_text(CliRunner().invoke(root, ["completion", "zsh"]).stdout)
     (tmp_path / "nefia").write_text("#!/bin/sh\necho asked >&2\n")
     (tmp_path / "nefia").chmod(0o755)

@@ -46,7 +46,7 @@ class Dev:
         self._output = self.process.stdout.fileno()
 
     def until(self, pattern: str) -> re.Match[str]:
-        """The first match in the output from here on, which is then used up to its end."""
+        """Wait for the next match in the output, and consume the output up to its end."""
         deadline = time.monotonic() + LIMIT_SECONDS
         with selectors.DefaultSelector() as selector:
             selector.register(self._output, selectors.EVENT_READ)
@@ -59,7 +59,7 @@ class Dev:
         return match
 
     def ready(self) -> dict[str, int]:
-        """Waits for the screen; the pids of the daemons by their ids."""
+        """Wait for the screen, and return the daemons' pids by node id."""
         screen = self.until(SCREEN)[0]
         return {name: int(pid) for name, pid in re.findall(r"(node-\d)  \S+  pid (\d+)", screen)}
 
@@ -163,7 +163,7 @@ def test_a_kept_cluster_is_started_again(start: Start, tmp_path: Path) -> None:
     assert first.end(signal.SIGTERM) == 0
     until(lambda: not lives(pid), "its daemon is gone")
 
-    # Now with two more, which join the cluster that is there.
+    # Two more nodes join the existing cluster.
     third = start("--nodes", "3", "--directory", str(tmp_path))
     assert set(third.ready()) == {"node-1", "node-2", "node-3"}
     with AdminClient(tmp_path / "node-1" / "admin.sock") as client:
@@ -180,7 +180,7 @@ def test_nothing_outlives_a_dev_that_is_killed(start: Start) -> None:
     dev = start("--nodes", "2")
     pids = list(dev.ready().values())
     assert len(pids) == 2
-    os.kill(pids[1], signal.SIGSTOP)  # not even a frozen one
+    os.kill(pids[1], signal.SIGSTOP)  # Not even a frozen daemon survives.
     dev.end(signal.SIGKILL)
     until(lambda: not any(map(lives, pids)), "the daemons are gone")
 
@@ -195,7 +195,7 @@ def test_a_frozen_daemon_is_ended_too(start: Start) -> None:
 
 
 @pytest.mark.end_to_end
-def test_a_port_that_is_taken_is_told_at_once(start: Start, tmp_path: Path) -> None:
+def test_a_port_that_is_taken_is_reported_at_once(start: Start, tmp_path: Path) -> None:
     [daemon] = nodes.lay_out(tmp_path, 1)
     host, _, port = daemon.address.rpartition(":")
     with socket.create_server((host, int(port))):
@@ -260,7 +260,7 @@ def test_the_number_of_nodes_is_bounded(nodes: int) -> None:
         main(nodes, None)
 
 
-def test_a_place_that_cannot_be_used(tmp_path: Path) -> None:
+def test_an_unusable_directory(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(NefiaError, match="cannot be used: Not a directory"):
         main(1, str(tmp_path / "file" / "below"))

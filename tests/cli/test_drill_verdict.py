@@ -1,4 +1,4 @@
-"""The verdict of a drill: what is measured, and that each broken promise is noticed."""
+"""A drill's verdict: its measurements, and that it notices each broken promise."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SEEN = Evidence(
 
 
 def broken(**changes: Any) -> dict[str, str]:
-    """The promises that are judged to be broken, and why."""
+    """Return the promises that the verdict finds broken, with the reasons."""
     report = judge(evolve(SEEN, **changes))
     found = {each.promise: each.detail for each in report.findings if each.holds is False}
     assert report.passed == (not found)
@@ -81,7 +81,7 @@ def test_by_hand_the_gap_of_services_begins_with_that_of_changes() -> None:
     ],
 )
 def test_by_hand_it_has_to_be_done(kind: str, causes: dict[int, str], holds: bool) -> None:
-    """Another leader alone proves nothing: leadership may have moved for another reason."""
+    """A new leader alone proves nothing, since leadership may have moved for another reason."""
     report = judge(evolve(SEEN, acted_at=None, kind=kind, causes=causes))
     assert report.passed is holds
 
@@ -93,7 +93,7 @@ def test_without_services_nothing_is_said_of_them() -> None:
     assert not [each for each in report.findings if "services" in each.promise]
 
 
-def test_a_change_that_nobody_acknowledged_may_be_there() -> None:
+def test_an_unacknowledged_change_may_be_present() -> None:
     more = evolve(HOLDS, changes=(*HOLDS.changes, 5))
     assert broken(nodes={"node-2": more, "node-3": more}) == {}
 
@@ -146,7 +146,7 @@ def test_one_node_is_compared_with_nothing() -> None:
     assert report.passed
 
 
-def test_nobody_to_ask_is_no_proof() -> None:
+def test_no_reachable_node_is_no_proof() -> None:
     assert broken(nodes={}).keys() == {
         "every acknowledged change is there once",
         "all nodes hold the same",

@@ -109,7 +109,7 @@ def test_three_nodes_in_one_program(place: Path) -> None:
                     await three.apply(b"", forward=True)
                 await one.ask("transfer_leader", to="c")
                 assert await three.apply(b"c") == b"3"
-            # It has handed over, so the two others go on at once.
+            # It has transferred leadership, so the other two continue at once.
             while not (one.leads or two.leads):  # noqa: ASYNC110
                 await trio.sleep(0.01)
             assert await one.apply(b"d", forward=True) == b"4"
@@ -118,7 +118,7 @@ def test_three_nodes_in_one_program(place: Path) -> None:
 
 
 class Service:
-    """Of a program: it writes down when it began and ended."""
+    """An embedded service that records when it started and stopped."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -136,7 +136,7 @@ class Service:
             self.told.append("ended")
 
 
-def test_leaving_the_block_stops_the_service_in_good_order(place: Path) -> None:
+def test_leaving_the_block_stops_the_service_gracefully(place: Path) -> None:
     service = Service()
     config = config_of(place)
 
@@ -151,10 +151,10 @@ def test_leaving_the_block_stops_the_service_in_good_order(place: Path) -> None:
     run(main)
 
 
-def test_a_node_that_nobody_can_succeed_may_stand_still(
+def test_a_node_without_a_possible_successor_may_stall(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A breakpoint, or a busy machine, must not cost a lone program its life."""
+    """A breakpoint or a busy machine must not kill a program that has no peers."""
     service = Service()
     set_to: set[float] = set()
 
@@ -173,7 +173,7 @@ def test_a_node_that_nobody_can_succeed_may_stand_still(
 
 
 @pytest.mark.parametrize("how", ["cancelled", "raised"])
-def test_so_does_an_end_in_any_other_way(place: Path, how: str) -> None:
+def test_any_other_exit_stops_the_service_too(place: Path, how: str) -> None:
     service = Service()
 
     async def main() -> None:
@@ -194,7 +194,7 @@ def test_so_does_an_end_in_any_other_way(place: Path, how: str) -> None:
     assert service.told[1:] == ["ended"]
 
 
-def test_a_machine_that_fails_is_made_anew(place: Path) -> None:
+def test_a_machine_that_fails_is_rebuilt(place: Path) -> None:
     async def main() -> None:
         async with nefia.open_node(config_of(place), machine=Words) as node:
             await leads(node)
@@ -207,7 +207,7 @@ def test_a_machine_that_fails_is_made_anew(place: Path) -> None:
     run(main)
 
 
-def test_what_the_world_does_wrong_is_raised_as_it_is(place: Path) -> None:
+def test_external_errors_are_raised_unwrapped(place: Path) -> None:
     config = config_of(place)
 
     async def main() -> None:
@@ -260,7 +260,7 @@ class Nameless(Words):
 
 
 @pytest.mark.parametrize("machine", [Generator, Nameless])
-def test_a_machine_that_cannot_be_right(place: Path, machine: type[Words]) -> None:
+def test_an_invalid_machine_is_refused(place: Path, machine: type[Words]) -> None:
     async def main() -> None:
         with pytest.raises(InvalidArgument):
             async with nefia.open_node(config_of(place), machine=machine):
@@ -270,7 +270,7 @@ def test_a_machine_that_cannot_be_right(place: Path, machine: type[Words]) -> No
 
 
 def test_a_command_is_bytes(place: Path) -> None:
-    """Text would be taken here, and not by the nodes that decode it."""
+    """This node would accept text, but the nodes that decode the entry would not."""
 
     async def main() -> None:
         async with nefia.open_node(config_of(place), machine=Words) as node:
@@ -280,7 +280,7 @@ def test_a_command_is_bytes(place: Path) -> None:
     run(main)
 
 
-def test_a_clock_that_stands_still_during_suspend_will_not_do(place: Path) -> None:
+def test_a_clock_that_stops_during_suspend_is_refused(place: Path) -> None:
     async def main() -> None:
         async with nefia.open_node(config_of(place), machine=Words):
             pass

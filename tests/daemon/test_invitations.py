@@ -1,6 +1,6 @@
-"""The port for new machines, and those who should not get in by it.
+"""The join port, with invited machines and with callers that must be refused.
 
-The member is a stub that knows its configuration; the new machine is the command line's own code.
+The member is a stub that knows its configuration. The new machine runs the command line's own code.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ Key = ec.EllipticCurvePrivateKey
 
 @define
 class Member1:
-    """A node as the inviter sees it. `runs`: new machines whose daemons run."""
+    """A node as the inviter sees it. `runs` lists the new machines whose daemons run."""
 
     leads: bool = True
     members: list[str] = field(factory=lambda: ["node-1"])
@@ -123,7 +123,7 @@ def new_key() -> Key:
 
 
 async def join(address: str, token: Token, key: Key | None = None) -> dict[str, Any]:
-    """As the new machine does it."""
+    """Join as the new machine does."""
     answer, _ = await trio.to_thread.run_sync(ask, address, token, key or new_key(), "127.0.0.1:7")
     return answer
 
@@ -147,7 +147,7 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(place: Place) -
     assert stored.stat().st_mode & 0o777 == 0o600
 
 
-async def test_who_is_removed_at_once_is_not_added_again(place: Place) -> None:
+async def test_a_node_that_is_removed_at_once_is_not_added_again(place: Place) -> None:
     await join(*await place.invite())
     place.member.runs.add("node-2")
     await eventually(lambda: "node-2" in place.member.members)
@@ -164,7 +164,7 @@ def refuses(address: str) -> bool:
     return False
 
 
-async def test_a_member_that_does_not_lead_passes_it_on_with_the_authoritys_word(
+async def test_a_follower_forwards_the_join_with_the_cas_signature(
     place: Place,
 ) -> None:
     place.member.leads = False
@@ -182,8 +182,8 @@ async def test_a_member_that_does_not_lead_passes_it_on_with_the_authoritys_word
     assert is_vouched(request["invitation"], authorities, now=time.time(), **said)
 
 
-async def test_who_is_not_invited_gets_nothing(place: Place) -> None:
-    """No token, one that was replaced, one that was used, one whose hour is over."""
+async def test_an_uninvited_caller_gets_nothing(place: Place) -> None:
+    """The cases are no token, a replaced one, a used one and an expired one."""
     address, replaced = await place.invite()
     _, token = await place.invite()
     guessed = Token(bytes(len(token.secret)), token.ca_fingerprint)
@@ -205,12 +205,13 @@ def began(answer: dict[str, Any]) -> int:
     return describe(certificate).shown.began_s
 
 
-async def test_a_thief_who_came_first_is_locked_out_when_the_right_machine_is_added(
+async def test_a_thief_that_came_first_is_locked_out_when_the_right_machine_is_added(
     place: Place,
 ) -> None:
-    """It has a certificate for the id, though it never was a member, and by whichever member."""
+    """The thief has a certificate for the id, from any member, although it never was a member."""
     stolen = await place.invite()
-    await trio.sleep(1 - time.time() % 1)  # so that all the rest could fit into one second
+    # Start at a full second, so that the rest can fit into one.
+    await trio.sleep(1 - time.time() % 1)
     thief = await join(*stolen)
     address, token = await place.invite()
     key = new_key()
@@ -221,8 +222,8 @@ async def test_a_thief_who_came_first_is_locked_out_when_the_right_machine_is_ad
     assert place.member.first_second == began(right) > began(thief)
 
 
-async def test_who_was_revoked_gets_a_certificate_that_is_not_locked_out(place: Place) -> None:
-    """Whatever the clocks of the leader of then and of this member say."""
+async def test_a_revoked_node_gets_a_certificate_that_is_not_locked_out(place: Place) -> None:
+    """That holds whatever the clocks of the former leader and of this member say."""
     later = int(time.time()) + 100
     place.member.locks = (RevokedName("node-2", later, 9, 2),)
     assert began(await join(*await place.invite())) == later
@@ -248,12 +249,12 @@ async def test_no_present_members_name_is_given_away(place: Place) -> None:
     with pytest.raises(AlreadyMember):
         await place.inviter.invite("node-1")
     address, token = await place.invite()
-    place.member.members.append("node-2")  # added by hand meanwhile
+    place.member.members.append("node-2")  # It was added by hand meanwhile.
     with pytest.raises(NefiaError):
         await join(address, token)
 
 
-async def test_without_the_authoritys_key_nobody_is_invited(place: Place) -> None:
+async def test_without_the_ca_key_no_invitation_is_made(place: Place) -> None:
     (place.directory / CA_KEY).unlink()
     with pytest.raises(TLSFailed, match="cannot use the CA key"):
         await place.inviter.invite("node-2")
@@ -268,7 +269,7 @@ async def test_a_token_is_shown_to_no_other_cluster(place: Place) -> None:
 
 
 class Middle:
-    """Who stands between, with a certificate of the same authority: a web server's, or stolen."""
+    """A man in the middle with a certificate of the same CA: a web server's, or a stolen one."""
 
     def __init__(self, directory: Path, member: str) -> None:
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -278,7 +279,7 @@ class Middle:
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
 
     def pass_on(self, change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
-        """One exchange; the member's answer is `change`d."""
+        """Relay one exchange, and apply `change` to the member's answer."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         with (
@@ -298,7 +299,7 @@ class Middle:
 
 
 @pytest.mark.parametrize("answers_itself", [False, True])
-async def test_nobody_in_the_middle_gets_in_or_is_believed(
+async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
     place: Place, nursery: trio.Nursery, answers_itself: bool
 ) -> None:
     from nefia.cli.cluster.bootstrap import certify
@@ -319,7 +320,9 @@ async def test_nobody_in_the_middle_gets_in_or_is_believed(
     assert (await join(address, token))["node_id"] == "node-2", "the token is still good"
 
 
-async def test_an_error_from_anyone_steers_no_terminal(place: Place, nursery: trio.Nursery) -> None:
+async def test_an_error_from_anyone_cannot_control_the_terminal(
+    place: Place, nursery: trio.Nursery
+) -> None:
     address, token = await place.invite()
     middle = Middle(place.directory, address)
     error = {"code": "permission", "message": "no\x1b[2J", "hint": "x" * 5000, "changed": "\x1b"}
@@ -331,7 +334,7 @@ async def test_an_error_from_anyone_steers_no_terminal(place: Place, nursery: tr
     assert refused.value.changed is False
 
 
-async def test_an_error_that_is_none_is_no_answer(place: Place, nursery: trio.Nursery) -> None:
+async def test_a_malformed_error_is_no_answer(place: Place, nursery: trio.Nursery) -> None:
     address, token = await place.invite()
     middle = Middle(place.directory, address)
     nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": "no"})
@@ -339,7 +342,9 @@ async def test_an_error_that_is_none_is_no_answer(place: Place, nursery: trio.Nu
         await join(middle.address, token)
 
 
-async def test_garbage_costs_nobody_anything(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_garbage_affects_no_other_caller(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(invitations, "EXCHANGE_SECONDS", 1.0)
     address, token = await place.invite()
     silent = [socket.create_connection(parse_address(address)) for _ in range(80)]
@@ -370,7 +375,7 @@ async def test_garbage_costs_nobody_anything(place: Place, monkeypatch: pytest.M
         connection.close()
 
 
-async def test_strangers_who_guess_do_not_end_the_invitations_of_others(place: Place) -> None:
+async def test_guessing_does_not_invalidate_the_invitations_of_others(place: Place) -> None:
     address, token = await place.invite()
     for _ in range(120):
         with pytest.raises(Permission):
@@ -386,7 +391,7 @@ async def test_invitations_outlive_the_daemon(place: Place, nursery: trio.Nurser
     assert (await join(again._address, token))["node_id"] == "node-2"
 
 
-async def test_a_disk_that_takes_nothing_costs_nobody_anything(
+async def test_a_disk_that_refuses_writes_does_no_harm(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""What a log may hold."""
+"""The format and escaping of log lines."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from nefia.daemon.logs import printable_values, renderer_for
 
 
-def test_nothing_in_a_log_speaks_to_a_terminal() -> None:
+def test_nothing_in_a_log_controls_a_terminal() -> None:
     said = {"reason": "\x1b[2J\x9b31mred\u202e", "peers": ["a\x07b"], "count": 1, "who": "Zoë 節"}
     told = printable_values(None, "", said)
     assert told == {
@@ -34,8 +34,8 @@ def test_a_trace_keeps_its_lines() -> None:
         ),
     ],
 )
-def test_a_line_says_first_what_has_happened(environ: dict[str, str], line: str) -> None:
-    """A journal shows time and level itself."""
+def test_a_line_begins_with_the_event(environ: dict[str, str], line: str) -> None:
+    """The journal shows the time and level itself."""
     event = {"peer": "node-2", "why": "a b", "event": "peer_lost"}
     event |= {"level": "warning", "timestamp": "now"}
     assert renderer_for(environ)(None, "warning", event) == line

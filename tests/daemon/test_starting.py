@@ -1,4 +1,4 @@
-"""What `nefia daemon` does before it is one."""
+"""The checks and imports of `nefia daemon` before it starts the node."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def loaded_by(program: str) -> set[str]:
 
 
 def test_a_plain_daemon_imports_only_what_it_needs() -> None:
-    """What TLS, services, HTTP, the command line and rich tracebacks need stays out."""
+    """The libraries for TLS, services, HTTP, the command line and rich tracebacks stay unloaded."""
     program = (
         "import os, nefia.daemon.main; from nefia.daemon import logs; "
         "logs.configure(os.environ); "

@@ -1,4 +1,4 @@
-"""Which examples test_examples.py leaves to other tests, and to which."""
+"""The examples that test_examples.py leaves to other tests."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class Block:
     kind: str
     text: str
     output: str = ""
-    """What the last command prints, if the page shows it."""
+    """The output of the last command, if the page shows it."""
 
     def __str__(self) -> str:
         return f"{self.page}:{self.line}"
@@ -124,7 +124,8 @@ def misuse(command: str) -> str:
     Values are ignored, because they may be placeholders.
     """
     words = shlex.split(command.replace("[--", "--"), comments=True)
-    words = words[words.index("--") :] if "--" in words else words  # another program's, then ours
+    # The words before `--` belong to another program.
+    words = words[words.index("--") :] if "--" in words else words
     current: click.Command = root
     for word in words[words.index("nefia") + 1 :] if "nefia" in words else ():
         if word in _ENDS:

@@ -1,4 +1,4 @@
-"""The MCP server in this process, before a daemon of canned answers."""
+"""The MCP server in this process, against a fake daemon with canned answers."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ MEMBER = {
 
 @define
 class FakeAdmin:
-    """`answers` by action: a result or an error. `asked` is what was asked, in order."""
+    """`answers` maps each action to a result or an error. `asked` records the requests in order."""
 
     answers: dict[str, dict[str, Any] | NefiaError]
     asked: list[tuple[str, dict[str, object]]] = field(factory=list)
@@ -108,7 +108,7 @@ async def tools_of(server: Server) -> dict[str, Tool]:
         return {tool.name: tool for tool in (await client.list_tools()).tools}
 
 
-async def test_the_tools_say_what_they_do() -> None:
+async def test_the_tools_describe_themselves() -> None:
     tools = await tools_of(server_of(FakeAdmin({})))
     assert tools.keys() == CHANGING | READING
     for name, tool in tools.items():
@@ -132,12 +132,12 @@ async def test_names_without_dots() -> None:
     assert tools.keys() == {name.replace(".", "_") for name in CHANGING | READING}
 
 
-async def test_a_structured_answer_with_what_later_versions_add() -> None:
+async def test_a_structured_answer_keeps_fields_of_later_versions() -> None:
     result = await call(server_of(FakeAdmin({"status": STATUS})), "status")
     assert not result.is_error
     assert result.structured_content is not None
     assert result.structured_content.items() >= STATUS.items()
-    assert result.structured_content["why"] == []  # a daemon that gives no evidence
+    assert result.structured_content["why"] == []  # This daemon gives no evidence.
     assert json.loads(text_of(result)) == result.structured_content
 
 
@@ -247,7 +247,7 @@ async def test_an_error_has_its_code_and_the_next_step(error: NefiaError, lines:
     ],
 )
 async def test_faulty_arguments_change_nothing(arguments: dict[str, Any], what: str) -> None:
-    """A misspelt dry_run that was ignored would remove the node."""
+    """Ignoring a misspelt dry_run would remove the node."""
     admin = FakeAdmin({"remove_peer": {"changed": True}})
     result = await call(server_of(admin), "remove_peer", **arguments)
     assert result.is_error
@@ -261,7 +261,7 @@ async def test_an_unknown_tool() -> None:
 
 
 class TestReadOnly:
-    async def test_lists_only_what_reads(self) -> None:
+    async def test_lists_only_reading_tools(self) -> None:
         assert (await tools_of(server_of(FakeAdmin({}), read_only=True))).keys() == READING
 
     @pytest.mark.parametrize("name", ["init", "add_peer", "remove_peer"])
@@ -282,7 +282,7 @@ class TestReadOnly:
         assert admin.asked == []
 
     async def test_without_it_the_same_calls_pass(self) -> None:
-        """Else the two tests above would show nothing."""
+        """Otherwise the two tests above would prove nothing."""
         admin = FakeAdmin(
             {
                 "init": {"cluster_id": "c1"},

@@ -1,4 +1,4 @@
-"""`nefia mcp serve` over stdio with the official client, before real daemons."""
+"""`nefia mcp serve` over stdio with the official client, against real daemons."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def reads_what_others_wrote_as_data(client: Client, leader: Daemon) -> Non
 
 @pytest.fixture
 def two(place: Path) -> Iterator[Cluster]:  # noqa: F811
-    """Neither initialised nor started."""
+    """Two nodes that are neither initialized nor started."""
     with new_cluster(place, 2, raft=PATIENT) as cluster:
         yield cluster
 
@@ -126,7 +126,7 @@ async def test_a_cluster_is_made_and_unmade(two: Cluster) -> None:
         assert [each["id"] for each in members] == ["node-1"]
 
 
-async def test_read_only_before_a_real_daemon(two: Cluster) -> None:
+async def test_read_only_against_a_real_daemon(two: Cluster) -> None:
     first, second = two.daemons
     async with agent(first, "--read-only") as client:
         assert (await refused(client, "init")).startswith("permission: ")
@@ -141,7 +141,7 @@ async def test_read_only_before_a_real_daemon(two: Cluster) -> None:
 
 
 def test_it_ends_with_its_client(two: Cluster) -> None:
-    """Nobody is left behind when the agent closes stdin, and stdout carries nothing else."""
+    """No process is left when the agent closes stdin, and stdout carries only the protocol."""
     command = two.daemons[0].argv("mcp", "serve")
     done = subprocess.run(
         command, input="", capture_output=True, text=True, timeout=SECONDS, check=False

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.timeout(90)]
 
 
 def observable(daemon: Daemon, events_port: int) -> str:
-    """Have it listen, and run a service when it leads; returns where it listens."""
+    """Configure an HTTP listener and a service on the node, and return the listener's address."""
     [port] = free_ports(1)
     config = json.loads(daemon.config.read_text())
     config["http"] = {"listen": f"127.0.0.1:{port}"}
@@ -33,7 +33,7 @@ def observable(daemon: Daemon, events_port: int) -> str:
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[tuple[Cluster, dict[str, str]]]:
-    """Formed, and where each node listens. One for all tests: the last of them kills it."""
+    """A formed cluster and its HTTP addresses. All tests share it, and the last one kills it."""
     with (
         tempfile.TemporaryDirectory(prefix="nefia-") as directory,
         new_cluster(Path(directory)) as cluster,
@@ -58,14 +58,14 @@ def text(url: str) -> str:
 
 
 def count(metrics: str, name: str) -> float:
-    """The value of a metric without labels."""
+    """Return the value of a metric without labels."""
     [line] = [line for line in metrics.splitlines() if line.startswith(f"nefia_{name} ")]
     return float(line.split()[1])
 
 
 @pytest.mark.skipif(BROWSER is None, reason="needs chromium")
 def test_the_page_in_a_browser(three: tuple[Cluster, dict[str, str]], tmp_path: Path) -> None:
-    """It runs under its own policy, and shows what there is; a screenshot is left behind."""
+    """The page works under its content security policy. The test leaves a screenshot behind."""
     cluster, at = three
     leader = cluster.wait_healthy()
     leader.call("queue_push", payload={"a": 1}, queue="<b>mail")

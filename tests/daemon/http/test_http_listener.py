@@ -1,4 +1,4 @@
-"""The listener before canned answers, over real sockets."""
+"""The HTTP listener with canned answers, over real sockets."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ WELL: Answers = {
 
 
 class Canned:
-    """Answers as a daemon's `_answer` does; `asked` is what came."""
+    """Answers as a daemon's `_answer` does. `asked` records the requests."""
 
     def __init__(self, answers: Answers) -> None:
         self.answers = answers
@@ -55,7 +55,7 @@ class Canned:
 
 @asynccontextmanager
 async def listening(answer: Callable[[bytes], Awaitable[bytes]]) -> AsyncIterator[int]:
-    """The port."""
+    """Run a listener, and yield its port."""
     [port] = free_ports(1)
     async with trio.open_nursery() as nursery:
         await nursery.start(HttpListener(f"127.0.0.1:{port}", answer).run)
@@ -76,7 +76,7 @@ async def test_a_leader(path: str, code: int) -> None:
         assert answered.headers["cache-control"] == "no-store"
 
 
-async def test_without_a_leader_the_reason_is_told() -> None:
+async def test_without_a_leader_the_reason_is_given() -> None:
     async with listening(Canned({"status": status(BOTH, **NONE)})) as port:
         answered = await get(port, "/readyz")
         assert (await get(port, "/livez")).code == 200
@@ -84,7 +84,7 @@ async def test_without_a_leader_the_reason_is_told() -> None:
     assert json.loads(answered.body)["reasons"] == ["no leader is known"]
 
 
-async def test_liveness_asks_nobody() -> None:
+async def test_liveness_needs_no_status() -> None:
     canned = Canned({})
     async with listening(canned) as port:
         assert (await get(port, "/livez")).code == 200
@@ -139,7 +139,7 @@ async def test_the_overview_is_made_once_for_many() -> None:
     assert (overview["services_of"], overview["services"]) == ("node-2", [VPN])
 
 
-async def test_the_overview_says_what_is_missing() -> None:
+async def test_the_overview_names_missing_data() -> None:
     canned = Canned(WELL | {"members": NoLeader("no leader is known")})
     async with listening(canned) as port:
         overview = json.loads((await get(port, "/api/overview")).body)
@@ -168,7 +168,7 @@ async def test_nothing_can_be_changed(method: str) -> None:
     assert canned.asked == []
 
 
-async def test_a_mistake_in_an_answer_ends_one_request(
+async def test_a_bug_in_an_answer_ends_one_request(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     async def mistaken(line: bytes) -> bytes:
@@ -191,22 +191,24 @@ async def test_a_header_without_end() -> None:
         assert (await get(port, "/livez")).code == 200
 
 
-async def test_silent_connections_keep_nobody_from_being_answered() -> None:
-    """They once had all places for 15 s, and a load balancer dropped the leader."""
+async def test_silent_connections_block_no_request() -> None:
+    """If they could hold all slots for 15 s, a load balancer would drop the leader."""
     async with listening(Canned(WELL)) as port:
         silent = [
             await trio.open_tcp_stream("127.0.0.1", port) for _ in range(server.MAX_CONNECTIONS)
         ]
-        await silent[-1].send_all(b"GET /lea")  # the beginning of a request is none
+        await silent[-1].send_all(b"GET /lea")  # An incomplete request does not count as one.
         with trio.fail_after(5):
             assert (await get(port, "/leader")).code == 200
-            with suppress(trio.BrokenResourceError):  # reset, or ended
+            with suppress(trio.BrokenResourceError):  # The connection is reset or closed.
                 assert await silent[0].receive_some() == b"", "the oldest has made room"
         for stream in silent:
             await stream.aclose()
 
 
-async def test_who_waits_for_an_answer_keeps_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_waits_for_an_answer_keeps_its_slot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
     asked, go_on = trio.Event(), trio.Event()
     canned = Canned(WELL)
@@ -241,7 +243,7 @@ async def test_a_client_that_does_not_read_delays_no_end() -> None:
         async with listening(Canned(WELL)) as port:
             stream = await connect(port)
             with trio.CancelScope() as held_up:
-                while True:  # until the buffers of both sides are full, which the kernel sizes
+                while True:  # Send until both sides' buffers, which the kernel sizes, are full.
                     held_up.deadline = trio.current_time() + 1
                     await stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 100_000)
             patience.deadline = trio.current_time() + 4
@@ -250,7 +252,7 @@ async def test_a_client_that_does_not_read_delays_no_end() -> None:
 
 async def connect(port: int) -> trio.SocketStream:
     stream = await trio.open_tcp_stream("127.0.0.1", port)
-    await trio.testing.wait_all_tasks_blocked(0.02)  # it is accepted
+    await trio.testing.wait_all_tasks_blocked(0.02)  # Wait until it is accepted.
     return stream
 
 

@@ -40,7 +40,7 @@ REMOVED = status([], state="Removed")
         (not_ready, [LEADER, FOLLOWER, LEARNER]),
     ],
 )
-def test_who_is_what(
+def test_the_probes_for_each_role(
     judge: Callable[[dict[str, Any]], list[str]], yes: list[dict[str, Any]]
 ) -> None:
     for each in (
@@ -159,8 +159,8 @@ def test_elections_are_counted() -> None:
         "docs/monitoring.md",
     ],
 )
-def test_what_is_shown_elsewhere_exists(file: str) -> None:
-    """Alerts and dashboards on a metric of another name would be silent for ever."""
+def test_metrics_named_elsewhere_exist(file: str) -> None:
+    """Alerts and dashboards with a wrong metric name would stay silent forever."""
     known = LEADER | {
         "certificate_expires_at": "2026-01-02T00:00:00Z",
         "services": [VPN, TUNNEL],

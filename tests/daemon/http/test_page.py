@@ -83,8 +83,8 @@ def measured(directory: Path, steps: str, width: int) -> Any:
 
 
 def test_it_can_be_read_while_it_changes(tmp_path: Path) -> None:
-    """Selected text stays selected, nothing is read aloud that is as before, and counts stay in
-    view beside a long name."""
+    """Selected text stays selected, screen readers announce only changes, and counts stay in view
+    beside a long name."""
     steps = STEPS.replace("FIRST", json.dumps(overview(12))).replace(
         "SECOND", json.dumps(overview(731))
     )
