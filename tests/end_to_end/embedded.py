@@ -1,9 +1,13 @@
-"""The counter of docs/embedding.md with another service, which would notice a second one.
+"""The counter of docs/embedding.md, with a service that detects a second copy of itself.
 
-`python -m tests.end_to_end.embedded NEFIA.YAML LOCK`: the service holds the lock on the file LOCK
-while it runs, says so, and refuses to end when it is cancelled if there is a file LOCK.stubborn. It
-blocks the event loop once the file LOCK.blocks names its node; if there is a file LOCK.untimed, no
-timer ends its process then.
+    python -m tests.end_to_end.embedded NEFIA.YAML LOCK
+
+The service locks the file LOCK while it runs, and prints OVERLAP if it cannot. Marker files change
+its behaviour:
+
+* LOCK.stubborn: it ignores cancellation.
+* LOCK.blocks: it blocks the event loop if the file names its node.
+* LOCK.untimed: no kill timer ends its process.
 """
 
 from __future__ import annotations

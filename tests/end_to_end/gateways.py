@@ -1,11 +1,12 @@
 """Three gateways between a client and an inner server, run by nefia or by keepalived.
 
-    client 192.0.2.100 ── eth0  192.0.2.1-3, floating .10
-                          eth1  10.88.0.1-3, floating .10 ── server 10.88.0.100
-                          eth2  10.231.7.1-3, among themselves
+    client 192.0.2.100 ── eth0  192.0.2.1-3, VIP .10
+                          eth1  10.88.0.1-3, VIP .10 ── server 10.88.0.100
+                          eth2  10.231.7.1-3, between the gateways
 
-With a tunnel the client is 10.77.0.11, and reaches the server through it. Only a SYN from the
-client's side begins a connection: so none goes on through a gateway that has not been told of it.
+With a tunnel, the client is 10.77.0.11 and reaches the server through it. The firewall accepts new
+connections only by a SYN from the client's side, so a connection survives a failover only if the
+new gateway has its conntrack entry.
 """
 
 from __future__ import annotations
@@ -53,15 +54,15 @@ table inet gateway {{
 CONNTRACKD = ("conntrackd", "-C", str(CONFIGURATION))
 RESTARTING = 'while :; do "$@"; sleep 0.1; done'
 UNIT = f"while sleep 0.2; do [ -e {CONFIGURATION} ] && rm -f {LOCK} && {' '.join(CONNTRACKD)}; done"
-"""What systemd does on a real machine: for the guard, and for conntrackd."""
+"""These loops restart the guard and conntrackd, as systemd does on a real machine."""
 SUSPECT_SECONDS = 660.0
-"""More than a node is passed over that has failed again and again."""
+"""Longer than the longest time for which a repeatedly failing node is passed over."""
 
 needs_conntrackd = needs(*TOOLS, "conntrackd")
 
 
 def signal_all(host: Host, number: signal.Signals, program: str | None = None) -> None:
-    """To what runs on the host, or to those of one name."""
+    """Signal all processes on the host, or those of one program."""
     for pid in set(host.processes()) - {host.pid}:
         with suppress(ProcessLookupError, FileNotFoundError):
             if program in (None, Path(f"/proc/{pid}/comm").read_text().strip()):
@@ -69,7 +70,7 @@ def signal_all(host: Host, number: signal.Signals, program: str | None = None) -
 
 
 class Gateways(Opened):
-    """The network, and what can befall a gateway. They go by their number, from 0."""
+    """The network, and the faults of a gateway. Gateways are numbered from 0."""
 
     def __init__(self, directory: Path, *, tunnel: bool = False) -> None:
         self._directory, self._tunnel = directory, tunnel
@@ -88,14 +89,14 @@ class Gateways(Opened):
         switches["eth1"].plug_in(self.server, f"{SERVER}/24")
         for host, gateway in ((self.client, OUTSIDE), (self.server, INSIDE)):
             host.run("ip", "route", "add", "default", "via", gateway)
-            # Else a trial would begin with the round-trip times that the one before has suffered.
+            # Otherwise a trial would inherit the round-trip times that the previous one suffered.
             host.run("sysctl", "-qw", "net.ipv4.tcp_no_metrics_save=1")
-        self._hub_file = self._dig_tunnel() if self._tunnel else None
+        self._hub_file = self._set_up_tunnel() if self._tunnel else None
 
     def _keep(self, number: int, *argv: str) -> int:
         return self.hosts[number].keep(*argv, output=self._directory / f"{argv[0]}-{number}.log")
 
-    def _dig_tunnel(self) -> Path:
+    def _set_up_tunnel(self) -> Path:
         hub, client = new_pair(), new_pair()
         theirs = write_tunnel(
             self._directory / "client",
@@ -117,12 +118,14 @@ class Gateways(Opened):
         return Traffic(self.client, self.server, TARGETS)
 
     def holds(self, number: int) -> bool:
-        """Whether it has both virtual IPes. Without an exec, since it is asked often."""
+        """Return whether the gateway has both virtual IPs. This is polled, so it runs no
+        program.
+        """
         local = Path(f"/proc/{self.hosts[number].pid}/net/fib_trie").read_text().split()
         return OUTSIDE in local and INSIDE in local
 
     def holder(self, *, but: int | None = None) -> int:
-        """Waits until there is one."""
+        """Wait until a gateway has the virtual IPs, and return its number."""
         others = {0, 1, 2} - {but}
         found: list[int] = at_leisure(
             lambda: [*filter(self.holds, others)], "one has the addresses"
@@ -130,20 +133,20 @@ class Gateways(Opened):
         return found[0]
 
     def knows(self, number: int, traffic: Traffic) -> bool:
-        """Whether another gateway has told it of all these connections."""
+        """Return whether another gateway has synchronized all these connections to this one."""
         lines = self.hosts[number].run(*CONNTRACKD, "-e", check=False).splitlines()
         words = {word for line in lines if "ESTABLISHED" in line for word in line.split()}
         return all(f"sport={port}" in words for port in traffic.ports)
 
     def cut_power(self, number: int) -> None:
-        """Nothing leaves it any more, not even a RST."""
+        """Simulate a power loss. No packet leaves the gateway, not even a RST."""
         links = ", ".join(NETWORKS)
         dark = f"chain out {{ type filter hook egress devices = {{ {links} }} priority 0; drop; }}"
         self.hosts[number].run("nft", f"table netdev dark {{\n{dark}\n}}")
         signal_all(self.hosts[number], signal.SIGSTOP)
 
     def boot(self, number: int) -> None:
-        """After `cut_power`: its kernel and its /run know nothing. `start` has to follow."""
+        """Reset the network state and /run after `cut_power`. `start` must follow."""
         host = self.hosts[number]
         signal_all(host, signal.SIGKILL)
         self.kill(number)
@@ -156,7 +159,7 @@ class Gateways(Opened):
         self._keep(number, "sh", "-c", UNIT)
 
     def settle(self) -> int:
-        """Until each could take over; returns the one that serves."""
+        """Wait until every gateway is ready for a failover, and return the active one."""
         for host in self.hosts:
             at_leisure(lambda: host.run(*CONNTRACKD, "-s", check=False), "conntrackd runs")  # noqa: B023
         at_leisure(lambda: sum(map(self.holds, range(3))) == 1, "only one has the addresses")
@@ -164,19 +167,19 @@ class Gateways(Opened):
 
     @abstractmethod
     def start(self, number: int) -> None:
-        """Its daemon."""
+        """Start the gateway's daemon."""
 
     @abstractmethod
     def kill(self, number: int) -> None:
-        """SIGKILL to its daemon."""
+        """Send SIGKILL to the gateway's daemon."""
 
     @abstractmethod
     def transfer(self, source: int, target: int) -> None:
-        """As planned."""
+        """Perform a switchover."""
 
 
 class NefiaGateways(Gateways):
-    """As docs/connection-tracking.md has them."""
+    """Gateways configured as in docs/connection-tracking.md."""
 
     def __init__(
         self,
@@ -212,7 +215,7 @@ class NefiaGateways(Gateways):
         return daemon
 
     def _start_guards(self, *numbers: int) -> None:
-        """Before the daemons, and outlasting them, as under systemd."""
+        """Start the guards before the daemons and independently of them, as systemd does."""
         logs = {number: self._directory / f"guard-{number}.log" for number in numbers}
         for number, log in logs.items():
             guard = self.daemons[number].argv("guard")
@@ -226,11 +229,11 @@ class NefiaGateways(Gateways):
         self._start_guards(number)
 
     def settle(self) -> int:
-        def are_fit() -> bool:
+        def are_eligible() -> bool:
             members = self.cluster.wait_healthy().call("members")["members"]
             return all(each["fitness"] == "fit" for each in members)
 
-        at_leisure(are_fit, "all can serve", SUSPECT_SECONDS)
+        at_leisure(are_eligible, "all can serve", SUSPECT_SECONDS)
         return super().settle() if self._flows else self.holder()
 
     def start(self, number: int) -> None:
@@ -275,10 +278,11 @@ vrrp_instance gateway {{
 
 
 class KeepalivedGateways(Gateways):
-    """With nefia's configuration of conntrackd, and the commands of its primary-backup.sh.
+    """Uses nefia's conntrackd configuration, and the commands of conntrackd's primary-backup.sh.
 
-    A transfer is a fault by a tracked file, and goes to whichever has the highest priority. So the
-    addresses move between the first two, and a second transfer brings them back.
+    A switchover is a fault signalled through a tracked file, and the gateway with the highest
+    priority wins. So the addresses move between the first two, and a second switchover brings them
+    back.
     """
 
     def open(self, stack: ExitStack) -> None:
@@ -320,7 +324,7 @@ class KeepalivedGateways(Gateways):
         at_leisure(lambda: "BACKUP STATE" in log.read_text(), "keepalived runs")
 
     def kill(self, number: int) -> None:
-        """Its VRRP process notices, and resigns: much as nefia's guard."""
+        """keepalived's VRRP process notices and resigns, much as nefia's guard does."""
         os.kill(self._pids[number], signal.SIGKILL)
 
     def transfer(self, source: int, target: int) -> None:

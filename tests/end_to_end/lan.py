@@ -22,7 +22,7 @@ SERVICE = {"name": "ip", "kind": "address", "addresses": [f"{V4}/24", f"{V6}/64"
 
 
 class Lan(Opened):
-    """The nodes are configured but not started: `form` does that."""
+    """The nodes are configured, but only `form` starts them."""
 
     def __init__(self, directory: Path, services, *, count=3, raft=PATIENT, over_ipv6=False):
         self._directory, self._services, self._count = directory, services, count
@@ -60,7 +60,7 @@ class Lan(Opened):
         return self.serving()
 
     def serving(self):
-        """The leader, once it runs all services."""
+        """Wait until the leader runs all services, and return it."""
 
         def runs():
             leader = self.cluster.leader()
@@ -79,14 +79,15 @@ class Lan(Opened):
         return self.ip(node, "-brief link show eth0").split()[2]
 
     def signal_all(self, node, number: signal.Signals):
-        """To every process on the node's host."""
+        """Signal every process on the node's host."""
         host = self.hosts[node]
         for pid in set(host.processes()) - {host.pid}:
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
     def kill_all(self, node):
-        self.signal_all(node, signal.SIGSTOP)  # so that neither daemon nor guard can clean up
+        # Stop all first, so that neither the daemon nor the guard can clean up.
+        self.signal_all(node, signal.SIGSTOP)
         self.signal_all(node, signal.SIGKILL)
         with suppress(subprocess.TimeoutExpired):
             node.process.wait(10)

@@ -1,11 +1,11 @@
-"""A service that writes down its own life, so that it is known from outside when two of them lived.
+"""A service that records when it runs, so that a test can detect two copies at once.
 
     python -I -S lasting.py DIRECTORY polite|stubborn
 
-At its beginning it takes the lock of DIRECTORY, which all nodes share; to find it taken is the
-violation, and is written down. From then on it writes the time, every millisecond or so, into a
-file of its own, so that its end is known however it comes. A stubborn one ignores SIGTERM, and so
-does a child that it detaches, which holds the lock too. Times are seconds on CLOCK_BOOTTIME.
+At its start it locks DIRECTORY, which all nodes share. Finding the lock taken is a violation, and
+is recorded. It then writes the time to its own file about every millisecond, so its end is known
+however it dies. A stubborn service ignores SIGTERM, and so does its detached child, which holds the
+lock too. Times are seconds on CLOCK_BOOTTIME.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from typing import NoReturn
 
 LOCK = ".lock"
 LIFE = struct.Struct("dd?")
-"""Its begin, its last sign of life, and whether it had the lock. Aligned: no time is torn."""
+"""The start, the last heartbeat, and whether it got the lock. Alignment prevents torn reads."""
 BEAT_SECONDS = 0.001
 
 
 def take_lock(directory: str) -> bool:
-    """Held until all have ended that this process forks from now on."""
+    """Take the lock, which stays held until this process and all its later children have exited."""
     fd = os.open(f"{directory}/{LOCK}", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -36,7 +36,7 @@ def take_lock(directory: str) -> bool:
 
 
 def live(directory: str, service: int, began: float, has_lock: bool) -> NoReturn:
-    """Until killed. The file's name: node, term, pid of the service and of this process of it."""
+    """Write heartbeats until killed, to a file named NODE.TERM.SERVICE_PID.OWN_PID."""
     environment = os.environ
     name = f"{environment['NEFIA_NODE_ID']}.{environment['NEFIA_TERM']}.{service}.{os.getpid()}"
     fresh = f"{directory}/.{name}"
@@ -45,18 +45,18 @@ def live(directory: str, service: int, began: float, has_lock: bool) -> NoReturn
     memory = mmap.mmap(fd, LIFE.size)
     LIFE.pack_into(memory, 0, began, began, has_lock)
     os.rename(fresh, f"{directory}/{name}")
-    # Not by pack_into, which writes zeros first: a reader would see a service without its lock.
+    # pack_into writes zeros first, so a reader could see a service without its lock.
     times = memoryview(memory)[:16].cast("d")
     while True:
         times[1] = time.clock_gettime(time.CLOCK_BOOTTIME)
         time.sleep(BEAT_SECONDS)
 
 
-def main(directory: str, manners: str) -> NoReturn:
+def main(directory: str, mode: str) -> NoReturn:
     has_lock = take_lock(directory)
     began = time.clock_gettime(time.CLOCK_BOOTTIME)
     service = os.getpid()
-    if manners == "stubborn":
+    if mode == "stubborn":
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         if os.fork() == 0:
             os.setsid()

@@ -1,4 +1,4 @@
-"""Copies of the package with changes in them, for daemons to be run from."""
+"""Patched copies of the package, from which daemons can run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests import ROOT
 
 @frozen
 class Patch:
-    """`old` stands exactly once in `file`, and `new` takes its place."""
+    """Replaces `old`, which must occur exactly once in `file`, by `new`."""
 
     file: str
     old: str
@@ -23,7 +23,7 @@ class Patch:
 
 
 def planted(patch: Patch, root: Path = ROOT) -> str:
-    """The text of the changed file."""
+    """Return the text of the patched file."""
     text = (root / patch.file).read_text()
     assert text.count(patch.old) == 1, f"{patch.file} has changed: {patch.old}"
     return text.replace(patch.old, patch.new)
@@ -31,7 +31,7 @@ def planted(patch: Patch, root: Path = ROOT) -> str:
 
 @contextmanager
 def patched_tree(*patches: Patch) -> Iterator[Path]:
-    """A directory with the changed package, from which `python -m nefia` runs it."""
+    """Yield a directory in which `python -m nefia` runs the patched package."""
     with tempfile.TemporaryDirectory(prefix="nefia-patched-") as name:
         tree = Path(name)
         ignored = shutil.ignore_patterns("__pycache__")

@@ -1,10 +1,10 @@
-"""A web server that says which node it is, and a client that goes on asking for it.
+"""A web server that answers with its node's id, and a client that polls it.
 
     python -I -S serving.py serve
     python -I -S serving.py ask ADDRESS
 
-The client writes a line for each answer: when it came, in seconds on CLOCK_BOOTTIME, the node's id
-and the server's pid.
+The client prints a line for each answer: its time in seconds on CLOCK_BOOTTIME, the node's id and
+the server's pid.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ import time
 from typing import NoReturn
 
 PORT = 80
-PATIENCE_SECONDS = 0.1
-"""Of the client, for each question: a new attempt finds a new server sooner than an old one."""
+TIMEOUT_SECONDS = 0.1
+"""The timeout is short, because a new connection finds a new server sooner than an old one."""
 PAUSE_SECONDS = 0.01
 MAX_BYTES = 4096
 
@@ -29,7 +29,7 @@ def serve() -> NoReturn:
             client, _ = server.accept()
             with client:
                 try:
-                    client.settimeout(PATIENCE_SECONDS)
+                    client.settimeout(TIMEOUT_SECONDS)
                     client.recv(MAX_BYTES)
                     client.sendall(answer)
                 except OSError:
@@ -39,7 +39,7 @@ def serve() -> NoReturn:
 def ask(address: str) -> NoReturn:
     while True:
         try:
-            with socket.create_connection((address, PORT), PATIENCE_SECONDS) as server:
+            with socket.create_connection((address, PORT), TIMEOUT_SECONDS) as server:
                 server.sendall(b"GET / HTTP/1.0\r\n\r\n")
                 body = server.recv(MAX_BYTES).partition(b"\r\n\r\n")[2].decode()
         except OSError:

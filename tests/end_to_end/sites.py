@@ -1,9 +1,9 @@
-"""Nodes with one interface to each other and one to their clients, each on a host of its own.
+"""Nodes on hosts of their own, with one interface to each other and one to their clients.
 
     eth1  10.231.7.1 and so on ── switch                  the cluster's own network
     eth0  192.0.2.11 and so on ── switch ── 192.0.2.1     a client, or a router
 
-The addresses towards the clients are those of docs/services.md.
+The client-facing addresses are those of docs/services.md.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ OUTSIDE = "192.0.2.1"
 CLIENT_SIDE = "eth0"
 
 Values: TypeAlias = Mapping[str, Any]
-"""What a node's nefia.yaml has; `cluster` is added to what says its place there."""
+"""The contents of a node's nefia.yaml. `cluster` is merged with the node's generated section."""
 
 
 class Site(Opened):
-    """One node for each of `nodes`, configured and not started."""
+    """One node for each item of `nodes`, configured but not started."""
 
     def __init__(self, directory: Path, nodes: Sequence[Values]) -> None:
         self._directory = directory
@@ -54,12 +54,12 @@ class Site(Opened):
         return daemon
 
     def address_of(self, daemon: Daemon) -> str:
-        """Towards the clients."""
+        """Return the node's client-facing address."""
         return f"192.0.2.{11 + self.cluster.daemons.index(daemon)}"
 
     def host_of(self, daemon: Daemon) -> Host:
         return self.hosts[self.cluster.daemons.index(daemon)]
 
     def set_cable(self, daemon: Daemon, state: str) -> None:
-        """Of the side to the clients: `down` pulls it, `up` puts it back."""
+        """Pull (`down`) or reconnect (`up`) the node's client-facing cable."""
         self._outer.set_port(self._ports[self.cluster.daemons.index(daemon)], state)

@@ -1,4 +1,4 @@
-"""A systemd for the units that the documents show, in namespaces of its own. Needs root."""
+"""A systemd in its own namespaces, for the units that the manual shows. It needs root."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ exec unshare --pid --fork --kill-child --cgroup --mount-proc sh -c '
     mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec env -i PATH="$PATH" container=nefia \\
         SYSTEMD_UNIT_PATH="$0" /lib/systemd/systemd --log-target=null --show-status=no' "$2"
 """
-"""systemd as the first process of a machine that has no other units than those in a directory."""
+"""Boots systemd as PID 1, with only the units of one directory."""
 
 
 class Systemd(Opened):
-    """A host with a systemd of its own, which knows `units` alone."""
+    """A host with its own systemd, which loads only `units`."""
 
     def __init__(self, units: Path) -> None:
         self._units = units
@@ -51,7 +51,7 @@ class Systemd(Opened):
         self.systemctl("start", *BUS)
 
     def _is_removed(self) -> bool:
-        """Groups go from the innermost outwards, and each once nothing runs there."""
+        """Remove the cgroups from the innermost outward. Return False while one has processes."""
         try:
             for path, _, _ in os.walk(self._group, topdown=False):
                 os.rmdir(path)
@@ -64,6 +64,6 @@ class Systemd(Opened):
 
 
 def only_child(pid: int) -> int:
-    """Once it has one."""
+    """Wait until the process has a child, and return its pid."""
     children = Path(f"/proc/{pid}/task/{pid}/children")
     return int(until(children.read_text, f"{pid} has a child"))

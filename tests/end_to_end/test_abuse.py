@@ -1,4 +1,6 @@
-"""Garbage, oversized and partial input on both doors: cut or answered, and nobody else notices."""
+"""Garbage, oversized and partial input on the Raft port and the admin socket harms no other
+user.
+"""
 
 from __future__ import annotations
 
@@ -25,18 +27,18 @@ from tests.waiting import until
 
 STRANGERS = 60
 FRAME_BEGINNING_BYTES = 6 << 20
-CROWDS = 4
+WAVES = 4
 ENTRIES = b"\xdd" + (900_000).to_bytes(4, "big") + b"\x93\x01\x01\xc0" * 900_000
-"""A list of so many of [1, 1, nil], in msgpack."""
+"""A msgpack list of 900,000 times [1, 1, nil]."""
 MAX_GROWTH_KIB = 48 * 1024
-"""What abuse may cost in memory: buffers in flight, not what was sent."""
+"""Bad input may cost memory for buffers in flight, but not for all that was sent."""
 
 pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """One for all tests here: that nobody notices anything is what they prove."""
+    """All tests share one cluster, since they show that bad input leaves it undisturbed."""
     with (
         tempfile.TemporaryDirectory(prefix="nefia-") as name,
         new_cluster(Path(name), raft=PATIENT) as three,
@@ -50,12 +52,12 @@ def dial(daemon: Daemon) -> socket.socket:
 
 
 def send_quietly(connection: socket.socket, data: bytes) -> None:
-    with suppress(OSError):  # cut in the middle: that is an answer too
+    with suppress(OSError):  # The daemon may close the connection midway, which is acceptable.
         connection.sendall(data)
 
 
 def read_to_the_end(connection: socket.socket) -> None:
-    """Until the other side has ended the connection; a reset is an end. Raises TimeoutError."""
+    """Read until the peer closes or resets the connection. Raises TimeoutError."""
     with suppress(ConnectionError):
         while connection.recv(65536):
             pass
@@ -71,7 +73,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("kind", GARBAGE)
-def test_garbage_on_the_raft_port_is_cut(cluster: Cluster, kind: str) -> None:
+def test_garbage_on_the_raft_port_closes_the_connection(cluster: Cluster, kind: str) -> None:
     leader = cluster.wait_leader()
     term, files = leader.status()["term"], open_files(leader.pid)
     for _ in range(20):
@@ -91,11 +93,11 @@ def test_silent_connections_do_not_keep_the_nodes_apart(cluster: Cluster) -> Non
     idle = [dial(leader) for _ in range(300)]
     try:
         for connection in idle[::2]:
-            send_quietly(connection, b"\0\0\0\x20neff")  # the beginning of something
+            send_quietly(connection, b"\0\0\0\x20neff")  # Send the start of a frame.
         follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
         follower.kill()
         follower.start()
-        follower.wait_ready()  # its connections have to come through
+        follower.wait_ready()  # Its connections must get through.
         cluster.wait_healthy()
         assert leader.status()["term"] == term
         assert memory_kib(leader.pid) - before < MAX_GROWTH_KIB
@@ -105,7 +107,7 @@ def test_silent_connections_do_not_keep_the_nodes_apart(cluster: Cluster) -> Non
 
 
 def speak(daemon: Daemon, name: str, *messages: Message) -> None:
-    """Introduce oneself as `name`, say this, and wait until one is cut off."""
+    """Connect as `name`, send this, and wait until the daemon closes the connection."""
     cluster_id = daemon.status()["cluster_id"]
     hello = Hello(
         purpose=RAFT, node_id=name, instance_id="", cluster_id=cluster_id, incarnation="liar"
@@ -119,15 +121,15 @@ def speak(daemon: Daemon, name: str, *messages: Message) -> None:
         read_to_the_end(connection)
 
 
-def test_unfinished_frames_of_strangers_cost_little_and_give_it_back(cluster: Cluster) -> None:
-    """Once 563 MB, for good. Without TLS anybody can say hello.
+def test_unfinished_frames_of_strangers_cost_little_memory(cluster: Cluster) -> None:
+    """Without TLS anyone can complete a handshake. Unbounded, these frames take 563 MB for good.
 
-    What is given back may stay with the process for its next use, so several crowds are to cost no
-    more than one.
+    The process may keep freed memory for reuse, so the test checks that several waves of
+    connections cost no more than one.
     """
     leader = cluster.wait_leader()
     cluster_id, before = leader.status()["cluster_id"], memory_kib(leader.pid)
-    for _ in range(CROWDS):
+    for _ in range(WAVES):
         strangers = []
         try:
             for number in range(STRANGERS):
@@ -159,8 +161,8 @@ def begin_a_frame(connection: socket.socket, name: str, cluster_id: str) -> None
 
 @pytest.mark.parametrize("purpose", [RAFT, ASK])
 def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose: str) -> None:
-    """Such a message once stopped the event loop for 0.8 s and left 100 MB behind; a member's
-    question took 3.3 s."""
+    """Unbounded, such a message blocks the event loop for 0.8 s and leaves 100 MB behind, and a
+    member's request takes 3.3 s."""
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     before, began = memory_kib(leader.pid), leader.status()
@@ -175,7 +177,7 @@ def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose
         cluster_id=began["cluster_id"],
         incarnation="liar",
     )
-    for _ in range(CROWDS):
+    for _ in range(WAVES):
         with dial(leader) as connection:
             connection.settimeout(15)
             connection.sendall(frame(FrameKind.HANDSHAKE, encode(hello)))
@@ -183,7 +185,7 @@ def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose
             send_quietly(connection, frame(kind, body))
             read_to_the_end(connection)
     ended = leader.status()
-    assert ended["garbage"]["connections"] == began["garbage"]["connections"] + CROWDS
+    assert ended["garbage"]["connections"] == began["garbage"]["connections"] + WAVES
     assert (ended["is_leader"], ended["term"]) == (True, began["term"])
     assert memory_kib(leader.pid) - before < MAX_GROWTH_KIB
 
@@ -201,8 +203,8 @@ LIES: dict[str, dict[str, int]] = {
 
 
 @pytest.mark.parametrize("lie", LIES)
-def test_a_lie_of_a_member_costs_its_connection_only(cluster: Cluster, lie: str) -> None:
-    """Without TLS anybody can call himself a member, and with it one that was taken over."""
+def test_a_forged_message_costs_only_its_connection(cluster: Cluster, lie: str) -> None:
+    """Without TLS anyone can claim to be a member. With TLS, a compromised member can do this."""
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     term = leader.status()["term"]
@@ -263,7 +265,7 @@ def test_bad_lines_get_an_answer_each(cluster: Cluster) -> None:
     assert "Traceback" not in leader.log_text
 
 
-def test_lines_without_end_and_readers_that_do_not_read(cluster: Cluster) -> None:
+def test_endless_lines_and_clients_that_do_not_read(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     before = memory_kib(leader.pid)
     with admin(leader) as endless, admin(leader) as deaf:

@@ -1,4 +1,4 @@
-"""Damaged and foreign data directories on real daemons: each its message, and the way back."""
+"""Real daemons on corrupt or foreign data directories: each error message, and the remedy."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def newest_segment(log: Path) -> Path:
     return max(log.glob("*.log"))
 
 
-def spoil_entry(log: Path) -> None:
-    """A bit in the first piece."""
+def corrupt_entry(log: Path) -> None:
+    """Flip a bit in the first record."""
     with newest_segment(log).open("r+b") as file:
         file.seek(BLOCK_BYTES + 200)
         byte = file.read(1)[0]
@@ -43,10 +43,10 @@ def corrupt_format3(log: Path) -> None:
     log.write_bytes(b"a database")
 
 
-HEALED: dict[str, Callable[[Path], None]] = {
+REPAIRED: dict[str, Callable[[Path], None]] = {
     "cut": lambda log: os.truncate(newest_segment(log), 5000),
     "missing segment": lambda log: newest_segment(log).unlink(),
-    "damaged entry": spoil_entry,
+    "damaged entry": corrupt_entry,
     "missing": shutil.rmtree,
 }
 REFUSED: dict[str, tuple[Callable[[Path], None], int, str]] = {
@@ -54,11 +54,11 @@ REFUSED: dict[str, tuple[Callable[[Path], None], int, str]] = {
     "newer format": (newer_format, 5, "newer_format"),
     "corrupt format 3": (corrupt_format3, 1, "not an LMDB data file"),
 }
-"""(what is done to the log, the daemon's exit code, what it says)"""
+"""Each case is (change to the log, the daemon's exit code, its message)."""
 
 
 def refused_start(daemon: Daemon) -> subprocess.CompletedProcess[str]:
-    """A daemon that does not run. Its own end, not a signal's, and no traceback."""
+    """Start a daemon that must exit by itself, without a signal or a traceback."""
     done = daemon.cli("daemon")
     assert done.returncode > 0, "a signal killed it"
     assert "Traceback" not in done.stderr
@@ -74,7 +74,7 @@ def put_back(sound: Path, log: Path) -> None:
     shutil.copy(sound.with_name(IDENTITY_FILE), log.with_name(IDENTITY_FILE))
 
 
-def test_what_cannot_be_this_nodes_log_is_refused(place: Path) -> None:
+def test_a_log_that_cannot_be_this_nodes_is_refused(place: Path) -> None:
     with new_cluster(place) as cluster:
         cluster.form()
         leader, follower, _ = cluster.daemons
@@ -102,7 +102,7 @@ def test_what_cannot_be_this_nodes_log_is_refused(place: Path) -> None:
             if code == 1:
                 assert "remove-peer" in refused.stderr, name
 
-        # As the message and docs/members.md say: remove, empty, start, add.
+        # Follow the message and docs/members.md: remove, empty, start, add.
         leader = cluster.wait_leader()
         removed = leader.cli("cluster", "remove-peer", "node-2", "--reason", "damaged disk")
         assert removed.returncode == 0, removed.stderr
@@ -115,11 +115,11 @@ def test_what_cannot_be_this_nodes_log_is_refused(place: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_damaged_log_heals_by_itself(place: Path) -> None:
+def test_a_corrupt_log_is_repaired_automatically(place: Path) -> None:
     with new_cluster(place, raft={"trailing_logs": 1, "snapshot_retain": 1}) as cluster:
         cluster.form()
         follower = cluster.daemons[1]
-        for number, damage in enumerate(HEALED.values()):
+        for number, damage in enumerate(REPAIRED.values()):
             for _ in range(10):
                 cluster.wait_leader().call("queue_push", payload=number)
             cluster.wait_equal()
@@ -129,10 +129,10 @@ def test_a_damaged_log_heals_by_itself(place: Path) -> None:
             follower.wait_ready()
             cluster.wait_healthy()
             cluster.wait_equal()
-        assert len(all_tasks(follower)) == 10 * len(HEALED)
+        assert len(all_tasks(follower)) == 10 * len(REPAIRED)
 
         follower.call("snapshot")
-        # The log before a snapshot goes with the next write.
+        # The next write deletes the log before a snapshot.
         cluster.wait_healthy().call("queue_push", payload="more")
         cluster.wait_equal()
         follower.kill()
@@ -142,4 +142,4 @@ def test_a_damaged_log_heals_by_itself(place: Path) -> None:
         follower.wait_ready()
         cluster.wait_healthy()
         cluster.wait_equal()
-        assert len(all_tasks(follower)) == 10 * len(HEALED) + 1
+        assert len(all_tasks(follower)) == 10 * len(REPAIRED) + 1

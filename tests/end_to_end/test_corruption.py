@@ -1,4 +1,4 @@
-"""A share of `python -m tests.trials.corruption`, on real daemons."""
+"""A short run of `python -m tests.trials.corruption`, on real daemons."""
 
 from __future__ import annotations
 

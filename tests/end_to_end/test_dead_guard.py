@@ -1,4 +1,4 @@
-"""A leader whose guard dies makes way, and so must not keep what that guard has brought up."""
+"""A leader whose guard dies resigns, and must not keep the address that the guard added."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon
 from tests.hosts import Host, needs_hosts
 from tests.waiting import until
 
-FLOATING = {"name": "ip", "kind": "address", "address": "192.0.2.10/32", "interface": "lo"}
+VIRTUAL_IP = {"name": "ip", "kind": "address", "address": "192.0.2.10/32", "interface": "lo"}
 
 
 @pytest.mark.netns
 @needs_hosts
-def test_its_address_goes_though_no_other_guard_comes(place: Path) -> None:
+def test_its_address_is_removed_although_no_other_guard_comes(place: Path) -> None:
     with Host() as host:
         prefix = (*host.prefix, "env", "NEFIA_GUARD=unit")
         daemon = Daemon(place, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=prefix)
-        config = json.loads(daemon.config.read_text()) | {"services": [FLOATING]}
+        config = json.loads(daemon.config.read_text()) | {"services": [VIRTUAL_IP]}
         daemon.config.write_text(json.dumps(config))
         guard = host.keep(*daemon.argv("guard"))
         with Cluster([daemon]) as cluster:
             cluster.form()
-            until(lambda: FLOATING["address"] in host.run("ip", "address"), "it is there")
+            until(lambda: VIRTUAL_IP["address"] in host.run("ip", "address"), "it is there")
             os.kill(guard, signal.SIGKILL)
-            until(lambda: FLOATING["address"] not in host.run("ip", "address"), "it is gone")
+            until(lambda: VIRTUAL_IP["address"] not in host.run("ip", "address"), "it is gone")

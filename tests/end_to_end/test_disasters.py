@@ -1,4 +1,4 @@
-"""A share of `disasters`."""
+"""A short run of `tests.trials.disasters`."""
 
 from __future__ import annotations
 

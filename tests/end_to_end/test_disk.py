@@ -1,4 +1,4 @@
-"""A disk without room, and one that hangs, on real processes: clear errors, and nothing is lost."""
+"""Real daemons on a full or hanging disk report clear errors and lose nothing."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ PAYLOAD = "x" * 100_000
 MAX_PUSHES = 2000
 
 SLOW = ("io_submit:error=EAGAIN", "pwrite64,fdatasync,fsync:delay_enter=30000000")
-"""A thread has to write everything, and takes 30 s, or until strace is gone."""
+"""All writes fall back to a thread, and take 30 s or until strace exits."""
 LOST = ("io_submit:retval=1",)
-"""What the kernel was asked to write never ends, until the daemon is started again."""
+"""A submitted write never completes, until the daemon is restarted."""
 
 ERROR_SECONDS = 4.0
 BACK_SECONDS = 15.0
-"""Twice the longest pause that four seconds of errors lead to, and what a busy machine needs."""
+"""Twice the longest backoff after four seconds of errors, plus time for a busy machine."""
 
 needs_strace = pytest.mark.skipif(
     os.geteuid() != 0 or shutil.which("strace") is None,
@@ -41,7 +41,7 @@ needs_mount = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount
 
 @contextmanager
 def small_disk(directory: Path) -> Iterator[None]:
-    """An ext4 of its own, in a file, mounted there for a while."""
+    """Temporarily mount a small ext4 file system from an image file."""
     image = directory.with_suffix(".img")
     with image.open("wb") as file:
         file.truncate(FILE_SYSTEM_MIB << 20)
@@ -60,7 +60,7 @@ def small_disk(directory: Path) -> Iterator[None]:
 
 
 def push_until_refused(daemon: Daemon) -> tuple[list[str], dict[str, Any]]:
-    """(ids of acknowledged tasks, the error that ended it)."""
+    """Return the ids of the acknowledged tasks, and the error that ended the pushes."""
     pushed: list[str] = []
     for _ in range(MAX_PUSHES):
         try:
@@ -85,8 +85,9 @@ def test_a_full_disk_on_a_single_node(place: Path) -> None:
             assert pushed
             assert error["code"] == "timeout"
             assert "No room left" in error["message"]
-            assert node.cli("queue", "push", "1").returncode in (0, 1, 4)  # 0: a small one may fit
-            ballast.unlink()  # room again: it comes back by itself
+            # A small task may still fit, which gives 0.
+            assert node.cli("queue", "push", "1").returncode in (0, 1, 4)
+            ballast.unlink()  # With free space, the node recovers by itself.
             until(lambda: node.ask("queue_push", payload=PAYLOAD), "it serves again", 60)
             kept = {task["id"] for task in all_tasks(node)}
             assert kept >= set(pushed), error
@@ -95,7 +96,7 @@ def test_a_full_disk_on_a_single_node(place: Path) -> None:
 
 
 @needs_mount
-def test_a_leader_with_a_full_disk_makes_way(place: Path) -> None:
+def test_a_leader_with_a_full_disk_resigns(place: Path) -> None:
     cluster: Cluster
     with new_cluster(place) as cluster:
         first = cluster.daemons[0]
@@ -114,7 +115,7 @@ def test_a_leader_with_a_full_disk_makes_way(place: Path) -> None:
 
 
 @needs_mount
-def test_a_follower_with_a_full_disk_holds_nobody_up_and_comes_back(place: Path) -> None:
+def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(place: Path) -> None:
     cluster: Cluster
     with new_cluster(place, raft=PATIENT) as cluster:
         *others, last = cluster.daemons
@@ -136,8 +137,8 @@ def test_a_follower_with_a_full_disk_holds_nobody_up_and_comes_back(place: Path)
 
 
 @needs_mount
-def test_a_leader_whose_file_system_is_frozen_makes_way_and_comes_back(place: Path) -> None:
-    """As for a snapshot of a virtual machine: whoever writes waits, the event loop included."""
+def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(place: Path) -> None:
+    """As during a virtual machine's snapshot, every writer blocks, including the event loop."""
     cluster: Cluster
     with new_cluster(place) as cluster:
         first = cluster.daemons[0]
@@ -160,7 +161,7 @@ def test_a_leader_whose_file_system_is_frozen_makes_way_and_comes_back(place: Pa
 
 @contextmanager
 def hung_disk(daemon: Daemon, *faults: str) -> Iterator[None]:
-    """What the daemon begins to write meanwhile meets the `faults`."""
+    """Inject `faults` into the writes that the daemon starts within this context."""
     injected = [option for fault in faults for option in ("-e", f"inject={fault}")]
     command = ["strace", "-f", "-qq", "-o", os.devnull, *injected, "-p", str(daemon.pid)]
     tracer = subprocess.Popen(command)
@@ -174,7 +175,7 @@ def hung_disk(daemon: Daemon, *faults: str) -> Iterator[None]:
 
 @needs_strace
 def test_a_node_is_back_soon_after_seconds_of_disk_errors(cluster: Cluster) -> None:
-    """It tries again after 1, 2 and 4 s, whatever has failed before."""
+    """It retries after 1, 2 and 4 s, regardless of earlier failures."""
     follower = next(each for each in cluster.daemons if each is not cluster.wait_leader())
     with hung_disk(follower, "io_submit,pwrite64,fdatasync,fsync:error=EIO"):
         end = time.monotonic() + ERROR_SECONDS
@@ -201,27 +202,27 @@ def needs_direct_writes(daemon: Daemon) -> None:
 
 
 def _is_traced(daemon: Daemon) -> bool:
-    """All of its threads: each one may be the one that syncs."""
+    """Return whether all its threads are traced, since any of them may be the one that syncs."""
     statuses = [path.read_text() for path in Path(f"/proc/{daemon.pid}/task").glob("*/status")]
     return bool(statuses) and not any("TracerPid:\t0\n" in status for status in statuses)
 
 
 @needs_strace
 @pytest.mark.parametrize("faults", [SLOW, LOST], ids=["slow", "lost"])
-def test_a_leader_whose_disk_hangs_makes_way_and_comes_back(
+def test_a_leader_whose_disk_hangs_resigns_and_recovers(
     cluster: Cluster, faults: tuple[str, ...]
 ) -> None:
     leader = cluster.wait_leader()
     if faults == LOST:
         needs_direct_writes(leader)
 
-    def makes_way() -> bool:
-        with suppress(NefiaError):  # its followers may well store and confirm it
+    def has_resigned() -> bool:
+        with suppress(NefiaError):  # Its followers may still store and commit it.
             leader.call("queue_push", timeout=0.2, payload="hangs")
         return bool(leader.status()["state"] == "Follower")
 
     with hung_disk(leader, *faults):
-        until(makes_way, "it leads no more")
+        until(has_resigned, "it leads no more")
         next_change(cluster, without=leader)
         assert "a disk write has stalled" in leader.log_text
     if faults == LOST:

@@ -1,4 +1,4 @@
-"""`nefia drill` on real daemons: it measures, it judges, and it leaves nothing behind."""
+"""`nefia drill` on real daemons: its measurements, its verdict and its cleanup."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TIMEOUT_SECONDS = 60
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """Three nodes for all tests here: each leaves them whole. One service runs, one is stopped."""
+    """Three nodes that all tests share and leave healthy. One service runs, and one is stopped."""
     with tempfile.TemporaryDirectory(prefix="nefia-") as name, new_cluster(Path(name)) as three:
         for daemon in three.daemons:
             config = json.loads(daemon.config.read_text())
@@ -42,7 +42,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def leader(cluster: Cluster) -> Daemon:
-    """With all voters answering, and the service running."""
+    """Return the leader, once all voters answer and the service runs."""
 
     def ready() -> Daemon | None:
         found = cluster.wait_healthy()
@@ -73,8 +73,8 @@ def assert_nothing_is_left(cluster: Cluster) -> None:
     assert all_tasks(cluster.daemons[0]) == []
 
 
-def test_handing_over(cluster: Cluster, leader: Daemon) -> None:
-    """From the leader itself."""
+def test_a_switchover(cluster: Cluster, leader: Daemon) -> None:
+    """The drill is started on the leader."""
     report = drill(leader)
     assert report["kind"] == "transfer"
     assert report["before"]["node_id"] == leader.node_id != report["after"]["node_id"]
@@ -83,7 +83,7 @@ def test_handing_over(cluster: Cluster, leader: Daemon) -> None:
 
 
 def test_on_the_leaders_own_machine(leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in every real cluster, no other daemon is there to ask."""
+    """As in every real cluster, the machine has no other daemon to ask."""
     monkeypatch.setattr(runner, "find_clients", lambda own, *_: [own])
     done = run("drill", "--yes", "--state-dir", str(leader.state_dir))
     assert done.exit_code == 0, done.output
@@ -92,7 +92,7 @@ def test_on_the_leaders_own_machine(leader: Daemon, monkeypatch: pytest.MonkeyPa
 
 def test_freezing(cluster: Cluster, leader: Daemon) -> None:
     report = drill(follower(cluster, leader), "--kind", "freeze")
-    # A frozen leader is only missed after heartbeat_timeout, 1 s after its last heartbeat.
+    # Followers miss a frozen leader only after heartbeat_timeout, 1 s after its last heartbeat.
     assert report["gap_ms"] > 500
     assert report["missing"] == []
     assert len(report["compared"]) == 3
@@ -101,7 +101,7 @@ def test_freezing(cluster: Cluster, leader: Daemon) -> None:
 
 
 def test_killing_at_a_terminal(cluster: Cluster, leader: Daemon) -> None:
-    """It asks first. Nobody starts the daemon again, and the report says so."""
+    """The drill asks first. Nothing restarts the daemon, and the report says so."""
     argv = follower(cluster, leader).argv(
         "drill", "--kind", "kill", "--patience", "6s", "-o", "json"
     )
@@ -121,7 +121,7 @@ def test_killing_at_a_terminal(cluster: Cluster, leader: Daemon) -> None:
     assert process.returncode == 0, report
     assert report["missing"] == [leader.node_id]
     assert len(report["compared"]) == 2
-    # The lease and the stop budget are waited out: longer than changes are missed.
+    # Services wait out the lease and the stop budget, so they are down longer than changes are.
     # With the guard's proof, either may be back first.
     assert min(report["services_gap_ms"], report["gap_ms"]) > report["usual_ms"]
     cluster.wait_healthy()
@@ -129,7 +129,9 @@ def test_killing_at_a_terminal(cluster: Cluster, leader: Daemon) -> None:
 
 
 def test_by_hand(cluster: Cluster, leader: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As where the leader is on another machine: it says what to run there, and watches."""
+    """If the leader is on another machine, the drill prints the command to run there, and
+    watches.
+    """
     monkeypatch.setattr(runner, "find_clients", lambda own, *_: [own])
     own = follower(cluster, leader)
     plan = prepare(DrillKind.KILL, str(own.socket), own.pid)
@@ -163,7 +165,7 @@ def test_an_interrupted_drill_leaves_nothing_behind(cluster: Cluster, leader: Da
     assert_nothing_is_left(cluster)
 
 
-def test_what_is_refused(cluster: Cluster, leader: Daemon) -> None:
+def test_refused_drills(cluster: Cluster, leader: Daemon) -> None:
     before = len(all_tasks(leader))
     unasked = leader.cli("drill", "--kind", "kill")
     assert unasked.returncode == 5

@@ -1,4 +1,4 @@
-"""Two clusters founded apart, each with an authority of its own; and a liar in a peer's place."""
+"""Two clusters bootstrapped apart, each with its own CA, and an impostor at a peer's address."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.waiting import until
 
 @pytest.fixture
 def machines(place: Path) -> Iterator[list[Machine]]:
-    """Two, each of which names the other as a peer, with a command as their service."""
+    """Two machines that list each other as peers, each with a command service."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
     peers = [{"id": f"node-{n}", "address": each} for n, each in enumerate(addresses, 1)]
     machines = [Machine(place, each["id"], each["address"]) for each in peers]
@@ -44,8 +44,10 @@ def machines(place: Path) -> Iterator[list[Machine]]:
 
 
 @contextmanager
-def liar(address: str) -> Iterator[None]:
-    """Tells everybody that a large cluster is at this address, each time another one."""
+def impostor(address: str) -> Iterator[None]:
+    """Claim to every caller that a large cluster runs at this address, a different one each
+    time.
+    """
     numbers = itertools.count()
 
     class Lie(socketserver.BaseRequestHandler):
@@ -70,7 +72,7 @@ def liar(address: str) -> Iterator[None]:
             thread.join()
 
 
-def found(machine: Machine) -> None:
+def bootstrap(machine: Machine) -> None:
     founded = machine.cli("cluster", "init", "--tls")
     assert founded.returncode == 0, founded.stderr
     machine.start()
@@ -89,12 +91,12 @@ def gives_way(machine: Machine) -> bool:
     return "yields to it" in warning(machine) and not serves(machine)
 
 
-def test_of_two_clusters_with_an_authority_each_one_gives_way(machines: list[Machine]) -> None:
+def test_of_two_clusters_with_separate_cas_one_gives_way(machines: list[Machine]) -> None:
     first, second = machines
-    found(first)
+    bootstrap(first)
     until(lambda: serves(first), "the first serves")
-    first.pause()  # so that the second hears nothing, as of a network that is cut
-    found(second)
+    first.pause()  # The second then gets no answer, as in a network partition.
+    bootstrap(second)
     until(lambda: serves(second), "the second serves too")
     first.resume()
     until(lambda: gives_way(first) != gives_way(second), "one gives way")
@@ -107,9 +109,9 @@ def test_of_two_clusters_with_an_authority_each_one_gives_way(machines: list[Mac
     until(lambda: serves(kept) and serves(lost), "an operator wanted both")
 
 
-def test_nobody_founds_a_cluster_beside_one_with_another_authority(machines: list[Machine]) -> None:
+def test_no_cluster_is_bootstrapped_beside_one_with_another_ca(machines: list[Machine]) -> None:
     first, second = machines
-    found(first)
+    bootstrap(first)
     first.wait_ready()
     refused = second.cli("cluster", "init", "--tls")
     assert refused.returncode == 5
@@ -117,11 +119,11 @@ def test_nobody_founds_a_cluster_beside_one_with_another_authority(machines: lis
     assert "run nefia cluster invite node-2 there" in refused.stderr
 
 
-def test_a_liar_stops_only_who_has_just_begun_and_only_once(machines: list[Machine]) -> None:
+def test_an_impostor_stops_only_a_new_cluster_and_only_once(machines: list[Machine]) -> None:
     first, second = machines
-    found(first)
+    bootstrap(first)
     until(lambda: serves(first), "it serves")
-    with liar(second.address):
+    with impostor(second.address):
         until(lambda: gives_way(first), "it believes that")
         assert first.cli("cluster", "init", "--force").returncode == 0
         until(lambda: serves(first), "an operator has decided")
@@ -129,9 +131,11 @@ def test_a_liar_stops_only_who_has_just_begun_and_only_once(machines: list[Machi
         assert serves(first), "whatever else the liar says"
 
 
-def test_a_liar_does_not_stop_who_has_had_another_member(machines: list[Machine]) -> None:
+def test_an_impostor_does_not_stop_a_cluster_that_has_had_a_second_member(
+    machines: list[Machine],
+) -> None:
     first, second = machines
-    found(first)
+    bootstrap(first)
     until(lambda: serves(first), "it serves")
     second.config.unlink()
     invited = first.cli("cluster", "invite", second.node_id)
@@ -145,7 +149,7 @@ def test_a_liar_does_not_stop_who_has_had_another_member(machines: list[Machine]
         "it goes on alone",
     )
     second.kill()
-    with liar(second.address):
+    with impostor(second.address):
         until(lambda: "and cannot prove it" in warning(first), "it hears the liar")
         time.sleep(ASK_SECONDS)
         assert serves(first)

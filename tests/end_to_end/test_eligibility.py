@@ -1,7 +1,7 @@
-"""The leader is eligible to lead: each trial of `tests.trials.eligibility`, run once.
+"""Runs each trial of `tests.trials.eligibility` once, to check that the leader is eligible.
 
-Each fails unless the right node serves the client; how soon, `fitness_trials` itself measures.
-What takes long by its nature, priorities and flapping interfaces, is in simulated time here:
+Each fails unless the right node serves the client. The trial script measures how soon. The slow
+cases, priorities and flapping interfaces, run on simulated time in
 `tests/node/test_node_placement.py`.
 """
 
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.netns, needs(*TOOLS, "curl")]
 
 
 def test_a_client_is_served_again_whatever_the_leader_lacks(place: Path) -> None:
-    """One trouble after the other, on one cluster."""
+    """The faults occur one after another, on one cluster."""
     with Scene(place, {}, {}, {}) as scene:
         for kind in TURNS.values():
             kind.trial(scene)
@@ -36,6 +36,6 @@ def test_a_client_is_served_again_whatever_the_leader_lacks(place: Path) -> None
         assert scene.overlaps() == ()
 
 
-def test_the_only_node_that_can_serve_does() -> None:
+def test_the_only_eligible_node_serves() -> None:
     outcome = attempt(KINDS["one"])
     assert outcome.error == ""

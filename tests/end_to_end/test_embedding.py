@@ -18,14 +18,14 @@ from tests.waiting import until
 
 
 class Counting(Daemon):
-    """The example, as it stands."""
+    """The example, unchanged."""
 
     def program(self) -> list[str]:
         return [sys.executable, str(COUNTER), str(self.config)]
 
 
 class Locking(Daemon):
-    """The same with a service that holds a lock."""
+    """The example with a service that holds a lock."""
 
     def program(self) -> list[str]:
         lock = str(self.config.parent / "lock")
@@ -61,13 +61,13 @@ def test_the_example(place: Path) -> None:
             count(follower, "2")
         follower.call("snapshot")
         leader.kill()
-        # Once, although the one who has answered is gone.
+        # It counts once, although the node that first answered is gone.
         assert until(lambda: counted_again(follower, "sheep", "r-1"), "a new leader") == 6
         successor = cluster.wait_leader()
         until(lambda: f"{successor.node_id}, term" in successor.log_text, "the service runs there")
         follower.kill()
         leader.start()
-        follower.start()  # from the snapshot, and the log behind it
+        follower.start()  # It starts from the snapshot and the log after it.
         cluster.wait_healthy()
         assert count(follower, "sheep") == 7
         cluster.wait_equal()
@@ -75,10 +75,10 @@ def test_the_example(place: Path) -> None:
 
 
 def serving(cluster: Cluster, *, but: Daemon | None = None) -> Daemon:
-    """The leader, once the service runs there.
+    """Wait until the service runs on the leader, and return the leader.
 
-    A machine that stalls for too long costs a program its process (docs/embedding.md), and those on
-    which tests run do: whoever is gone is started, but for `but`.
+    A long stall of the machine kills an embedding program (docs/embedding.md), and test machines do
+    stall. So this restarts every node that has died, except `but`.
     """
 
     def leader() -> Daemon | None:
@@ -98,7 +98,7 @@ def overlap(cluster: Cluster) -> bool:
     return any("OVERLAP" in node.log_text for node in cluster.daemons)
 
 
-def test_the_service_is_never_there_twice(place: Path) -> None:
+def test_the_service_never_runs_twice(place: Path) -> None:
     with new_cluster(place, of=Locking) as cluster:
         cluster.form()
         served: list[Daemon] = []
@@ -113,7 +113,7 @@ def test_the_service_is_never_there_twice(place: Path) -> None:
         leader = serving(cluster)
         assert not overlap(cluster)
         assert len({node.node_id for node in served}) == 2
-        # Without a majority, and with a service that does not end: the process does.
+        # Without a majority, a service that does not stop causes its process to be killed.
         (place / "lock.stubborn").touch()
         others = [node for node in cluster.daemons if node is not leader]
         for node in others:
@@ -128,7 +128,8 @@ def test_the_service_is_never_there_twice(place: Path) -> None:
 
 
 def test_a_service_that_blocks_the_loop_is_gone_in_time(place: Path) -> None:
-    """By the kernel's timer: the loop could not even cancel it. Without, two of them run."""
+    """The kernel's timer kills it, since the loop cannot even cancel it. Without the timer, two
+    run."""
     with new_cluster(place, of=Locking) as cluster:
         cluster.form()
         for is_timed in (True, False):

@@ -1,4 +1,4 @@
-"""The leader's services are exclusive: measured from outside, on real processes.
+"""The services of two leaders never overlap, as measured from outside on real processes.
 
 `nox -s handovers` does the same a hundred times.
 """
@@ -21,7 +21,7 @@ from tests.trials.failover_mutants import MUTANTS, Mutant
 from tests.trials.failovers import FAST, KINDS, HandOver, kill, measure, staged, violation
 
 TRIALS = 1
-"""Of each kind; `nox -s handovers` has the many."""
+"""Trials of each kind. `nox -s handovers` runs many more."""
 WITHOUT_WAITING = "no wait for predecessors"
 PLAIN = ("kill", "stutter", "sigterm", "transfer")
 STUBBORN = ("kill_stubborn", "transfer_stubborn", "guard")
@@ -37,12 +37,12 @@ def exclusive(names: Sequence[str]) -> None:
     assert all(each.gap > 0 for group in hand_overs.values() for each in group)
 
 
-def test_services_of_two_leaders_never_meet() -> None:
+def test_services_of_two_leaders_never_overlap() -> None:
     exclusive(PLAIN)
 
 
-def test_after_a_crash_the_successor_goes_by_the_proof() -> None:
-    """With a wait that is too long to come first, however busy the machine is."""
+def test_after_a_crash_the_successor_uses_the_proof() -> None:
+    """The timed wait is so long that the proof comes first, however busy the machine is."""
     long_wait = PATIENT | {"heartbeat_timeout": "10s", "election_timeout": "10s"}
     with staged("polite", on_hosts=False, raft=long_wait) as scene:
         assert scene.try_once(kill).overlaps == ()
@@ -54,22 +54,22 @@ def test_the_fast_profile_is_the_documented_one() -> None:
     assert all(f"{key}: {value}" in text for key, value in FAST.items())
 
 
-def test_services_of_a_leader_that_was_frozen_meet_no_others() -> None:
+def test_services_of_a_frozen_leader_overlap_no_others() -> None:
     exclusive(["freeze"])
 
 
-def test_stubborn_services_of_two_leaders_never_meet() -> None:
+def test_stubborn_services_of_two_leaders_never_overlap() -> None:
     exclusive(STUBBORN)
 
 
 @needs_strace
-def test_a_hung_disk_does_not_let_them_meet() -> None:
+def test_a_hung_disk_causes_no_overlap() -> None:
     exclusive(["disk"])
 
 
 @pytest.mark.netns
 @needs_hosts
-def test_a_cut_network_does_not_let_them_meet() -> None:
+def test_a_network_partition_causes_no_overlap() -> None:
     exclusive(CUT)
 
 
@@ -79,7 +79,7 @@ def test_the_mutants_apply(mutant: Mutant) -> None:
     assert mutant.kind in KINDS
 
 
-def test_a_mutant_is_what_runs() -> None:
+def test_the_daemons_run_the_mutant() -> None:
     mutant = MUTANTS[WITHOUT_WAITING]
     with patched_tree(mutant) as tree:
         where = [sys.executable, "-c", "import nefia; print(nefia.__file__)"]
@@ -87,6 +87,6 @@ def test_a_mutant_is_what_runs() -> None:
         assert Path(said).parent == tree / "nefia"
 
 
-def test_without_the_wait_for_predecessors_they_meet() -> None:
-    """The others take longer: `nox -s handovers -- --mutants`."""
+def test_without_the_wait_for_predecessors_they_overlap() -> None:
+    """The other mutants take longer: `nox -s handovers -- --mutants`."""
     assert violation(MUTANTS[WITHOUT_WAITING])

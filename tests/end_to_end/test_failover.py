@@ -1,4 +1,4 @@
-"""Nodes that die, freeze, are cut off and come back: nothing acknowledged is lost."""
+"""Nodes die, freeze, are partitioned and return, and no acknowledged change is lost."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def three() -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(three: Cluster) -> Cluster:
-    """Whole again, whatever the tests before have done to it. Each has a queue of its own."""
+    """The shared cluster, healthy again after earlier tests. Each test has its own queue."""
     for daemon in three.daemons:
         if daemon not in three.running:
             daemon.start()
@@ -38,7 +38,7 @@ def cluster(three: Cluster) -> Cluster:
 
 
 class Pusher(threading.Thread):
-    """Pushes numbered tasks, each again under its request id until it is acknowledged."""
+    """Pushes numbered tasks, and retries each with the same request id until it is acknowledged."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__()
@@ -120,7 +120,7 @@ def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(cluster: Cluster)
 
 
 @needs_hosts
-def test_a_leader_that_is_cut_off_is_replaced(place: Path) -> None:
+def test_a_partitioned_leader_is_replaced(place: Path) -> None:
     with Hosts(3) as hosts, form_on_hosts(place, hosts) as cluster:
         leader = cluster.wait_leader()
         hosts.cut(cluster.daemons.index(leader))
@@ -133,7 +133,7 @@ def test_a_leader_that_is_cut_off_is_replaced(place: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_leader_that_is_terminated_hands_over(cluster: Cluster) -> None:
+def test_a_terminated_leader_transfers_leadership(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     before = {daemon.node_id: len(daemon.log_text) for daemon in cluster.daemons}
     assert leader.stop() == 0
@@ -150,8 +150,8 @@ def test_leadership_is_transferred_on_request(cluster: Cluster) -> None:
     assert cluster.wait_leader() is follower
 
 
-def test_what_only_the_leader_does(cluster: Cluster) -> None:
-    """A follower passes it on, but for changes of the members: then it says who leads."""
+def test_requests_that_only_the_leader_handles(cluster: Cluster) -> None:
+    """A follower forwards changes, except those of membership, for which it names the leader."""
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     assert follower.cli("queue", "push", "--queue", "there", '{"n": 1}').returncode == 0
@@ -173,7 +173,7 @@ def test_without_a_quorum(place: Path) -> None:
         others = [daemon for daemon in cluster.daemons if daemon is not leader]
         for daemon in others:
             daemon.pause()
-        # Proposed while it still takes itself for the leader: nobody knows the outcome.
+        # It is proposed while the node still believes that it leads, so its outcome is unknown.
         unknown = leader.cli("queue", "push", "1", "--request-id", "r-1")
         assert unknown.returncode == 7, unknown.stderr
         assert "r-1" in unknown.stderr
@@ -196,7 +196,7 @@ def patient(place: Path) -> Iterator[Cluster]:
 def test_a_removed_node_disturbs_nobody(patient: Cluster) -> None:
     leader = patient.wait_leader()
     removed = next(daemon for daemon in patient.daemons if daemon is not leader)
-    removed.kill()  # it cannot hear of its removal
+    removed.kill()  # It cannot learn of its removal.
     assert leader.cli("cluster", "remove-peer", "--id", removed.node_id).returncode == 0
     term = leader.status()["term"]
     removed.start()
@@ -210,8 +210,8 @@ def test_a_removed_node_disturbs_nobody(patient: Cluster) -> None:
     patient.wait_equal()
 
 
-def test_removing_the_leader_hands_over(cluster: Cluster) -> None:
-    """The last of all, since nobody adds it again."""
+def test_removing_the_leader_transfers_leadership(cluster: Cluster) -> None:
+    """This test must be last, since the node is not added again."""
     leader = cluster.wait_leader()
     done = leader.cli("cluster", "remove-peer", leader.node_id)
     assert done.returncode == 0, done.stderr

@@ -20,34 +20,34 @@ from tests.trials.reactor_load import with_reactors
 from tests.waiting import until
 
 WAITING = 40
-"""Workers on one follower; once sixteen took all places for forwarded requests."""
+"""Workers that wait on one follower. They must not use up its slots for forwarded requests."""
 SLACK = 5
-"""Files of a daemon that come and go by themselves."""
+"""A daemon's open files vary by this many on their own."""
 
 TASK_BYTES = 1000
 PUSHED_TASKS = 250
 PAGE_TASKS = 500
 LISTS = 300
-DEAF = 4
-"""Clients that ask for as many lists and read none."""
+NON_READERS = 4
+"""Clients that request as many lists, but read none."""
 STATUS_SECONDS = 1.0
 MAX_GROWTH_KIB = 200 * 1024
 
-GREEDY_BEACONS = 20
-GREEDY_SECONDS = 2.0
+FLOODING_BEACONS = 20
+FLOOD_SECONDS = 2.0
 UPGRADE = (
     b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
 TEXT, CONTINUATION = b"\x01\x80mask", b"\x00\x80mask"
-"""Frames with nothing in them."""
+"""Empty WebSocket frames."""
 
 pytestmark = pytest.mark.executes  # A forked daemon's resident memory grows by itself.
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """One for all tests here: that nobody notices anything is what they prove."""
+    """All tests share one cluster, since they show that a flooding client leaves it undisturbed."""
     with (
         tempfile.TemporaryDirectory(prefix="nefia-") as name,
         new_cluster(Path(name), raft=PATIENT) as three,
@@ -57,7 +57,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def asking(stack: ExitStack, daemon: Daemon, **request: Any) -> socket.socket:
-    """A client that has sent this request and not read its answer."""
+    """Return a client that has sent this request and not read its answer."""
     client = stack.enter_context(socket.socket(socket.AF_UNIX))
     client.settimeout(15)
     client.connect(str(daemon.socket))
@@ -65,7 +65,7 @@ def asking(stack: ExitStack, daemon: Daemon, **request: Any) -> socket.socket:
     return client
 
 
-def test_workers_that_wait_keep_no_place_and_get_nothing_once_gone(cluster: Cluster) -> None:
+def test_waiting_workers_hold_no_slot_and_get_nothing_once_gone(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     before = open_files(leader.pid)
@@ -83,10 +83,10 @@ def test_workers_that_wait_keep_no_place_and_get_nothing_once_gone(cluster: Clus
 
 
 @pytest.mark.parametrize("on_leader", [True, False])
-def test_a_worker_that_ends_as_it_is_given_a_task_costs_it_no_attempt(
+def test_a_worker_that_exits_as_it_is_given_a_task_costs_it_no_attempt(
     cluster: Cluster, on_leader: bool
 ) -> None:
-    """Three of them once made a task dead that nobody ever ran."""
+    """Otherwise three such workers would make a task dead that never ran."""
     leader = cluster.wait_leader()
     asked = next(daemon for daemon in cluster.daemons if (daemon is leader) is on_leader)
     claim = {"action": "queue_claim", "forward": True, "queue": "unread"}
@@ -106,21 +106,23 @@ def _state(leader: Daemon, task: dict[str, Any]) -> Any:
 
 
 def worked(daemon: Daemon) -> float:
-    """Its processor time in seconds: what it makes a client wait, whoever else has the machine."""
+    """Return the daemon's CPU seconds, which measure its delays regardless of other load."""
     seconds = cpu_seconds(daemon.pid)
     assert seconds is not None
     return seconds
 
 
 def fill(leader: Daemon) -> None:
-    """Enough tasks that each page of a list has all the bytes that a page can have."""
+    """Push enough tasks that each page of a list reaches its size limit."""
     for number in range(PAGE_TASKS // PUSHED_TASKS):
         tasks = [{"queue": "long", "payload": "x" * TASK_BYTES}] * PUSHED_TASKS
         leader.call("queue_push", request_id=f"fill {number}", tasks=tasks)
 
 
 def test_long_lists_are_made_in_turns_with_all_else(cluster: Cluster) -> None:
-    """They once cost the leader its lease, and who did not read them cost it 685 MB."""
+    """Unbounded, they cost the leader its lease, and clients that do not read them cost it 685
+    MB.
+    """
     leader = cluster.wait_leader()
     term = leader.status()["term"]
     fill(leader)
@@ -136,7 +138,7 @@ def test_long_lists_are_made_in_turns_with_all_else(cluster: Cluster) -> None:
             for _ in range(LISTS):
                 assert next(answers)
         assert pushed_seconds < (time.monotonic() - began) / 2, "it had to wait for the lists"
-        for _ in range(DEAF):
+        for _ in range(NON_READERS):
             deaf = asking(stack, leader, **page)
             deaf.sendall((json.dumps(page).encode() + b"\n") * LISTS)
         leader.call("queue_push", payload=2)
@@ -149,30 +151,30 @@ def test_long_lists_are_made_in_turns_with_all_else(cluster: Cluster) -> None:
     assert leader.status()["term"] == term
 
 
-def test_beacons_that_send_endless_messages_of_nothing_hold_up_nobody(cluster: Cluster) -> None:
-    """Each frame costs the leader time, though no limit on bytes is ever reached."""
+def test_beacons_that_send_endless_empty_frames_delay_no_client(cluster: Cluster) -> None:
+    """Each frame costs the leader time, although no limit on bytes is ever reached."""
     leader = cluster.wait_leader()
     status = until(lambda: running_reactor(leader), "the Reactor runs")
     host, port = status["detail"]["listen"].rsplit(":", 1)
     term, longest = leader.status()["term"], 0.0
     with ExitStack() as stack:
         beacons = []
-        for _ in range(GREEDY_BEACONS):
+        for _ in range(FLOODING_BEACONS):
             beacon = stack.enter_context(socket.create_connection((host, int(port)), timeout=10))
             beacon.sendall(UPGRADE)
             assert beacon.recv(4096).startswith(b"HTTP/1.1 101")
             beacon.sendall(TEXT)
             beacon.setblocking(False)
             beacons.append(beacon)
-        end = time.monotonic() + GREEDY_SECONDS
+        end = time.monotonic() + FLOOD_SECONDS
         while time.monotonic() < end:
             for beacon in beacons:
-                with suppress(OSError):  # full, or cut
+                with suppress(OSError):  # The socket is full, or closed.
                     beacon.send(CONTINUATION * 10_000)
             began = worked(leader)
-            leader.call("queue_stats")  # takes a majority as a change does, but no disk
+            leader.call("queue_stats")  # This needs a majority, as a change does, but no disk.
             longest = max(longest, worked(leader) - began)
-    assert longest < GREEDY_SECONDS / 4
+    assert longest < FLOOD_SECONDS / 4
     assert leader.status()["term"] == term
 
 

@@ -1,4 +1,4 @@
-"""Real connections through real gateways, with conntrackd. `flows_table` has the long trials."""
+"""Real connections through gateways with conntrackd. `tests.trials.flows` has the long runs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_connections_survive_by_conntrackd_and_addresses_move_without_it(tmp_pat
             signal_all(site.hosts[third], signal.SIGSTOP, "conntrackd")
             site.transfer(second, third)
             assert site.holder(but=second) == third
-            site.cut_power(second)  # else it forwards until the announcements have come
+            site.cut_power(second)  # Otherwise it keeps forwarding until the announcements arrive.
             assert traffic.end(0.5) == [*traffic.all]
         said = "services start without the flows: conntrackd has not answered"
         at_leisure(lambda: said in str(standby.call("history")), "the history says so")
@@ -59,5 +59,6 @@ def only_the_firewall_keeps_strangers_out(site: NefiaGateways, number: int) -> N
     assert not is_heard()
     site.kill(number)
     host.run("nft", "flush", "ruleset")
-    if " 0.0.0.0:3780 " in host.run("ss", "-uln"):  # as before 1.4.9
+    # conntrackd before 1.4.9 listens on all addresses.
+    if " 0.0.0.0:3780 " in host.run("ss", "-uln"):
         at_leisure(is_heard, "without it the stranger is heard")

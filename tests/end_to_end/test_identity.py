@@ -1,4 +1,4 @@
-"""Who tries what with which certificate, and what comes of it: on real daemons, row by row."""
+"""A table of certificates, what each tries on real daemons, and the result."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.waiting import until
 BACK, LEARNS = "it is a follower again", "it learns that it was removed"
 OLD = "the certificates of node-2 that began before"
 BEGINS_NOW = Recipe(usages=("serverAuth", "clientAuth"), valid=(0, 24))
-"""Others have begun an hour ago."""
+"""The other certificates became valid an hour ago."""
 WEB_SERVER, MEMBER = "a web server of the same authority", "a member"
 REQUESTS: dict[str, dict[str, object]] = {
     "remove_peer": {"id": "node-3", "dry_run": True},
@@ -69,7 +69,7 @@ EXPECTED = (
 
 
 def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params: object) -> str:
-    """What the leader answers to a request that comes to the port of the nodes."""
+    """Return the leader's answer to a request on the Raft port."""
     hello = Hello(
         purpose=ASK,
         node_id=node_id,
@@ -95,7 +95,7 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
         return connection.recv(1 << 16).decode(errors="replace")
 
 
-def test_who_may_speak(place: Path) -> None:
+def test_each_certificate_gets_its_expected_result(place: Path) -> None:
     with new_cluster(place, raft=PATIENT, tls=True) as cluster:
         lenient = cluster.daemons[2]
         config = json.loads(lenient.config.read_text())
@@ -125,7 +125,7 @@ def test_who_may_speak(place: Path) -> None:
 
 
 def invited(leader: Daemon, member: TlsFiles) -> Iterator[Row]:
-    """Only the authority's key can make an invitation, and it is for one name and address."""
+    """Only the CA key can make an invitation, and it is valid for one name and address."""
     authority = signer("authority")
     address, cluster_id = "127.0.0.1:1", leader.status()["cluster_id"]
     invitation = vouch_for(
@@ -143,7 +143,7 @@ def invited(leader: Daemon, member: TlsFiles) -> Iterator[Row]:
 
 
 def away(leader: Daemon, node: Daemon, how: str) -> Iterator[Row]:
-    """The node is away while it is removed, comes back, and is to be added again."""
+    """The node is down while it is removed, then returns and is added again."""
     until(lambda: knows_key(leader, node), "its key is known")
     node.kill()
     locks = {"revoke": True} if how == "revoked" else {}

@@ -1,4 +1,4 @@
-"""What a cluster costs that has nothing to do, and what a question to it costs."""
+"""The cost of an idle cluster, and of a query to it."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
 from tests.processes import memory_kib
 
 IDLE_SECONDS = 6.0
-MAX_WAKINGS_A_SECOND = 60
-"""Heartbeats, their answers and chores: about 30 on the leader, however fast the machine is."""
+MAX_WAKEUPS_PER_SECOND = 60
+"""Heartbeats, their replies and housekeeping wake the leader about 30 times on any machine."""
 SPINNING = 0.2
-"""Of a core. A loop that never sleeps is never woken, so only this shows it."""
+"""A share of one core. A loop that never sleeps is never woken, so only CPU time shows it."""
 MAX_IDLE_GROWTH_KIB = 512
 
 
@@ -40,20 +40,20 @@ def spent(daemon: Daemon) -> Spent:
 def test_an_idle_cluster_rests(place: Path) -> None:
     with new_cluster(place, raft=PATIENT) as cluster:
         leader = cluster.form().wait_healthy()
-        time.sleep(1.0)  # what its forming leaves to do
+        time.sleep(1.0)  # Let the work from forming the cluster finish.
         log_index = leader.status()["last_index"]
         at_first = [spent(daemon) for daemon in cluster.daemons]
         time.sleep(IDLE_SECONDS)
         for before, after in zip(at_first, map(spent, cluster.daemons), strict=True):
             seconds = after.at - before.at
-            assert (after.wakings - before.wakings) / seconds < MAX_WAKINGS_A_SECOND
+            assert (after.wakings - before.wakings) / seconds < MAX_WAKEUPS_PER_SECOND
             assert (after.cpu_seconds - before.cpu_seconds) / seconds < SPINNING
             assert after.memory_kib - before.memory_kib < MAX_IDLE_GROWTH_KIB
         assert leader.status()["last_index"] == log_index, "an idle log does not grow"
 
 
-def test_a_question_needs_little_to_import(cluster: Cluster) -> None:
-    """The answer within 0.3 s rests on not importing the daemon's libraries."""
+def test_a_query_imports_little(cluster: Cluster) -> None:
+    """A command answers within 0.3 s only because it does not import the daemon's libraries."""
     daemon = cluster.daemons[0]
     command = daemon.argv("cluster", "status")
     command[1:1] = ["-X", "importtime"]

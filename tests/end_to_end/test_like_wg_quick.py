@@ -36,7 +36,7 @@ ip route add default via 192.0.2.254
 ip route add 203.0.113.0/24 via 192.0.2.253 mtu 1400
 sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
 """
-"""The cable leads nowhere. Its MTUs are not the usual one, from which a wrong MTU might follow."""
+"""The link leads nowhere. Its MTUs are unusual, so that a wrong MTU cannot match by chance."""
 RESOLVCONF = """#!/bin/sh
 for word; do case $word in -a|-d) verb=$word;; *wg0) file=/run/dns-$word;; esac; done
 if [ $verb = -a ]; then cat > $file; else rm -f $file; fi
@@ -76,7 +76,7 @@ def assert_state(host, expected):
 
 
 def settings_in(line):
-    """A line of wg's dump without its counters."""
+    """Return a line of wg's dump without its counters."""
     match line.split("\t"):
         case [_, key, secret, endpoint, networks, _, _, _, keepalive]:
             # Intended: nefia holds a keepalive back until the peer has an endpoint.
@@ -119,7 +119,7 @@ class Twins(Opened):
         return host
 
     def reset(self, template):
-        """Give both machines the file, and take away what an earlier file's hooks left."""
+        """Give both machines the file, and remove whatever an earlier file's hooks left."""
         text = re.sub(
             r"<(private|public) (\w+)>", lambda it: getattr(self._keys[it[2]], it[1]), template
         )
@@ -173,7 +173,7 @@ def test_a_file_does_the_same_as_under_wg_quick(twins, file):
         up, down = expected.result()
         assert any(line.startswith("wg: wg0") for line in up)
         assert_state(hub.host, up)
-        # A reload puts the peers right, as the daemon does by itself every few seconds.
+        # A reload corrects the peers, as the daemon does by itself every few seconds.
         hub.call("service_reload", name="wg0")
         assert_state(hub.host, up)
         assert hub.status().get("warning") is None

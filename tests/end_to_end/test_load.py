@@ -1,4 +1,4 @@
-"""As much as a cluster can take, and a follower that takes nothing."""
+"""A cluster under the most load that it accepts, and with a follower that accepts nothing."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster, paus
 
 CONNECTIONS = 5
 PER_CONNECTION = 4096
-"""What the daemon takes of one connection before it reads on."""
+"""The requests that the daemon accepts from one connection before it stops reading."""
 
 TASK_BYTES = 64 * 1024
 BATCH_TASKS = 8
 BATCHES = 100
 GROWTH = 1.3
-"""How much memory a task may take for each of its bytes: a second copy in a queue would be 2."""
+"""The memory that a task may take for each of its bytes. A second copy in a queue would be 2."""
 
 
 def flood(leader: Daemon) -> Counter[str]:
-    """Send from several connections at once, and read nothing before all is sent: the answers."""
+    """Send from several connections at once, read only when all is sent, and return the answers."""
     line = json.dumps({"action": "queue_push", "payload": "x"}).encode() + b"\n"
     clients = [socket.socket(socket.AF_UNIX) for _ in range(CONNECTIONS)]
     answers: Counter[str] = Counter()
@@ -50,7 +50,7 @@ def cluster(place: Path) -> Iterator[Cluster]:
         yield three.form()
 
 
-def test_a_flood_is_answered_and_the_leader_leads_on(cluster: Cluster) -> None:
+def test_a_flood_is_answered_and_the_leader_stays(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     term = leader.status()["term"]
     answers = flood(leader)
@@ -64,7 +64,7 @@ def test_a_flood_is_answered_and_the_leader_leads_on(cluster: Cluster) -> None:
 
 
 def private_bytes(daemon: Daemon) -> int:
-    """What the process has for itself; the mapped raft.db is the kernel's to take back."""
+    """Return the process's private memory, without file mappings that the kernel can reclaim."""
     status = Path(f"/proc/{daemon.pid}/status").read_text(encoding="ascii")
     [line] = [line for line in status.splitlines() if line.startswith("RssAnon:")]
     return int(line.split()[1]) * 1024
@@ -76,11 +76,12 @@ def push(leader: Daemon, batches: int) -> None:
         leader.call("queue_push", tasks=[{"payload": payload}] * BATCH_TASKS)
 
 
-def test_a_follower_that_stands_still_costs_the_others_nothing(cluster: Cluster) -> None:
+def test_a_frozen_follower_costs_the_others_nothing(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     with paused(follower):
-        push(leader, BATCHES)  # by then the log in memory and all queues to the follower are full
+        # After this, the log in memory and all queues to the follower are full.
+        push(leader, BATCHES)
         before_bytes = private_bytes(leader)
         push(leader, BATCHES)
         grown_bytes = private_bytes(leader) - before_bytes

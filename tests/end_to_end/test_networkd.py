@@ -39,7 +39,9 @@ def managed():
 
 
 def created_at():
-    """When the IPv4 address was added. A renewal keeps that time, which ip(8) does not show."""
+    """Return when the IPv4 address was added. A renewal keeps that time, which ip(8) does not
+    show.
+    """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
         kernel.send(message(GET_ADDRESS, DUMP, bytes([socket.AF_INET]) + bytes(7)))
         dump = kernel.recv(65536)
@@ -47,7 +49,7 @@ def created_at():
     return None if at < 0 else dump[dump.index(CACHE_INFO, at) + 12 :][:4]
 
 
-def is_whole():
+def is_intact():
     addresses = run("ip address show lan7")
     if not all(f" {ip}/" in addresses for ip in (V4, V6, "192.0.2.1")):
         return False
@@ -61,11 +63,11 @@ def test_addresses_and_routes_survive_a_reconfiguration(tmp_path):
         [node] = cluster.daemons
         Lan.configure(node, [SERVICE | {"routes": [{"to": "203.0.113.0/24", "via": "192.0.2.9"}]}])
         cluster.form()
-        until(is_whole, "the service runs")
+        until(is_intact, "the service runs")
         for line in ("networkctl reconfigure lan7", "systemctl restart systemd-networkd"):
             before = created_at()
             run(line)
             until(lambda: created_at() not in (before, None), "networkd has removed it")  # noqa: B023
-            until(is_whole, "all is back")
+            until(is_intact, "all is back")
         [service] = node.call("service_list")["services"]
         assert (service["state"], service["failures"]) == ("running", 0)

@@ -1,4 +1,4 @@
-"""Whose files a daemon of root's runs by: each mode and owner, and what is said of it."""
+"""A daemon that runs as root checks the owner and mode of the files that it trusts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOBODY = 65534
 
 @frozen
 class Files:
-    """What decides what root runs on one node."""
+    """The files that decide what root runs on one node."""
 
     daemon: Daemon
     hook: Path
@@ -50,8 +50,10 @@ def given_away(path: Path) -> str:
     return f"{path} belongs to the user nobody; chown root {path}"
 
 
-def test_whatever_a_command_names_is_looked_at_and_where_it_is_looked_for(files: Files) -> None:
-    """Also what is not there yet, or another file wherever the daemon is started."""
+def test_every_file_that_a_command_names_is_checked_with_its_search_path(files: Files) -> None:
+    """That includes files that do not exist yet, and relative paths that depend on the
+    directory.
+    """
     spoiled = files.hook.with_name("spoiled")
     spoiled.mkdir()
     spoiled.chmod(0o777)
@@ -80,10 +82,10 @@ def test_whatever_a_command_names_is_looked_at_and_where_it_is_looked_for(files:
 
 
 @pytest.mark.parametrize("spoil", [writable, given_away])
-def test_whoever_else_can_change_a_file_that_decides_is_named_with_the_remedy(
+def test_each_file_that_others_can_change_is_named_with_the_remedy(
     files: Files, spoil: Callable[[Path], str]
 ) -> None:
-    """All at once, and as said: what is told to be run fixes it."""
+    """All files are reported at once, and running the suggested commands fixes them."""
     check = files.daemon.cli("config", "check")
     assert (check.returncode, check.stderr) == (0, "")
     keys = {

@@ -1,4 +1,4 @@
-"""Nothing that the leader accepts ends a node: neither now nor when the log is applied again."""
+"""No command that the leader accepts crashes a node, either now or when the log is replayed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.waiting import until
 
 
 def use(daemon: Daemon) -> None:
-    """All that comes upon whatever a snapshot has brought."""
+    """Send the requests that touch whatever a snapshot has restored."""
     for action in ("queue_stats", "queue_list", "session_list"):
         daemon.call(action)
     daemon.call("queue_push", payload="after", queue="q")
@@ -34,7 +34,7 @@ def all_run(cluster: Cluster) -> None:
     cluster.wait_equal()
 
 
-def test_crafted_snapshots_end_no_node(place: Path) -> None:
+def test_crafted_snapshots_crash_no_node(place: Path) -> None:
     with new_cluster(place, raft=PATIENT) as cluster:
         leader = cluster.form().wait_leader()
         for what, steps in CRAFTED.items():
@@ -46,7 +46,7 @@ def test_crafted_snapshots_end_no_node(place: Path) -> None:
         until(lambda: first_of_epoch(leader.status()["term"]) > 0, "the new epoch has begun")
         use(cluster.wait_healthy())
         all_run(cluster)
-        for daemon in cluster.daemons:  # what the log holds is applied again
+        for daemon in cluster.daemons:  # The restart replays the log.
             daemon.kill()
             daemon.start()
         use(cluster.wait_healthy())
@@ -58,10 +58,10 @@ MISTAKE = Patch(
     "        self.index.replace(old, new)\n",
     "        self.index.replace(old, new)\n        assert new.worker != 'poison'\n",
 )
-"""Of ours: half of a claim by this worker is done, then it raises."""
+"""A planted bug: a claim by this worker is half applied, and then raises."""
 
 
-def test_what_cannot_be_applied_ends_no_node(place: Path) -> None:
+def test_a_command_that_cannot_be_applied_crashes_no_node(place: Path) -> None:
     with patched_tree(MISTAKE) as tree, new_cluster(place, raft=PATIENT) as cluster:
         for daemon in cluster.daemons:
             daemon.prefix = ("env", "-C", str(tree))

@@ -1,4 +1,4 @@
-"""The Reactor on real daemons: acknowledged events survive, and what rules say is done."""
+"""The Reactor on real daemons: acknowledged events survive, and the rules' actions run."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ STOP_BUDGET_SECONDS = 0.5
 
 
 def test_events_through_failovers(place: Path) -> None:
-    """Every acknowledged event has its task, none twice, on every node."""
+    """On every node, each acknowledged event has exactly one task."""
     with new_cluster(place) as cluster:
         urls = with_reactors(cluster)
         cluster.form()
@@ -61,7 +61,7 @@ def test_events_through_failovers(place: Path) -> None:
 
 
 def test_the_check_notices(place: Path) -> None:
-    """An acknowledgement without a task, and an event with two."""
+    """The check catches an acknowledgement without a task, and an event with two."""
     with new_cluster(place, 1) as cluster:
         urls = with_reactors(cluster)
         daemon = cluster.form().wait_leader()
@@ -80,7 +80,7 @@ def test_the_check_notices(place: Path) -> None:
 
 @contextmanager
 def acting(place: Path, nodes: int) -> Iterator[tuple[Cluster, list[str]]]:
-    """Nodes whose rules enqueue, write a file and log; and their URLs."""
+    """Return nodes whose rules enqueue, write a file and log, and their URLs."""
     token_file = place / "token"
     token_file.touch(mode=0o600)
     token_file.write_text(f"{TOKEN[::-1]} db-*\n{TOKEN}")
@@ -114,7 +114,7 @@ def outbox(daemon: Daemon) -> list[dict[str, Any]]:
 
 
 def hear_the_end(cluster: Cluster, urls: list[str]) -> None:
-    """A beacon that is connected when leadership is transferred."""
+    """Keep a beacon connected during a leadership transfer."""
     leader = cluster.wait_leader()
 
     async def listen() -> None:
@@ -130,7 +130,7 @@ def hear_the_end(cluster: Cluster, urls: list[str]) -> None:
     trio.run(listen)
 
 
-def test_what_rules_say_is_done_and_goes_on_elsewhere(place: Path) -> None:
+def test_actions_run_and_continue_on_the_next_leader(place: Path) -> None:
     with acting(place, 3) as (cluster, urls):
         hear_the_end(cluster, urls)
         first = cluster.wait_leader()
@@ -157,11 +157,11 @@ SILENT_BEACON = (
     "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
 )
-"""It never answers a close, so that a Reactor which ends waits for it as long as it may."""
+"""This beacon never answers a close, so a stopping Reactor waits for it as long as it may."""
 
 
 def test_a_deposed_leader_that_stalls_keeps_no_reactor(place: Path) -> None:
-    """It stands still just when its services are being stopped, for longer than they have."""
+    """The leader freezes while its services are being stopped, for longer than the stop budget."""
     with ExitStack() as stack:
         cluster = stack.enter_context(new_cluster(place))
         urls = with_reactors(cluster)
@@ -186,7 +186,7 @@ def test_a_deposed_leader_that_stalls_keeps_no_reactor(place: Path) -> None:
             until(is_gone, "nobody listens where the Reactor was", seconds=5)
 
 
-def test_what_event_send_says(place: Path) -> None:
+def test_the_output_of_event_send(place: Path) -> None:
     with acting(place, 1) as (cluster, [url]):
         daemon = cluster.wait_leader()
         wrong = send(daemon, "--id", "a\nb")
@@ -203,7 +203,7 @@ def test_what_event_send_says(place: Path) -> None:
         assert "Traceback" not in wrong.stderr + refused.stderr + gone.stderr
 
 
-def test_sighup_takes_up_rules(place: Path) -> None:
+def test_sighup_reloads_rules(place: Path) -> None:
     with acting(place, 1) as (cluster, _):
         leader = cluster.wait_leader()
         config = json.loads(leader.config.read_text())
@@ -221,8 +221,8 @@ def test_sighup_takes_up_rules(place: Path) -> None:
         assert {task["queue"] for task in all_tasks(leader)} == {"default"}
 
 
-def test_the_beacon_of_the_document(place: Path) -> None:
-    """As it stands there, while its Reactor is killed and comes back."""
+def test_the_beacon_of_the_manual(place: Path) -> None:
+    """The example runs unchanged, while its Reactor is killed and returns."""
     script = place / "beacon.py"
     script.write_text(program("docs/reactor.md", "beacon.py"))
     count = 200
@@ -249,8 +249,9 @@ def test_the_beacon_of_the_document(place: Path) -> None:
         assert sorted(used) == list(range(90, 90 + count))
 
 
-def test_a_webhook_hears_what_has_happened_to_the_cluster(place: Path) -> None:
-    """Signed, of a Reactor without `listen`; it hangs until the leader is dead."""
+def test_a_webhook_receives_the_clusters_events(place: Path) -> None:
+    """The calls are signed, from a Reactor without `listen`. The webhook hangs until the leader is
+    dead."""
     hook = Receiver()
     hook.answers.clear()
 

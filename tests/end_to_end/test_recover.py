@@ -1,4 +1,4 @@
-"""A lost majority, on real processes: what `cluster recover` refuses, does, and leaves behind."""
+"""`cluster recover` after a lost majority, on real processes: its refusals, results and files."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def recover(daemon: Daemon, *arguments: str, code: int = 0) -> str:
 
 
 def follow_command(text: str) -> list[str]:
-    """The command that `recover` prints for another survivor, without `nefia cluster recover`."""
+    """Return the arguments of the command that `recover` prints for another survivor."""
     (line,) = [line for line in text.splitlines() if "recover --follow" in line]
     return line.split()[3:]
 
@@ -42,7 +42,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         fourth.kill()
         running = recover(first, "--plan", *LOST, code=5)
         assert "data_in_use" in running
-        third.pause()  # it cannot take part any more, and is not off either
+        third.pause()  # It no longer takes part, but is not off either.
         first.kill()
         second.kill()
 
@@ -84,7 +84,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         assert "recovered" in shown
         assert "flood in rack 7" in shown
 
-        third.start()  # although it was to stay off
+        third.start()  # It was supposed to stay off.
         until(lambda: "of this cluster" in third.log_text, "it is refused")
         until(lambda: "of this cluster" in leader.log_text, "and told so on the other side")
         assert third.status()["leader_id"] is None
@@ -102,7 +102,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_cluster_of_one_with_a_damaged_log_goes_on_with_what_is_left(place: Path) -> None:
+def test_a_single_node_with_a_corrupt_log_continues_with_the_rest(place: Path) -> None:
     with new_cluster(place, 1) as cluster:
         cluster.form()
         (alone,) = cluster.daemons
@@ -124,7 +124,7 @@ def test_a_cluster_of_one_with_a_damaged_log_goes_on_with_what_is_left(place: Pa
 
 
 async def overwrite(data_dir: Path, index: int) -> None:
-    """Replace the log from `index` on, as a later leader would that lacks those entries."""
+    """Replace the log from `index` on, as a later leader without those entries would."""
     store = await open_store(data_dir, None)
     await store.write(Write(1, hard_state=HardState(9), entries=(Entry(index, 9),)))
     await store.close()
@@ -153,8 +153,8 @@ def test_overwritten_tasks_come_back_from_the_log_that_was_set_aside(place: Path
 ABSURD = 2**64 - 1
 
 
-async def lied_to(data_dir: Path, *, entry: bool) -> None:
-    """It has once believed a term after which there is none, or an entry of it too."""
+async def forge_term(data_dir: Path, *, entry: bool) -> None:
+    """Store a forged term that is the largest possible, and optionally an entry of that term."""
     store = await open_store(data_dir, None)
     last_index = (await store.load(0)).last_index
     entries = (Entry(last_index + 1, ABSURD, b"lie"),) if entry else ()
@@ -162,14 +162,14 @@ async def lied_to(data_dir: Path, *, entry: bool) -> None:
     await store.close()
 
 
-def test_a_cluster_that_has_come_to_an_absurd_term_goes_on(place: Path) -> None:
+def test_a_cluster_with_an_absurd_term_can_be_recovered(place: Path) -> None:
     with new_cluster(place) as cluster:
         first, second, third = cluster.form().daemons
         pushed = first.call("queue_push", payload="kept")["task"]["id"]
         cluster.wait_equal()
-        for daemon in (third, second, first):  # the leader last, so that nobody elects another
+        for daemon in (third, second, first):  # Stop the leader last, so that no other is elected.
             daemon.kill()
-            trio.run(partial(lied_to, daemon.state_dir / "cluster", entry=daemon is first))
+            trio.run(partial(forge_term, daemon.state_dir / "cluster", entry=daemon is first))
         summary = place / "node-2.json"
         recover(second, "--export", str(summary))
         done = recover(first, "--lost", "node-3", "--summary", str(summary))

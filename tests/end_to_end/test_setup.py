@@ -114,14 +114,15 @@ def test_a_node_of_another_cluster_is_not_added(cluster: Cluster, tmp_path: Path
         first = cluster.daemons[0]
         before = first.call("members")
         refused = first.cli("cluster", "add-peer", "--id", "node-9", "--addr", stranger.address)
-        assert refused.returncode != 0  # that address is node-1's, of another cluster
+        # That address belongs to node-1, which is in another cluster.
+        assert refused.returncode != 0
         assert "Nothing was changed" in refused.stderr
         assert [m["id"] for m in first.call("members")["members"]] == [
             m["id"] for m in before["members"]
         ]
 
 
-def test_bad_configurations_are_told_at_once(place: Path) -> None:
+def test_bad_configurations_are_reported_at_once(place: Path) -> None:
     config = place / "nefia.yaml"
     config.write_text("cluster:\n  enabled: true\n  node_id: a b\n  bind_adr: x\n")
     with new_cluster(place, 1) as cluster:
@@ -163,7 +164,7 @@ def test_a_node_with_other_settings_is_warned_of(place: Path) -> None:
         assert first.cli("cluster", "status").stderr == ""
 
 
-def test_so_is_one_that_was_reloaded_alone(place: Path) -> None:
+def test_a_node_that_was_reloaded_alone_is_warned_of(place: Path) -> None:
     with new_cluster(place, 2) as cluster:
         cluster.form()
         second = cluster.daemons[1]
@@ -182,8 +183,8 @@ def test_so_is_one_that_was_reloaded_alone(place: Path) -> None:
         until(lambda: "warning" not in second.call("status"), "they are alike again")
 
 
-def test_a_reload_says_what_it_did_not_take_up(place: Path) -> None:
-    """A faulty file changes nothing, and `raft:` waits for a restart: status says both."""
+def test_a_reload_reports_the_settings_that_it_did_not_apply(place: Path) -> None:
+    """An invalid file changes nothing, and `raft:` needs a restart. Status reports both."""
     with new_cluster(place, 1) as cluster:
         cluster.form()
         (node,) = cluster.daemons

@@ -1,4 +1,4 @@
-"""Snapshots on real processes: brought to a follower under load, and through kills at bad times."""
+"""Snapshots on real processes: transfers to a follower under load, and kills at bad times."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ OFTEN = {"snapshot_threshold": 50, "snapshot_interval": "500ms", "trailing_logs"
 BY_HAND = {
     "snapshot_threshold": 1_000_000,
     "trailing_logs": 1,
-    # Nothing here is about how quickly another leads.
+    # The speed of failover does not matter here.
     "heartbeat_timeout": "3s",
     "election_timeout": "3s",
     "leader_lease": "1500ms",
 }
 LARGE_CHARACTERS = 200_000
 LARGE_TASKS = 80
-"""Some 8 MB that cannot be compressed: it takes a moment to write them and to bring them over."""
+"""The tasks are some 8 MB of incompressible data, which take a moment to write and to send."""
 
 ATTEMPTS = 5
 NEW_EPOCH = 1 << 40
@@ -35,7 +35,7 @@ def snapshots(daemon: Daemon) -> Path:
 
 
 def newest(daemon: Daemon) -> int:
-    """The index of the newest snapshot on its disk."""
+    """Return the index of the newest snapshot on the node's disk."""
     names = [path.name for path in snapshots(daemon).glob("[0-9]*-[0-9]*")]
     return max((int(name.partition("-")[2]) for name in names), default=0)
 
@@ -46,7 +46,7 @@ def text(random: Random, characters: int) -> str:
 
 @contextmanager
 def pushing(cluster: Cluster, pushed: list[str]) -> Iterator[None]:
-    """Changes without end; the ids of those that were acknowledged come into `pushed`."""
+    """Push continuously, and add the ids of the acknowledged tasks to `pushed`."""
     stop = threading.Event()
 
     def push() -> None:
@@ -107,12 +107,12 @@ def test_kills_at_bad_times(place: Path) -> None:
 
 
 def told(daemon: Daemon) -> list[tuple[str, str, str]]:
-    """Of each task what does not depend on the present offset of the wall clock."""
+    """Return the fields of each task that do not depend on the wall clock's offset."""
     return [(task["id"], task["state"], task["payload"]) for task in all_tasks(daemon)]
 
 
 def killed_while_saving(cluster: Cluster, daemon: Daemon) -> None:
-    """It begins again with the snapshots that it had, and with nothing half written."""
+    """The node restarts with the snapshots that it had, and without a partial one."""
     for _ in range(ATTEMPTS):
         cluster.wait_leader().call("queue_push", payload=1)
         before = newest(daemon)
@@ -132,7 +132,7 @@ def killed_while_saving(cluster: Cluster, daemon: Daemon) -> None:
 
 
 def leader_killed_while_sending(cluster: Cluster, follower: Daemon) -> Daemon:
-    """The one that was killed. Whoever leads next brings the follower what it lacks."""
+    """Return the killed leader. The next leader brings the follower up to date."""
     leader = cluster.wait_leader()
     follower.start()
     as_soon_as((snapshots(follower) / ".incoming" / "data").exists, "some of it is there")

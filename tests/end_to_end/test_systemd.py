@@ -1,4 +1,4 @@
-"""What the daemon tells a service manager, and that the unit file asks for what it gives."""
+"""The daemon's notifications to a service manager, and that the unit file matches them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LIMIT_SECONDS = 20.0
 
 
 class Manager:
-    """A service manager's socket, as $NOTIFY_SOCKET."""
+    """A service manager's socket, for $NOTIFY_SOCKET."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -42,7 +42,7 @@ class Manager:
         return self._socket.recv(4096).decode()
 
     def settle(self) -> None:
-        """Take all that is there."""
+        """Read all pending messages."""
         self._socket.setblocking(False)
         with suppress(BlockingIOError):
             while True:
@@ -88,7 +88,7 @@ def managed(
 
 @pytest.mark.parametrize("abstract", [False, True])
 def test_ready_and_stopping(place: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
-    """Ready once it answers and listens, though it waits to be added to a cluster."""
+    """The daemon is ready once it answers and listens, even before it is added to a cluster."""
     address = f"@nefia-{os.getpid()}" if abstract else str(place / "notify")
     with managed(place, monkeypatch, address) as (daemon, manager):
         assert manager.next() == "READY=1"
@@ -100,7 +100,9 @@ def test_ready_and_stopping(place: Path, monkeypatch: pytest.MonkeyPatch, abstra
 
 
 def test_a_port_that_is_taken_is_waited_for(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As is an address that comes up late: the manager, the log and clients hear of it."""
+    """The same holds for an address that comes up late. The manager, the log and clients are
+    told.
+    """
     taken = socket.create_server(("127.0.0.1", 0))
     address = f"127.0.0.1:{taken.getsockname()[1]}"
     with managed(place, monkeypatch, str(place / "notify"), address=address) as (daemon, manager):
@@ -114,7 +116,7 @@ def test_a_port_that_is_taken_is_waited_for(place: Path, monkeypatch: pytest.Mon
         assert daemon.status()["state"] == "Uninitialized"
 
 
-def test_the_watchdog_is_fed_as_long_as_the_node_goes_on(
+def test_the_watchdog_is_fed_while_the_node_makes_progress(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with managed(place, monkeypatch, str(place / "notify"), WATCHDOG_SECONDS) as (daemon, manager):
@@ -131,7 +133,7 @@ def test_the_watchdog_is_fed_as_long_as_the_node_goes_on(
 async def test_without_a_pulse_nothing_is_fed(
     place: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """A timer of its own would go on beside a node that stands still."""
+    """An independent timer would keep feeding the watchdog while the node is stuck."""
     manager = Manager(str(place / "notify"))
     beats, stuck = [], trio.Event()
     told = ServiceManager({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"})
@@ -159,14 +161,14 @@ async def test_without_a_pulse_nothing_is_fed(
         {"NOTIFY_SOCKET": "/x", "WATCHDOG_USEC": "1000", "WATCHDOG_PID": "1"},
     ],
 )
-async def test_no_watchdog_is_fed_that_is_not_there(environ: dict[str, str]) -> None:
+async def test_no_watchdog_is_fed_unless_one_is_configured(environ: dict[str, str]) -> None:
     async def pulse() -> None:
         raise AssertionError
 
     await ServiceManager(environ).feed_watchdog(pulse)
 
 
-def test_a_manager_that_is_gone_is_no_reason_to_end(
+def test_a_missing_manager_does_not_stop_the_daemon(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(place / "nobody"))
@@ -201,8 +203,8 @@ def test_a_unit_sees_an_environment_below_root_or_home(name: str) -> None:
     assert settings(UNIT.with_name(name))["ProtectHome"] == "read-only"
 
 
-def test_the_guard_may_make_itself_urgent() -> None:
-    """`machines.py` sees it do so."""
+def test_the_guard_may_raise_its_priority() -> None:
+    """`tests/trials/machines.py` checks that it does."""
     unit = settings(UNIT.with_name("nefia-guard.service"))
     assert unit["RestrictRealtime"] == "no"
     assert "CAP_SYS_NICE" in unit["CapabilityBoundingSet"]

@@ -1,4 +1,4 @@
-"""Who tries to join with which token, and what comes of it: on real processes, row by row."""
+"""A table of attempts to join with different tokens, and their results, on real processes."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def attempts(first: Machine, right: Machine, thief: Machine) -> Iterator[str]:
     yield first.cli("cluster", "invite", "node-2").stderr
 
 
-def test_who_joins_with_which_token(place: Path) -> None:
+def test_each_token_gets_its_expected_result(place: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     first, right, thief = (
         Machine(place / whose, node_id, address)

@@ -1,4 +1,4 @@
-"""A gateway from nothing, by the commands alone, with a hook that sets a preshared key."""
+"""Sets up a gateway from scratch with the commands alone, and a hook that sets a preshared key."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ FORWARDING = ("cat", "/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/a
 
 
 @needs_wireguard
-def test_a_gateway_from_nothing(tmp_path):
+def test_a_gateway_from_scratch(tmp_path):
     with Network(tmp_path, hubs=1, with_nat=False) as network:
         [hub], (client, server) = network.hubs, network.remotes
         hub.run("sysctl", "-qw", "net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0")
@@ -83,7 +83,7 @@ def test_a_gateway_from_nothing(tmp_path):
 
 @needs_wireguard
 def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
-    """Daemon and guard are killed, and nefia.yaml loses the tunnel before they come back."""
+    """The daemon and the guard are killed, and the tunnel leaves nefia.yaml before they return."""
     with Host() as host:
         daemon = Daemon(tmp_path, "node-1", "127.0.0.1:9700", prefix=host.prefix)
         host.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
@@ -108,7 +108,9 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(tmp_path):
 
 @needs_wireguard
 def test_a_removed_key_that_a_hook_adds_opens_no_connection(tmp_path):
-    """The hook calls it, pings it, and waits while the test tries with and without the rule."""
+    """The hook adds the peer, pings it, and waits while the test tries with and without the
+    rule.
+    """
     with Network(tmp_path, hubs=1, with_nat=False) as network:
         [hub], client, key = network.hubs, network.remotes[0], network.remote_keys[0].public
         network.bring_up_remotes("10.231.8.1")

@@ -17,7 +17,7 @@ from tests.waiting import until
 
 QUEUE = "upgrade"
 MIN_CHANGES = 50
-"""Of those that go on meanwhile; there are some 50 a second, and it takes two or three."""
+"""The fewest changes during the upgrade. There are some 50 a second, for two or three seconds."""
 NEWER = FEATURES + 1
 GREETED = "greeted"
 """The kind of event that the newer build's command leaves in the history."""
@@ -80,7 +80,7 @@ def level(cluster: Cluster) -> int:
 
 
 def await_met(cluster: Cluster, daemon: Daemon, known: int) -> None:
-    """Until the leader has written down which level `daemon` knows."""
+    """Wait until the leader has recorded the feature level of `daemon`."""
 
     def met() -> bool:
         shown = cluster.wait_leader().call("members")["members"]
@@ -96,7 +96,7 @@ def greeted_by(daemon: Daemon) -> list[str]:
 
 @contextmanager
 def changes_go_on(cluster: Cluster) -> Iterator[Pusher]:
-    """At the end, all nodes have all that was acknowledged, each change once."""
+    """Make changes meanwhile. In the end, all nodes must have each acknowledged change once."""
     pusher = Pusher([NodeClient(d.node_id, str(d.socket), None) for d in cluster.daemons], QUEUE)
     pusher.start()
     try:
@@ -136,7 +136,8 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
                 run_from(new, follower)
                 await_met(cluster, follower, NEWER)
             assert level(cluster) == FEATURES
-            # To a newer one. It is tried again where the leader is busy with a change of its own.
+            # Transfer to an upgraded node, and retry if the leader is busy with a change of its
+            # own.
             until(lambda: leader.ask("transfer_leader", timeout=CALL_SECONDS), "another leads")
             cluster.wait_equal()
             assert level(cluster) == FEATURES
@@ -144,7 +145,7 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
             run_from(new, leader)
             until(lambda: level(cluster) == NEWER, "the level rises")
             until(lambda: all(map(greeted_by, cluster.daemons)), "the new command is applied")
-        # Too late now to go back.
+        # A downgrade is no longer possible.
         assert leader.stop() == 0
         leader.prefix = ("env", "-C", str(old))
         leader.start()
@@ -157,13 +158,13 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
 
 
 def test_without_the_level_an_older_node_cannot_go_on(place: Path) -> None:
-    """What the test above would see if a leader did not wait for it."""
+    """The previous test would fail this way if a leader did not wait for the feature level."""
     with patched_tree(*NEWER_BUILD, UNGATED) as new, new_cluster(place, 2) as cluster:
         leader, follower = cluster.form().daemons
         run_from(new, follower)
 
         def refuses() -> bool:
-            leader.ask("transfer_leader")  # unless the newer one leads by now
+            leader.ask("transfer_leader")  # This has no effect if the upgraded node already leads.
             return "holds no command that this version knows" in leader.log_text
 
         until(refuses, "the older node refuses what it does not know")

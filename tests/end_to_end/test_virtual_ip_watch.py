@@ -1,4 +1,4 @@
-"""The watch that `machines` keeps on the virtual IP tells a move from an overlap."""
+"""The machines trial's watch on the virtual IP distinguishes a move from an overlap."""
 
 import pytest
 

@@ -42,7 +42,8 @@ def test_a_standby_loses_its_copies_and_a_renamed_interface_its_addresses(tmp_pa
 def test_a_stranger_is_answered_and_reported(tmp_path, ip, prefix) -> None:
     with Lan(tmp_path, [SERVICE | {"announce_interval": "1s"}], count=1) as lan, Host() as stranger:
         node = lan.form()
-        lan.switch.plug_in(lan.hosts[node], "192.0.2.99/32", "eth2")  # It hears its own frames.
+        # The node then receives its own frames.
+        lan.switch.plug_in(lan.hosts[node], "192.0.2.99/32", "eth2")
         lan.switch.plug_in(stranger, "192.0.2.66/24")
         lan.client.run("ping", "-c2", "-i1.2", ip)
         assert "address_conflict" not in node.log_text

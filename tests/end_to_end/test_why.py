@@ -26,7 +26,7 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
         cluster, cluster.daemons.index(one)
     )
 
-    with paused(one):  # connected, and silent
+    with paused(one):  # The peer stays connected, but silent.
         until(lambda: one.node_id in why(cluster, at), "the silent voter is named")
         checked = leader.cli("cluster", "status", "--check")
         assert checked.returncode == 3
@@ -34,7 +34,7 @@ def test_from_health_to_no_majority(cluster: Cluster) -> None:
     cluster.wait_healthy()
 
     other.kill()
-    leader.kill()  # last, so that nobody elects the survivor
+    leader.kill()  # Kill the leader last, so that the survivor is not elected.
     until(
         lambda: (
             f"reaches only 1 of 3 voters ({one.node_id})"

@@ -19,9 +19,9 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns]
 
 @needs_wireguard
 def test_remote_hosts_follow_the_leader(tmp_path: Path) -> None:
-    """One of them behind MASQUERADE, and nothing changed on any.
+    """One remote host is behind NAT, and none is reconfigured.
 
-    "freeze all" stops daemon and guard: there the hub's silence is the kernel's doing alone.
+    "freeze all" stops the daemon and the guard, so only the kernel silences that hub.
     """
     with Tunnelled(tmp_path) as tunnelled:
         before = tunnelled.remote_configurations()

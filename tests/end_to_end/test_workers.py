@@ -1,7 +1,7 @@
-"""Workers that die, stall and come back late, while leaders die and freeze.
+"""Workers die, stall and return late, while leaders die and freeze.
 
-Every task is done in the end; no token is given to two claims; an answer under a token that is not
-the task's newest, or after its lease, is refused.
+Every task is done in the end, and no token is given to two claims. An answer is refused if its
+token is not the task's newest, or if its lease has expired.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from tests.waiting import until
 
 TASKS = 90
 GAP_MS = 100
-"""So far apart they get ready, so that there is something to do throughout."""
+"""Tasks become ready this far apart, so that there is work throughout."""
 LEASE_SECONDS = 1.0
 LATE_SECONDS = 2.5
-"""When a stalled worker comes back: the lease, and what a failover can prolong it by."""
+"""A stalled worker returns after this long: the lease, plus its extension by a failover."""
 UNKNOWN = {"timeout", "no_daemon", "no_leader", "no_quorum", "not_leader", "internal"}
 DONE_WITHIN_SECONDS = 60.0
 
 
 @frozen
 class Held:
-    """What a claim was answered with, and when."""
+    """The answer to a claim, and its time."""
 
     id: str
     token: int
@@ -41,7 +41,7 @@ class Held:
 
 @define
 class Ledger:
-    """What workers were told. The lock is for all of it."""
+    """The answers that workers got. One lock protects all fields."""
 
     lock: threading.Lock = field(factory=threading.Lock)
     held: list[Held] = field(factory=list)
@@ -53,55 +53,57 @@ class Ledger:
         with self.lock:
             self.held.append(held)
 
-    def note_end(self, held: Held, error: NefiaError | None, habit: str) -> None:
+    def note_end(self, held: Held, error: NefiaError | None, behaviour: str) -> None:
         with self.lock:
             if error is None:
                 self.acknowledged[held.id].append(held.token)
             else:
                 assert error.code in ("conflict", "lease_lost"), error
-                self.refused[habit] += 1
+                self.refused[behaviour] += 1
 
 
 class Worker(threading.Thread):
-    """`habit`: "good" answers in time, "dead" never, "late" after its lease, "stubborn" twice."""
+    """A "good" worker answers in time, "dead" never, "late" after its lease, and "stubborn"
+    twice.
+    """
 
-    def __init__(self, cluster: Cluster, ledger: Ledger, habit: str, seed: int) -> None:
+    def __init__(self, cluster: Cluster, ledger: Ledger, behaviour: str, seed: int) -> None:
         super().__init__()
         self._cluster = cluster
         self._ledger = ledger
-        self._habit = habit
+        self._behaviour = behaviour
         self._random = Random(seed)
-        self._name = f"{habit}-{seed}"
+        self._name = f"{behaviour}-{seed}"
 
     def run(self) -> None:
         while not self._ledger.stop.is_set():
             asked = {"worker": self._name, "lease": f"{LEASE_SECONDS}s", "wait": "1s"}
-            task = self._until_told("queue_claim", **asked)["task"]
+            task = self._ask_until_answered("queue_claim", **asked)["task"]
             if task is not None:
                 held = Held(task["id"], task["token"], task["payload"], self._name)
                 self._ledger.note_claim(held)
                 self._treat(held)
 
     def _treat(self, held: Held) -> None:
-        if self._habit == "dead":
-            self._ledger.stop.wait(LEASE_SECONDS)  # it is another worker that starts then
+        if self._behaviour == "dead":
+            self._ledger.stop.wait(LEASE_SECONDS)  # After that, this thread plays a new worker.
             return
-        if self._habit == "late":
+        if self._behaviour == "late":
             self._ledger.stop.wait(LATE_SECONDS)
         self._acknowledge(held)
-        if self._habit == "stubborn":
+        if self._behaviour == "stubborn":
             self._acknowledge(held)
 
     def _acknowledge(self, held: Held) -> None:
         try:
-            self._until_told("queue_ack", id=held.id, token=held.token, result=held.payload)
+            self._ask_until_answered("queue_ack", id=held.id, token=held.token, result=held.payload)
         except NefiaError as error:
-            self._ledger.note_end(held, error, self._habit)
+            self._ledger.note_end(held, error, self._behaviour)
         else:
-            self._ledger.note_end(held, None, self._habit)
+            self._ledger.note_end(held, None, self._behaviour)
 
-    def _until_told(self, action: str, **params: Any) -> dict[str, Any]:
-        """Ask any node, again and again under one request id, until the outcome is known."""
+    def _ask_until_answered(self, action: str, **params: Any) -> dict[str, Any]:
+        """Ask any node, with one request id, until the outcome is known."""
         request_id = uuid4().hex
         while True:
             daemon = self._random.choice(self._cluster.daemons)
@@ -137,7 +139,7 @@ def push_all(cluster: Cluster) -> None:
 
 
 def disturb(cluster: Cluster) -> None:
-    """Two leaders die, one freezes for longer than an election takes."""
+    """Kill two leaders, and freeze one for longer than an election takes."""
     for _ in range(2):
         leader = cluster.wait_leader()
         leader.kill()
@@ -160,7 +162,7 @@ def other_leader(cluster: Cluster, old: Daemon) -> Daemon | None:
 def test_no_task_is_lost_and_no_token_has_two_holders(cluster: Cluster) -> None:
     ledger = Ledger()
     habits = ["good", "good", "dead", "late", "late", "stubborn"]
-    workers = [Worker(cluster, ledger, habit, seed) for seed, habit in enumerate(habits)]
+    workers = [Worker(cluster, ledger, behaviour, seed) for seed, behaviour in enumerate(habits)]
     push_all(cluster)
     for worker in workers:
         worker.start()
@@ -186,7 +188,7 @@ def judge(ledger: Ledger, tasks: list[dict[str, Any]]) -> None:
     tokens = Counter(held.token for held in ledger.held)
     assert max(tokens.values()) == 1, "a token was given to two claims"
     for task in tasks:
-        # One worker was told that it had done the task: the one with the token that counts.
+        # Exactly one worker's ack was accepted: the one with the final token.
         assert ledger.acknowledged[task["id"]] == [task["token"]]
         held = [held for held in ledger.held if held.id == task["id"]]
         assert all(held.payload == task["payload"] for held in held)

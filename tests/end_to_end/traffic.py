@@ -1,7 +1,7 @@
-"""TCP connections between two hosts, and what becomes of them.
+"""TCP connections between two hosts, to check whether they survive a failover.
 
-Both ends of all of them are in one thread of this process: a socket stays in the network namespace
-in which it was made. Streams are paced, so that they cost next to nothing.
+One thread of this process drives both ends of all connections, which works because a socket stays
+in the network namespace in which it was created. Streams are paced, so they cost little CPU.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from tests.waiting import LIMIT_SECONDS, at_leisure
 
 TICK_SECONDS = 0.02
 PIECE = bytes(1000)
-"""What a stream sends at each tick."""
+"""The data that a stream sends at each tick."""
 CLONE_NEWNET = 0x40000000
 
 
 @frozen
-class Habit:
-    """Who sends, and whether all the time or only when the failover is over."""
+class Pattern:
+    """Says which side sends, and whether it streams or stays idle until after the failover."""
 
     client_sends: bool
     streams: bool
 
 
 HABITS = {
-    "download": Habit(client_sends=False, streams=True),
-    "upload": Habit(client_sends=True, streams=True),
-    "idle, client first": Habit(client_sends=True, streams=False),
-    "idle, server first": Habit(client_sends=False, streams=False),
+    "download": Pattern(client_sends=False, streams=True),
+    "upload": Pattern(client_sends=True, streams=True),
+    "idle, client first": Pattern(client_sends=True, streams=False),
+    "idle, server first": Pattern(client_sends=False, streams=False),
 }
 
 
@@ -50,15 +50,15 @@ def socket_on(
             assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
         return socket.socket(family, kind)
 
-    with ThreadPoolExecutor(1) as thread:  # which alone changes its namespace, and then ends
+    with ThreadPoolExecutor(1) as thread:  # Only this short-lived thread changes its namespace.
         return thread.submit(make).result()
 
 
 @define
-class Conversation:
-    """One connection. It has survived if a last word, behind all else, is heard and answered.
+class Connection:
+    """One connection. It has survived if a final message is received and answered.
 
-    `silence`: the longest that the receiver has waited for what was due, in seconds.
+    `silence` is the receiver's longest wait for data that was due, in seconds.
     """
 
     sender: socket.socket
@@ -91,21 +91,21 @@ class Conversation:
 
 
 class Traffic(Opened):
-    """A connection of each habit to each of `targets`, the server's addresses and ports by name."""
+    """One connection of each pattern to each of `targets`, which are named server addresses."""
 
     def __init__(self, client: Host, server: Host, targets: Mapping[str, tuple[str, int]]) -> None:
         self._client, self._server, self._targets = client, server, targets
         self._ending = self._closing = False
-        self.all: dict[tuple[str, str], Conversation] = {}
+        self.all: dict[tuple[str, str], Connection] = {}
         self.ports: list[int] = []
-        """The client's."""
+        """The client's local ports."""
 
     def open(self, stack: ExitStack) -> None:
         for way, target in self._targets.items():
-            for name, habit in HABITS.items():
+            for name, pattern in HABITS.items():
                 client, server = self._connect(stack, target)
-                ends = (client, server) if habit.client_sends else (server, client)
-                self.all[way, name] = Conversation(*ends, habit.streams)
+                ends = (client, server) if pattern.client_sends else (server, client)
+                self.all[way, name] = Connection(*ends, pattern.streams)
         ticking = stack.enter_context(ThreadPoolExecutor(1)).submit(self._tick)
         stack.callback(ticking.result)
         stack.callback(setattr, self, "_closing", True)
@@ -136,7 +136,7 @@ class Traffic(Opened):
             time.sleep(TICK_SECONDS)
 
     def end(self, seconds: float = LIMIT_SECONDS) -> list[tuple[str, str]]:
-        """Each says its last word. Returns those that have no answer within so long."""
+        """Send the final messages. Return the connections that get no answer within `seconds`."""
         self._ending = True
         with suppress(AssertionError):
             at_leisure(

@@ -1,11 +1,11 @@
-"""Three hubs, three remote hosts, one of them behind MASQUERADE: WireGuard as operators have it.
+"""A typical WireGuard network: three hubs and three remote hosts, one of them behind NAT.
 
     hub 1..3  10.231.8.1-3, virtual IP 10.231.8.10 ┐
     remote 1, 2  10.231.8.21-22 ───────────────────┼─ switch
     NAT 10.231.8.30 ── 10.231.9.1 ── remote 3 ─────┘
 
-In the tunnel the hub is 10.77.0.1 and the remote hosts are 10.77.0.11-13. All that the remote hosts
-know is the virtual IP and the hub's public key.
+In the tunnel the hub is 10.77.0.1 and the remote hosts are 10.77.0.11-13. The remote hosts know
+only the virtual IP and the hub's public key.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ needs_wireguard = needs(*TOOLS, "wg", "wg-quick", "wireguard-go")
 
 @frozen
 class Pair:
-    """WireGuard's keys, base64."""
+    """A WireGuard key pair, in base64."""
 
     private: str
     public: str
@@ -52,7 +52,7 @@ def new_pair() -> Pair:
 
 
 def write_tunnel(directory: Path, interface: dict[str, str], *peers: dict[str, str]) -> Path:
-    """A file `wg0.conf` that nobody else may read."""
+    """Write a `wg0.conf` that only its owner can read."""
     directory.mkdir(parents=True, exist_ok=True)
     sections = [("[Interface]", interface), *(("[Peer]", peer) for peer in peers)]
     lines = (
@@ -67,16 +67,16 @@ def write_tunnel(directory: Path, interface: dict[str, str], *peers: dict[str, s
 
 
 class Ping:
-    """A host's ping to the hub through the tunnel, from now on until it is asked for the result."""
+    """Pings the hub through the tunnel from a host, until `end` is called."""
 
     def __init__(self, host: Host) -> None:
         self._process = host.start("ping", "-n", "-D", "-i", str(PING_SECONDS), HUB_IN_TUNNEL)
-        # Read all the while: at a full pipe it would stop, and miss whatever happens then.
+        # Read continuously, because ping would block on a full pipe and miss an outage.
         self._reader = ThreadPoolExecutor(1)
         self._said = self._reader.submit(self._process.communicate)
 
     def end(self) -> list[float]:
-        """The wall-clock times at which replies came, in seconds."""
+        """Stop, and return the wall-clock times of the replies in seconds."""
         self._process.send_signal(signal.SIGINT)
         self._reader.shutdown()
         output, _ = self._said.result()
@@ -84,12 +84,12 @@ class Ping:
 
 
 def longest_gap(times: list[float]) -> float:
-    """Seconds between two replies."""
+    """Return the longest time between two replies, in seconds."""
     return max((after - before for before, after in pairwise(times)), default=0)
 
 
 class Network(Opened):
-    """Hubs, and remote hosts of which the last is behind a NAT, on one switch."""
+    """Hubs and remote hosts on one switch. The last remote host is behind a NAT."""
 
     def __init__(self, directory: Path, hubs: int = 3, *, with_nat: bool = True) -> None:
         self._directory = directory
@@ -107,7 +107,7 @@ class Network(Opened):
         self.hub_file = self._write_hub()
 
     def laptop(self, stack: ExitStack) -> Host:
-        """One more host, of which the hub's file knows nothing."""
+        """Add a host that the hub's file does not list."""
         return self._host(stack, "10.231.8.40/24")
 
     def _host(self, stack: ExitStack, address: str) -> Host:
@@ -153,7 +153,7 @@ class Network(Opened):
             host.run("wg-quick", "up", str(path))
 
     def endpoints(self, hub: int) -> dict[str, str]:
-        """By public key, as the hub knows them."""
+        """Return the endpoints that the hub knows, by public key."""
         lines = self.hubs[hub].run("wg", "show", "wg0", "endpoints").splitlines()
         known = dict(line.split("\t") for line in lines)
         return {key: endpoint for key, endpoint in known.items() if endpoint != "(none)"}

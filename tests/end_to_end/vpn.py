@@ -1,4 +1,6 @@
-"""nefia on the hubs of `vpn_network`, and failovers that idle clients must not have to notice."""
+"""Runs nefia on the hubs of `vpn_network`, and checks that failovers keep idle clients
+reachable.
+"""
 
 from __future__ import annotations
 
@@ -185,7 +187,7 @@ class Vpn(Opened):
         return len(sessions) == len(CLIENTS) * len(self.network.families)
 
     def _judge(self, packets: list[Packet], old: int, new: int) -> dict[tuple[str, str], float]:
-        """Check the order of what the router saw. Returns when each idle client had its session."""
+        """Check the order of the captured packets. Return when each idle client had its session."""
         senders = [hub for hub, _ in groupby(packet.hub for packet in packets)]
         assert senders == [old, new], f"hubs sent in the order {senders}"
         endpoints = {family.endpoint for family in self.network.families}

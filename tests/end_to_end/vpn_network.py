@@ -167,7 +167,7 @@ class VpnNetwork(Opened):
         return port
 
     def new_hub(self, number: int) -> Host:
-        """A machine that has just booted, in place of an earlier one. Its MAC ends in `number`."""
+        """Replace a hub by a freshly booted machine. Its MAC address ends in `number`."""
         if number in self._ports:
             self._lan.run("ip", "link", "delete", self._ports[number])
         host = self._stack.enter_context(Host())
@@ -196,7 +196,7 @@ class VpnNetwork(Opened):
         )
 
     def connect_clients(self) -> None:
-        """Each client calls the hub once. After that only the busy one sends unasked."""
+        """Connect each client to the hub. After that, only the busy one sends on its own."""
         for name, host in self.clients.items():
             files = self._directory / name
             files.mkdir()
@@ -218,7 +218,8 @@ class VpnNetwork(Opened):
                 host.run("nft", NO_INITIATIONS)
 
     def captured(self) -> list[Packet]:
-        """The hubs' WireGuard messages as they reached the router. Clear the list at will."""
+        """Return the hubs' WireGuard messages as the router saw them. The caller may clear the
+        list."""
         with suppress(BlockingIOError):
             while True:
                 frame, [(_, _, stamp)], _, _ = self._capture.recvmsg(128, 64)
@@ -246,14 +247,14 @@ def _parse(frame: bytes, at: float) -> Packet | None:
     if mac[:5] != b"\2\0\0\0\0" or protocol != socket.IPPROTO_UDP:
         return None
     if int.from_bytes(udp[2:4]) == CLUSTER_PORT:
-        return None  # The switch floods what is meant for a hub that it has lost.
+        return None  # The switch floods Raft packets meant for a hub that it has lost.
     port, sender = int.from_bytes(udp[:2]), ip_address(source)
     endpoint = f"[{sender}]:{port}" if sender.version == 6 else f"{sender}:{port}"
     return Packet(at, mac[5], endpoint, str(ip_address(target)), udp[8])
 
 
 def _any_key(number: int) -> str:
-    """A public key whose private key nobody knows."""
+    """Return a public key without a known private key."""
     return b64encode(sha256(str(number).encode()).digest()).decode()
 
 

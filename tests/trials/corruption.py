@@ -39,14 +39,14 @@ from tests.waiting import until
 
 MEMORY_BYTES = 512 * 1024 * 1024
 TIMEOUTS = {"heartbeat_timeout": "4s", "election_timeout": "4s", "leader_lease": "3s"}
-"""Long enough for a busy machine: these trials are not about time."""
+"""These timeouts suit a busy machine, since the trials do not measure time."""
 ROUNDS_PER_CLUSTER = 20
 
 patiently = partial(until, seconds=180.0, pause=0.25)
 
 
 class Child:
-    """As much of `subprocess.Popen` as `Daemon` needs, for a forked process."""
+    """The part of `subprocess.Popen` that `Daemon` needs, for a forked process."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -67,7 +67,7 @@ class Child:
 
 
 class ForkedDaemon(Daemon):
-    """Its process is forked from this one, which saves the imports at each of many starts."""
+    """A daemon forked from this process, which saves the imports at each of many starts."""
 
     def start(self) -> None:
         for module in ("nefia.daemon.daemon", "nefia.cli.root"):
@@ -94,7 +94,7 @@ def data_dir(daemon: Daemon) -> Path:
 
 
 def snapshots_of(daemon: Daemon) -> list[Path]:
-    """The newest first."""
+    """Return the node's snapshot directories, newest first."""
     found = (data_dir(daemon) / "snapshots").glob("[0-9]*")
     return sorted(found, key=lambda path: -int(path.name.partition("-")[2]))
 
@@ -127,7 +127,7 @@ def form(cluster: Cluster) -> None:
 
 
 def push(cluster: Cluster, count: int, payload: str = "x") -> set[str]:
-    """The ids of the acknowledged tasks."""
+    """Push `count` tasks, and return their ids once all are acknowledged."""
     ids: set[str] = set()
 
     def are_pushed() -> bool:
@@ -157,7 +157,7 @@ def require_all(cluster: Cluster, acknowledged: set[str]) -> None:
 
 
 def out_of_memory(directory: Path, tasks: int = 4500) -> None:
-    """No node can load its snapshot. Each says why, and all is there once the limit is lifted."""
+    """No node can load its snapshot. Each says why, and has all tasks once the limit is lifted."""
     with new_cluster(directory, raft=TIMEOUTS | {"trailing_logs": 1}) as cluster:
         form(cluster)
         push(cluster, tasks, Random(1).randbytes(50_000).hex())
@@ -188,7 +188,7 @@ def out_of_memory(directory: Path, tasks: int = 4500) -> None:
 
 
 def two_corrupt_snapshots(directory: Path, of: type[Daemon] = Daemon) -> None:
-    """The third node has that snapshot whole, but lacks the last 25 tasks."""
+    """The third node has a sound copy of that snapshot, but lacks the last 25 tasks."""
     raft = TIMEOUTS | {"trailing_logs": 1, "snapshot_retain": 1}
     with new_cluster(directory, raft=raft, of=of) as cluster:
         form(cluster)
@@ -211,13 +211,13 @@ def two_corrupt_snapshots(directory: Path, of: type[Daemon] = Daemon) -> None:
 
 
 def zero_sector(segment: Path, offset: int) -> None:
-    """In the newest write, this looks like a write that never happened."""
+    """Zero a sector. In the newest write, this looks like a write that never happened."""
     with segment.open("r+b") as file:
         os.pwrite(file.fileno(), bytes(SECTOR_BYTES), offset - offset % SECTOR_BYTES)
 
 
 def corrupt(daemon: Daemon, random: Random) -> str:
-    """Corrupt one or two things in the directory of a stopped node. Returns which."""
+    """Corrupt one or two things in a stopped node's directory, and return their names."""
     log = data_dir(daemon) / DIRECTORY
     kinds = ["snapshot"] * 4 + ["metadata", "no snapshot"] + ["entry"] * 4 + ["sector", "state"]
     kinds = random.sample(kinds, random.choice([1, 1, 1, 2]))
@@ -243,21 +243,21 @@ def corrupt(daemon: Daemon, random: Random) -> str:
 
 
 def surviving(cluster: Cluster, last_index: int) -> set[int]:
-    """The entries up to `last_index` that a log or a sound snapshot of a stopped node holds."""
+    """Return the indexes up to `last_index` that survive in any log or sound snapshot."""
     held: set[int] = set()
     for daemon in cluster.daemons:
         for path in snapshots_of(daemon):
             with suppress(NefiaError):
                 held.update(range(1, backup.verify(path).place.index + 1))
         log = data_dir(daemon) / DIRECTORY
-        _, runs = replay_set_aside(log, read_identity(log))  # It works without state files.
+        _, runs = replay_set_aside(log, read_identity(log))  # This works without state files.
         for run in (runs.log, *runs.behind):
             held.update(range(run.first_index, run.last_index + 1))
     return {index for index in held if index <= last_index}
 
 
 def corrupt_two(cluster: Cluster, random: Random, acknowledged: set[str]) -> str:
-    """One double corruption. Prints what was done, and returns how it ended."""
+    """Run one double corruption, print what it corrupted, and return how it ended."""
     for _ in range(random.randint(2, 4)):
         acknowledged |= push(cluster, random.randint(1, 12))
         for daemon in cluster.running:

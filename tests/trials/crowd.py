@@ -1,8 +1,8 @@
-"""Many workers that wait for tasks on followers, and often end while they wait, through failovers.
+"""Many workers wait for tasks on followers, and often exit while they wait, through failovers.
 
     python -m tests.trials.crowd --workers 200 --tasks 2000 --failovers 5
 
-prints the figures. No task may die that nobody ran, and none may be run twice within one lease.
+It prints its figures. No task may die without having run, and none may run twice within one lease.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
 from tests.waiting import until
 
 LEASE_SECONDS = 30.0
-"""What a claim has if it says nothing: so a task that comes back late shows."""
+"""The default lease. It is long enough that a task which returns only at its expiry stands out."""
 WAIT_SECONDS = 10.0
 ANSWER_SECONDS = 20.0
 END_CHANCE = 0.1
-"""That a worker ends while it waits. Some end just when they are given a task, which then has to
-come back without an attempt: three such ends, and it would be dead."""
+"""The chance that a worker exits while it waits. Some exit just as they are given a task, which
+must then return without using an attempt, since three such exits would make it dead."""
 SLACK = timedelta(seconds=0.1)
-"""Nodes show the same instant a little differently."""
+"""Nodes show the same instant slightly differently."""
 BATCH_TASKS = 20
 PAUSE_SECONDS = 0.02
 DONE_WITHIN_SECONDS = 90.0
@@ -42,9 +42,10 @@ DONE_WITHIN_SECONDS = 90.0
 
 @define
 class Crowd:
-    """`runs`: from when until when each task was leased to a worker that has heard of it.
+    """The workers.
 
-    `ended`: workers that ended while they waited.
+    `runs` holds each task's lease periods, as far as a worker has learned of them. `ended` counts
+    the workers that exited while they waited.
     """
 
     cluster: Cluster
@@ -90,7 +91,7 @@ class Crowd:
     async def _ask(
         self, random: Random, action: str, request_id: str, **params: Any
     ) -> dict[str, Any]:
-        """Any follower, under one request id, until it is known what came of it."""
+        """Ask any node, with one request id, until the outcome is known."""
         line = json.dumps({"action": action, "request_id": request_id, "forward": True, **params})
         while True:
             daemon = random.choice(self.cluster.daemons)
@@ -102,13 +103,14 @@ class Crowd:
                 return result
             code = answer["error"]["code"] if answer else "silence"
             self.errors[f"{action}: {code}"] += 1
-            if code in ("lease_lost", "conflict") or self.over:  # another may have the task by now
+            # Another worker may have the task by now.
+            if code in ("lease_lost", "conflict") or self.over:
                 return {"task": None}
             await trio.sleep(PAUSE_SECONDS)
 
 
 async def _exchange(daemon: Daemon, line: bytes) -> dict[str, Any] | None:
-    """The answer to `line`, on a connection of its own; None if the daemon is not there."""
+    """Send `line` on a new connection. Return the answer, or None if the daemon is down."""
     try:
         async with await trio.open_unix_socket(str(daemon.socket)) as stream:
             await stream.send_all(line)
@@ -125,7 +127,7 @@ async def _exchange(daemon: Daemon, line: bytes) -> dict[str, Any] | None:
 
 
 def go_through(cluster: Cluster, tasks: int, failovers: int) -> None:
-    """Push tasks all the while; leaders are killed and made to hand over in turns."""
+    """Push tasks continuously, and alternate between killing the leader and a switchover."""
     batches = tasks // BATCH_TASKS
     for number in range(batches):
         until(lambda: _push(cluster, f"batch {number}"), "a batch is pushed")  # noqa: B023
@@ -141,7 +143,7 @@ def go_through(cluster: Cluster, tasks: int, failovers: int) -> None:
 
 
 def _push(cluster: Cluster, request_id: str) -> dict[str, Any] | None:
-    """On any node: with all those who wait, a push has its place."""
+    """Push a batch on any node. The waiting workers must leave room for it."""
     tasks = [{"payload": number} for number in range(BATCH_TASKS)]
     for daemon in cluster.daemons:
         done = daemon.ask(
@@ -153,7 +155,7 @@ def _push(cluster: Cluster, request_id: str) -> dict[str, Any] | None:
 
 
 def hold(cluster: Cluster, workers: int, tasks: int, failovers: int) -> Crowd:
-    """All of it. Raises AssertionError if a promise is broken."""
+    """Run the whole trial. Raises AssertionError if a promise is broken."""
     crowd = Crowd(cluster, workers)
     thread = threading.Thread(target=crowd.run)
     thread.start()

@@ -1,8 +1,8 @@
-"""What happens to the disks and processes of real clusters, again and again, and what is left.
+"""Repeatedly corrupts disks and kills processes of a real cluster, and checks what survives.
 
-`python -m tests.trials.disasters damage --count 100 --seed 1` damages one node of three while
-another is away. `... kill --count 100` ends all three at once, under load. Neither may cost an
-acknowledged change. A share of both is in `test_disasters`.
+`python -m tests.trials.disasters damage --count 100 --seed 1` corrupts one node of three while
+another is down. `... kill --count 100` kills all three at once, under load. Neither may lose an
+acknowledged change. `test_disasters` runs a few rounds of both.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ KINDS = (
     whole_files,
 )
 UNKNOWN = Stored(HardState(), None, 1, 0, (), (), ())
-"""What the log holds is seen in the cluster."""
+"""A placeholder, since the log's contents are checked through the cluster."""
 
 
 class Load(threading.Thread):
-    """Pushes tasks, one after the other, to whoever takes them; knows which were acknowledged."""
+    """Pushes tasks one at a time to any running node, and records the acknowledged ones."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(daemon=True)
@@ -71,15 +71,15 @@ class Load(threading.Thread):
         self.join()
 
 
-def heals(daemon: Daemon) -> bool:
+def is_repairing(daemon: Daemon) -> bool:
     status = daemon.ask("status")
     return status is None or status["evidence"]["healing"] is not None
 
 
 def settle(cluster: Cluster, load: Load) -> None:
-    """All is well again, and nothing that was acknowledged is missing anywhere."""
+    """Wait until the cluster is repaired, and check that each node has all acknowledged tasks."""
     cluster.wait_healthy()
-    until(lambda: not any(heals(daemon) for daemon in cluster.daemons), "all have healed")
+    until(lambda: not any(is_repairing(daemon) for daemon in cluster.daemons), "all have healed")
     load.end()
     cluster.wait_equal()
     for daemon in cluster.daemons:
@@ -90,8 +90,8 @@ def settle(cluster: Cluster, load: Load) -> None:
         assert "Traceback" not in daemon.log_text
 
 
-def damage_one(cluster: Cluster, random: Random, before: Files) -> str:
-    """Damage a node while another is away. What was done, and whether they went on without it."""
+def corrupt_one(cluster: Cluster, random: Random, before: Files) -> str:
+    """Corrupt a node while another is down. Return how, and whether the two made progress."""
     victim, away, _ = random.sample(cluster.daemons, 3)
     load = Load(cluster)
     load.start()
@@ -101,11 +101,11 @@ def damage_one(cluster: Cluster, random: Random, before: Files) -> str:
     log = victim.state_dir / "cluster" / DIRECTORY
     others = files_in(away.state_dir / "cluster" / DIRECTORY)
     case = Case(UNKNOWN, frozenset(), files_in(log), [before], others)
-    name, damage = random.choice([*random.choice(KINDS)(case, random)])
-    damaged = damage(case.files)
-    for each in case.files.keys() - damaged.keys():
+    name, corrupt = random.choice([*random.choice(KINDS)(case, random)])
+    corrupted = corrupt(case.files)
+    for each in case.files.keys() - corrupted.keys():
         (log.parent / each).unlink()
-    for each, data in damaged.items():
+    for each, data in corrupted.items():
         if case.files[each] != data:
             (log.parent / each).write_bytes(data)
     count = len(load.acknowledged)
@@ -133,13 +133,13 @@ def kill_all(cluster: Cluster, random: Random, _: Files) -> str:
 
 
 DISASTERS: dict[str, Callable[[Cluster, Random, Files], str]] = {
-    "damage": damage_one,
+    "damage": corrupt_one,
     "kill": kill_all,
 }
 
 
 def repeat(directory: Path, disaster: str, count: int, seed: int) -> Counter[str]:
-    """How each of them ended."""
+    """Repeat a disaster, and count its outcomes."""
     random = Random(seed)
     ends: Counter[str] = Counter()
     with new_cluster(directory) as cluster:

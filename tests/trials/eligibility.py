@@ -2,9 +2,9 @@
 
     python -m tests.trials.eligibility [--count 20] [KIND ...]
 
-Each trial has a cluster of its own, since a node that has just failed is treated otherwise than one
-that has not. The table has the time until a client was served as it should be. It is a failure if
-that takes longer than allowed, or if two services ever lived at once.
+Each trial has a fresh cluster, since a node that has just failed is treated differently. The table
+shows the time until the right node served the client. A trial fails if that takes longer than
+allowed, or if two services ever ran at once.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.opened import Opened
 from tests.trials.failovers import Run, guard_of, overlaps_of, runs_in
 from tests.waiting import until
 
-FLOATING = "192.0.2.10"
+VIRTUAL_IP = "192.0.2.10"
 QUICK = {"check_interval": "250ms", "check_timeout": "250ms"}
 WITNESS = {"cluster": {"may_lead": False}}
 PREFERRED = {"priority": 100}
@@ -50,7 +50,7 @@ _random = Random()
 
 @frozen
 class Answer:
-    """What the client got, `at` seconds on CLOCK_BOOTTIME; `pid` is the server's."""
+    """One answer to the client. `at` is in seconds on CLOCK_BOOTTIME, and `pid` is the server's."""
 
     at: float
     node_id: str
@@ -58,9 +58,9 @@ class Answer:
 
 
 class Scene(Opened):
-    """A site whose leader has a virtual IP and a web server; a client asks it all the time.
+    """A site whose leader has a virtual IP and a web server, which a client polls.
 
-    A third service writes down its own life: see `lasting`.
+    A third service records when it runs: see `lasting`.
     """
 
     def __init__(self, directory: Path, *nodes: dict[str, Any]) -> None:
@@ -74,7 +74,7 @@ class Scene(Opened):
     def open(self, stack: ExitStack) -> None:
         self.site = stack.enter_context(self._site)
         self.cluster = self.site.cluster.form()
-        ask = (sys.executable, "-I", "-S", serving.__file__, "ask", FLOATING)
+        ask = (sys.executable, "-I", "-S", serving.__file__, "ask", VIRTUAL_IP)
         self.site.outside.keep(*ask, output=self._answers)
 
     def _services(self) -> list[dict[str, Any]]:
@@ -84,7 +84,7 @@ class Scene(Opened):
             {
                 "name": "address",
                 "kind": "address",
-                "address": f"{FLOATING}/24",
+                "address": f"{VIRTUAL_IP}/24",
                 "interface": CLIENT_SIDE,
                 "can_run": ["sh", "-c", unfit],
             },
@@ -97,35 +97,36 @@ class Scene(Opened):
                 "name": "web",
                 "kind": "command",
                 "run": [*python, serving.__file__, "serve"],
-                "check": ["curl", "-fsS", f"http://{FLOATING}/"],
+                "check": ["curl", "-fsS", f"http://{VIRTUAL_IP}/"],
                 "on_failure": "yield",
                 **QUICK,
             },
         ]
 
     def say_unfit(self, daemon: Daemon) -> None:
-        """Its `can_run` fails from now on."""
+        """Make the node's `can_run` fail from now on."""
         (self._directory / f"{daemon.node_id}.unfit").touch()
 
     def settle(self) -> tuple[Daemon, Answer]:
-        """The leader, and the last answer that the client got from it."""
+        """Wait for a healthy leader that serves, and return it with the client's last answer."""
         found: tuple[Daemon, Answer] = until(self._settled, SETTLED)
-        time.sleep(_random.uniform(0.1, 0.6))  # anywhere between two heartbeats
+        time.sleep(_random.uniform(0.1, 0.6))  # Let the fault fall anywhere between two heartbeats.
         return found
 
     def _settled(self) -> tuple[Daemon, Answer] | None:
-        time.sleep(LOOK_SECONDS)  # to ask costs time that the daemons need
+        time.sleep(LOOK_SECONDS)  # Polling takes CPU time from the daemons.
         leader = self.cluster.leader()
         status = leader.ask("status") if leader else None
         answers = self.answers(boottime() - 2 * LOOK_SECONDS)
-        # Until all services run, a leader that has failed lately makes way for any that has not.
+        # Until all its services run, a leader that has failed recently yields to any node that has
+        # not.
         all_run = status and all(each["state"] == "running" for each in status["services"])
         if leader and status and status["healthy"] and all_run and answers:
             return (leader, answers[-1]) if answers[-1].node_id == leader.node_id else None
         return None
 
     def answers(self, after: float = 0.0) -> list[Answer]:
-        """That came after that moment, in their order."""
+        """Return the answers after that moment, in order."""
         found = []
         for line in self._answers.read_text().splitlines(keepends=True):
             if line.endswith("\n"):
@@ -134,7 +135,7 @@ class Scene(Opened):
         return [answer for answer in found if answer.at > after]
 
     def served_after(self, at: float, by: Sequence[Daemon]) -> float:
-        """Seconds from `at` until one of these has served the client."""
+        """Return the seconds from `at` until one of these nodes has served the client."""
         names = {daemon.node_id for daemon in by}
 
         def first() -> Answer | None:
@@ -147,7 +148,7 @@ class Scene(Opened):
         return [daemon for daemon in self.cluster.daemons if daemon not in left_out]
 
     def mend(self) -> None:
-        """Everything that a trial has broken, other than the memory of it."""
+        """Undo a trial's faults. The cluster still remembers them."""
         for daemon in self.cluster.daemons:
             if daemon not in self.cluster.running:
                 daemon.start()
@@ -158,16 +159,16 @@ class Scene(Opened):
             leader.call("resume", id=daemon.node_id)
 
     def runs(self, since: float = 0.0) -> list[Run]:
-        """Of the service that writes down its life; those that began after that moment."""
+        """Return the runs of the recording service that began after that moment."""
         return [run for run in runs_in(self._lives) if run.began > since]
 
     def overlaps(self) -> tuple[str, ...]:
-        """Once a single service is left."""
+        """Wait until a single service runs, and return the overlaps so far."""
         until(lambda: sum(run.lives_on for run in self.runs()) == 1, "one service runs")
         return overlaps_of(self.runs())
 
 
-# Ways in which a node becomes unfit.
+# Ways in which a node becomes ineligible.
 
 
 def _take_down(scene: Scene, daemon: Daemon) -> None:
@@ -178,21 +179,21 @@ def _pull_cable(scene: Scene, daemon: Daemon) -> None:
     scene.site.set_cable(daemon, "down")
 
 
-def _say_so(scene: Scene, daemon: Daemon) -> None:
+def _fail_can_run(scene: Scene, daemon: Daemon) -> None:
     scene.say_unfit(daemon)
 
 
 def _stop_guard(scene: Scene, daemon: Daemon) -> None:
-    """It is soon replaced: that alone makes nobody unfit for long."""
+    """A frozen guard is soon replaced, so `can_run` has to fail too for a lasting effect."""
     guard = guard_of(daemon)
     assert guard is not None
     os.kill(guard, signal.SIGSTOP)
     scene.say_unfit(daemon)
 
 
-WAYS = (_take_down, _pull_cable, _stop_guard, _say_so)
+WAYS = (_take_down, _pull_cable, _stop_guard, _fail_can_run)
 
-# The trials: each returns how long it took until the client was served as it should be, in seconds.
+# The trials. Each returns the seconds until the right node served the client.
 
 
 def lose_clients(scene: Scene) -> float:
@@ -210,7 +211,7 @@ def freeze_server(scene: Scene) -> float:
 
 
 def leave_one(scene: Scene) -> float:
-    """Of those that are no witness; the last one is."""
+    """Leave only one node eligible. The last node is a witness."""
     leader, _ = scene.settle()
     *able, _witness = scene.others(leader)
     fit = _random.choice(able)
@@ -227,8 +228,8 @@ def drain(scene: Scene) -> float:
     return scene.served_after(at, scene.others(leader))
 
 
-def come_back(scene: Scene) -> float:
-    """The first node is preferred."""
+def preferred_returns(scene: Scene) -> float:
+    """The first node is preferred, and must lead again after a restart."""
     leader, _ = scene.settle()
     preferred = scene.cluster.daemons[0]
     assert leader is preferred
@@ -240,8 +241,8 @@ def come_back(scene: Scene) -> float:
     return scene.served_after(at, [leader])
 
 
-def know_most(scene: Scene) -> float:
-    """Who alone has the newest entries leads though it is drained, until another has them too."""
+def drained_has_newest(scene: Scene) -> float:
+    """The only node with the newest entries leads although drained, until another has them too."""
     leader, _ = scene.settle()
     drained, late = scene.others(leader)
     led_before = drained.log_text.count("leadership_begins")
@@ -267,7 +268,7 @@ def know_most(scene: Scene) -> float:
 
 
 def kill_others(scene: Scene, kills: int = KILLS) -> float:
-    """The longest time without service. The drained node runs none until it is resumed."""
+    """Return the longest outage. The drained node must run no service until it is resumed."""
     leader, _ = scene.settle()
     drained = scene.others(leader)[0]
     leader.call("drain", id=drained.node_id)
@@ -288,7 +289,7 @@ def kill_others(scene: Scene, kills: int = KILLS) -> float:
 
 
 def flap(scene: Scene, times: int = FLAPS, every: float = FLAPS_EVERY_SECONDS) -> float:
-    """How often the services have moved while the preferred node's interface came and went."""
+    """Return how often the services moved while the preferred node's interface flapped."""
     preferred, _ = scene.settle()
     for _ in range(times):
         scene.site.set_cable(preferred, "down")
@@ -304,7 +305,7 @@ Trial: TypeAlias = Callable[[Scene], float]
 
 @frozen
 class Kind:
-    """`limit` is what the contract allows, in the unit of what the trial returns."""
+    """`limit` is the largest allowed result of the trial, in `unit`."""
 
     title: str
     trial: Trial
@@ -319,8 +320,10 @@ KINDS = {
     "frozen": Kind("its web server is frozen", freeze_server, 3.0),
     "one": Kind("one node can serve, beside a witness", leave_one, 5.0, ({}, {}, {}, WITNESS)),
     "drain": Kind("`drain` of the leader", drain, 0.5),
-    "newest": Kind("a drained node alone has the newest entries", know_most),
-    "preferred": Kind("the preferred node comes back", come_back, 30.0, (PREFERRED, {}, {})),
+    "newest": Kind("a drained node alone has the newest entries", drained_has_newest),
+    "preferred": Kind(
+        "the preferred node comes back", preferred_returns, 30.0, (PREFERRED, {}, {})
+    ),
     "kills": Kind("20 kills of others than a drained node", kill_others, once=True),
     "flapping": Kind(
         "the preferred node's interface fails every 17 s for ten minutes",
@@ -335,14 +338,14 @@ KINDS = {
 
 @frozen
 class Outcome:
-    """`error`: who lived at once, or what did not happen; empty if all was well."""
+    """`error` names the overlaps or the condition that was not met, and is empty on success."""
 
     value: float
     error: str
 
 
 def attempt(kind: Kind) -> Outcome:
-    """One trial, on a cluster begun anew."""
+    """Run one trial on a fresh cluster."""
     with tempfile.TemporaryDirectory(prefix="nefia-") as place:
         try:
             with Scene(Path(place), *kind.nodes) as scene:
@@ -369,7 +372,7 @@ def main() -> int:
     parser.add_argument("kinds", nargs="*", metavar="KIND", help=", ".join(KINDS))
     parser.add_argument("--count", type=int, default=20, help="of each kind but the long ones")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # in good order
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     print("| what happens | trials | failed | median | worst | allowed |")
     print("|---|---|---|---|---|---|", flush=True)
     is_well = True

@@ -1,4 +1,4 @@
-"""What keeps two services from living at once, each taken away in a copy of the package.
+"""The mechanisms that keep two services from running at once, each removed in a patched copy.
 
 python -m tests.trials.failovers --mutants
 """
@@ -14,14 +14,16 @@ from tests.end_to_end.patched import Patch
 
 @frozen
 class Mutant(Patch):
-    """`kind`: the hand-over that shows what is missing, with `raft` as the settings."""
+    """`kind` is the failover that exposes the missing mechanism, with the settings `raft`."""
 
     kind: str
     raft: Mapping[str, str] = field(factory=dict)
 
 
 LONG_BUDGET = {"heartbeat_timeout": "3s", "election_timeout": "3s"}
-"""The service then lives for more than a second after its daemon, whose crash is seen at once."""
+"""With these, the service outlives its daemon by over a second, although the crash is seen at
+once.
+"""
 
 
 MUTANTS = {

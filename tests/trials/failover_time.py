@@ -1,4 +1,4 @@
-"""How long a take-over lasts, seen by a client that goes on asking.
+"""Measures how long a failover takes, as seen by a client that keeps retrying.
 
 python -m tests.trials.failover_time [--trials 20] [--tls] [kill|stop|cut ...]
 """
@@ -25,7 +25,7 @@ PAUSE_SECONDS = 0.002
 
 
 def next_change(cluster: Cluster, *, without: Daemon) -> float:
-    """Ask everyone but one until a change is acknowledged; how long that took, in seconds."""
+    """Ask all other nodes until a change is acknowledged, and return the seconds that took."""
     began = time.monotonic()
     while time.monotonic() - began < LIMIT_SECONDS:
         for daemon in cluster.daemons:
@@ -41,13 +41,13 @@ def next_change(cluster: Cluster, *, without: Daemon) -> float:
 
 @contextmanager
 def form_on_hosts(directory: Path, hosts: Hosts, *, tls: bool = False) -> Iterator[Cluster]:
-    """One node on each host."""
+    """Form a cluster with one node on each host."""
     with Cluster(hosted_daemons(directory, hosts, tls=tls)) as cluster:
         yield cluster.form()
 
 
 def hosted_daemons(directory: Path, hosts: Hosts, *, tls: bool = False) -> list[Daemon]:
-    """Configured, not started."""
+    """Return one configured daemon for each host, not yet started."""
     return [
         Daemon(
             directory,
@@ -62,7 +62,7 @@ def hosted_daemons(directory: Path, hosts: Hosts, *, tls: bool = False) -> list[
 
 def _trial(kind: str, cluster: Cluster, hosts: Hosts | None) -> float:
     leader = cluster.wait_healthy()
-    time.sleep(Random().uniform(0.2, 0.6))  # anywhere between two heartbeats
+    time.sleep(Random().uniform(0.2, 0.6))  # Let the fault fall anywhere between two heartbeats.
     match kind:
         case "kill":
             leader.kill()

@@ -3,8 +3,8 @@
     python -m tests.trials.failovers [--trials 100] [--kinds kill freeze ...] [--fast]
     python -m tests.trials.failovers --mutants [NAME ...]
 
-The first prints a table, and fails if two services ever lived at once. The second takes the safety
-mechanisms away, each in a copy of the package, and fails if two services did not live at once.
+The first prints a table, and fails if two services ever ran at once. The second removes each safety
+mechanism in a copy of the package, and fails unless two services then run at once.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from tests.waiting import until
 
 FROZEN_SECONDS = 5.0
 STUTTER_SECONDS = (0.3, 0.7)
-"""How long a stuttering daemon is stopped at a time, and at most MAX_STOPS times."""
-BREATH_SECONDS = (0.05, 0.3)
+"""The bounds of each stop of a stuttering daemon. There are at most MAX_STOPS of them."""
+RUN_BETWEEN_STOPS_SECONDS = (0.05, 0.3)
 MAX_STOPS = 40
 PUSH_SECONDS = 0.2
 SETTLED = "one service, on the leader of a healthy cluster"
 STOP_TIMEOUT = "500ms"
-"""Of the service: what a planned stop of a stubborn one takes."""
+"""The service's stop timeout, which a planned stop of a stubborn service uses up."""
 LOOK_SECONDS = 0.05
 MUTANT_TRIALS = 5
 START_SAMPLES = 20
@@ -62,12 +62,12 @@ _GUARD = re.compile(r"guard_(?:started|found)\b.*?\bpid\W+(\d+)")
 _random = Random()
 
 
-# What the services have written down.
+# The services' records.
 
 
 @frozen
 class Life:
-    """One process of a service; `ended` is its last sign of life so far."""
+    """One process of a service. `ended` is its latest heartbeat."""
 
     node_id: str
     term: int
@@ -117,7 +117,7 @@ def _life(path: Path) -> Life:
 
 
 def runs_in(directory: Path) -> list[Run]:
-    """In the order of their beginning."""
+    """Return the recorded runs in the order of their starts."""
     lives = [_life(path) for path in sorted(directory.glob("[!.]*"))]
     by_service = groupby(lives, key=lambda life: (life.node_id, life.term, life.service))
     return sorted((Run(tuple(group)) for _, group in by_service), key=lambda run: run.began)
@@ -125,8 +125,11 @@ def runs_in(directory: Path) -> list[Run]:
 
 @frozen
 class HandOver:
-    """Times in seconds: `gap` between the old service's end and the new one's begin, `after` from
-    the fault to that begin. `overlaps` says of each two that lived at once who they were."""
+    """One failover or switchover, in seconds.
+
+    `gap` runs from the old service's end to the new one's start, and `after` from the fault to that
+    start. `overlaps` describes each pair of services that ran at once.
+    """
 
     gap: float
     after: float
@@ -134,7 +137,7 @@ class HandOver:
 
 
 def overlaps_of(runs: Sequence[Run]) -> tuple[str, ...]:
-    """`runs[0]` was there before."""
+    """Describe the overlaps among `runs`, of which the first was running before the fault."""
     found = [f"{run.key} did not get the lock" for run in runs[1:] if not run.had_lock]
     for number, run in enumerate(runs):
         for later in runs[number + 1 :]:
@@ -148,7 +151,7 @@ def overlaps_of(runs: Sequence[Run]) -> tuple[str, ...]:
 
 
 class Scene:
-    """A cluster of three whose only service is the lasting one. Made by `staged`."""
+    """A cluster of three with the recording service as its only one. `staged` creates it."""
 
     def __init__(self, cluster: Cluster, hosts: Hosts | None, lives: Path) -> None:
         self.cluster = cluster
@@ -166,10 +169,10 @@ class Scene:
 
     def try_once(self, fault: Fault) -> HandOver:
         leader, old = self.settle()
-        time.sleep(_random.uniform(0.1, 0.6))  # anywhere between two heartbeats
+        time.sleep(_random.uniform(0.1, 0.6))  # Let the fault fall anywhere between two heartbeats.
         self._old = old
         fault_at = fault(self, leader)
-        # Two that live at once may do so for ever.
+        # Two services that overlap may do so forever.
         until(lambda: self._settled() or overlaps_of(self.runs()), SETTLED)
         old, new, *others = self.runs()
         for path in self._lives.glob("[!.]*"):
@@ -179,11 +182,11 @@ class Scene:
         return HandOver(new.began - old.ended, new.began - fault_at, overlaps)
 
     def runs(self) -> list[Run]:
-        """Since the last trial."""
+        """Return the runs since the last trial."""
         return runs_in(self._lives)
 
     def successor(self) -> Run | None:
-        """The run that followed the one from before the fault."""
+        """Return the run that followed the one from before the fault."""
         assert self._old is not None
         return next((run for run in self.runs() if run.key != self._old.key), None)
 
@@ -191,12 +194,12 @@ class Scene:
         until(self.successor, "the service runs again")
 
     def end_of_old(self) -> float:
-        """So far."""
+        """Return the latest heartbeat of the run from before the fault."""
         assert self._old is not None
         return next(run.ended for run in self.runs() if run.key == self._old.key)
 
     def settle(self) -> tuple[Daemon, Run]:
-        """Until all nodes answer, each has its guard, and one service runs, on the leader."""
+        """Wait until all nodes answer, each has its guard, and one service runs, on the leader."""
         found: tuple[Daemon, Run] = until(self._settled, SETTLED)
         return found
 
@@ -207,12 +210,12 @@ class Scene:
             status = leader.ask("status") if leader else None
             if leader and status and status["healthy"] and leader.node_id == alive[0].node_id:
                 return leader, alive[0]
-        time.sleep(LOOK_SECONDS)  # to ask costs time that the daemons need
+        time.sleep(LOOK_SECONDS)  # Polling takes CPU time from the daemons.
         return None
 
 
 def guard_of(daemon: Daemon) -> int | None:
-    """The pid of the guard that the daemon has at present, None if it has none."""
+    """Return the pid of the daemon's current guard, or None."""
     pids = _GUARD.findall(daemon.log_text)
     with suppress(IndexError, OSError):
         if os.fsencode(daemon.state_dir) in Path(f"/proc/{pids[-1]}/cmdline").read_bytes():
@@ -221,10 +224,9 @@ def guard_of(daemon: Daemon) -> int | None:
 
 
 @contextmanager
-def staged(
-    manners: str, *, on_hosts: bool, raft: Mapping[str, str] | None = None
-) -> Iterator[Scene]:
-    """`manners` of the service: see `lasting`. With hosts, each node is on one of its own."""
+def staged(mode: str, *, on_hosts: bool, raft: Mapping[str, str] | None = None) -> Iterator[Scene]:
+    """Set up a scene. `mode` is explained in `lasting`. With `on_hosts`, each node has its own
+    host."""
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
         stack.callback(_end_all_of, place)
@@ -232,7 +234,7 @@ def staged(
         lives.mkdir()
         hosts = stack.enter_context(Hosts(3)) if on_hosts else None
         cluster = Cluster(hosted_daemons(place, hosts)) if hosts else new_cluster(place)
-        run = [sys.executable, "-I", "-S", lasting.__file__, str(lives), manners]
+        run = [sys.executable, "-I", "-S", lasting.__file__, str(lives), mode]
         service = {"name": "app", "kind": "command", "run": run, "stop_timeout": STOP_TIMEOUT}
         for daemon in cluster.daemons:
             values = json.loads(daemon.config.read_text()) | {"services": [service]}
@@ -243,14 +245,16 @@ def staged(
 
 
 def _end_all_of(place: Path) -> None:
-    """Guards and services that a mutant has left: whatever has our directory in its command."""
+    """Kill the guards and services that a mutant has left, found by our directory in their
+    command.
+    """
     for path in Path("/proc").glob("[1-9]*/cmdline"):
         with suppress(OSError):
             if os.fsencode(place) in path.read_bytes():
                 os.kill(int(path.parent.name), signal.SIGKILL)
 
 
-# The faults: each returns when it happened, once another service has begun and all is repaired.
+# The faults. Each waits for a successor, undoes itself, and returns the time of the fault.
 
 Fault: TypeAlias = Callable[[Scene, Daemon], float]
 
@@ -264,10 +268,10 @@ def kill(scene: Scene, leader: Daemon) -> float:
 
 
 def kill_with_guard(scene: Scene, leader: Daemon) -> float:
-    """Nobody is left to prove anything."""
+    """With the guard dead too, no proof is sent."""
     guard = guard_of(leader)
     assert guard is not None
-    leader.pause()  # or it would start another
+    leader.pause()  # Otherwise it would start another guard.
     os.kill(guard, signal.SIGKILL)
     return kill(scene, leader)
 
@@ -292,7 +296,7 @@ def freeze(scene: Scene, leader: Daemon) -> float:
 
 
 def stutter(scene: Scene, leader: Daemon) -> float:
-    """The stop that counts is the last before the old service's end."""
+    """Return the time of the last stop before the old service ended."""
     stops: list[float] = []
     while not scene.successor():
         assert len(stops) < MAX_STOPS, "nobody takes over"
@@ -300,7 +304,7 @@ def stutter(scene: Scene, leader: Daemon) -> float:
         leader.pause()
         time.sleep(_random.uniform(*STUTTER_SECONDS))
         leader.resume()
-        time.sleep(_random.uniform(*BREATH_SECONDS))
+        time.sleep(_random.uniform(*RUN_BETWEEN_STOPS_SECONDS))
     ended = scene.end_of_old()
     return max(at for at in stops if at <= ended)
 
@@ -319,7 +323,7 @@ def _cut(*directions: str) -> Fault:
 def hang_disk(scene: Scene, leader: Daemon) -> float:
     with hung_disk(leader, SLOW[-1], *LOST):
         at = boottime()
-        with suppress(NefiaError):  # its followers may well store and confirm it
+        with suppress(NefiaError):  # Its followers may still store and commit it.
             leader.call("queue_push", timeout=PUSH_SECONDS, payload="hangs")
         scene.await_successor()
     leader.kill()
@@ -366,7 +370,7 @@ def _signal_guard(number: signal.Signals) -> Fault:
 class Kind:
     title: str
     fault: Fault
-    manners: str = "polite"
+    mode: str = "polite"
     on_hosts: bool = False
 
 
@@ -396,23 +400,23 @@ KINDS = {
 def measure(
     names: Sequence[str], trials: int, raft: Mapping[str, str] | None = None
 ) -> Iterator[tuple[str, HandOver]]:
-    """By kind, in the order given. Kinds that can share a cluster do, if they are neighbours."""
-    for (manners, on_hosts), group in groupby(
-        names, key=lambda name: (KINDS[name].manners, KINDS[name].on_hosts)
+    """Yield the results by kind, in order. Adjacent kinds share a cluster if they can."""
+    for (mode, on_hosts), group in groupby(
+        names, key=lambda name: (KINDS[name].mode, KINDS[name].on_hosts)
     ):
-        with staged(manners, on_hosts=on_hosts, raft=raft) as scene:
+        with staged(mode, on_hosts=on_hosts, raft=raft) as scene:
             for name in group:
                 for _ in range(trials):
                     yield name, scene.try_once(KINDS[name].fault)
 
 
 def violation(mutant: Mutant) -> str:
-    """Of exclusivity, the first in a few hand-overs without that mechanism; empty if none is."""
+    """Return the first overlap in a few failovers with the mutant, or "" if there is none."""
     kind = KINDS[mutant.kind]
     with (
         patched_tree(mutant) as tree,
         chdir(tree),
-        staged(kind.manners, on_hosts=kind.on_hosts, raft=mutant.raft) as scene,
+        staged(kind.mode, on_hosts=kind.on_hosts, raft=mutant.raft) as scene,
     ):
         for _ in range(MUTANT_TRIALS):
             if overlaps := scene.try_once(kind.fault).overlaps:
@@ -421,7 +425,7 @@ def violation(mutant: Mutant) -> str:
 
 
 def measure_start() -> float:
-    """What the service itself takes to begin, in seconds."""
+    """Return the seconds that the service itself takes to start."""
     environment = os.environ | {"NEFIA_NODE_ID": "none", "NEFIA_TERM": "0"}
     times: list[float] = []
     with tempfile.TemporaryDirectory() as name:
@@ -437,39 +441,39 @@ def measure_start() -> float:
     return statistics.median(times)
 
 
-def row(title: str, hand_overs: Sequence[HandOver]) -> str:
-    gaps = [each.gap * 1000 for each in hand_overs]
-    afters = [each.after * 1000 for each in hand_overs]
-    overlapped = sum(bool(each.overlaps) for each in hand_overs)
+def row(title: str, failovers: Sequence[HandOver]) -> str:
+    gaps = [each.gap * 1000 for each in failovers]
+    afters = [each.after * 1000 for each in failovers]
+    overlapped = sum(bool(each.overlaps) for each in failovers)
     return (
-        f"| {title} | {len(hand_overs)} | {overlapped} "
+        f"| {title} | {len(failovers)} | {overlapped} "
         f"| {statistics.median(gaps):.0f} ms | {max(gaps):.0f} ms "
         f"| {statistics.median(afters):.0f} ms | {max(afters):.0f} ms |"
     )
 
 
 def tabulate(kinds: Sequence[str], trials: int, raft: Mapping[str, str]) -> bool:
-    """Whether all was well."""
+    """Print the table, and return whether there was no overlap."""
     print(f"The service itself takes {measure_start() * 1000:.0f} ms to begin.\n")
     print("| the leader | hand-overs | overlaps | gap | worst | from the fault | worst |")
     print("|---|---|---|---|---|---|---|", flush=True)
     is_well = True
     for name, group in groupby(measure(kinds, trials, raft), key=itemgetter(0)):
-        hand_overs: list[HandOver] = []
+        failovers: list[HandOver] = []
         try:
-            for _, hand_over in group:
-                hand_overs.append(hand_over)
-                for line in hand_over.overlaps:
+            for _, failover in group:
+                failovers.append(failover)
+                for line in failover.overlaps:
                     is_well = False
                     print(f"{name}: {line}", file=sys.stderr, flush=True)
         finally:
-            if hand_overs:
-                print(row(KINDS[name].title, hand_overs), flush=True)
+            if failovers:
+                print(row(KINDS[name].title, failovers), flush=True)
     return is_well
 
 
 def try_mutants(names: Sequence[str]) -> bool:
-    """Whether each is noticed."""
+    """Return whether every mutant causes an overlap."""
     print("| taken away | hand-over | what is seen |", "|---|---|---|", sep="\n", flush=True)
     survivors = 0
     for name in names or MUTANTS:
@@ -486,7 +490,7 @@ def main() -> int:
     parser.add_argument("--fast", action="store_true", help="with the fast profile")
     parser.add_argument("--mutants", nargs="*", choices=MUTANTS, metavar="NAME")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # in good order
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("told to end"))  # Clean up on SIGTERM.
     if options.mutants is not None:
         return 0 if try_mutants(options.mutants) else 1
     return 0 if tabulate(options.kinds, options.trials, FAST if options.fast else {}) else 1

@@ -1,10 +1,10 @@
-"""Which connections survive a failover, and for how long they are silent.
+"""Measures which connections survive a failover, and how long they are silent.
 
     python -m tests.trials.flows [--trials 20] [--events EVENT ...] [--sites SITE ...]
 
-As root, with conntrackd, conntrack, keepalived and wireguard-go. The sites run side by side, and
-are idle most of the time. Each trial is told on standard error as it ends. Exits with 1 if nefia
-with `flows: true` has lost a connection.
+It needs root, conntrackd, conntrack, keepalived and wireguard-go. The sites run side by side, and
+are idle most of the time. Each trial is reported on standard error as it ends. The exit code is 1
+if nefia with `flows: true` has lost a connection.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ SITES: dict[str, Callable[[Path], Gateways]] = {
     "without-flows": partial(NefiaGateways, flows=False),
 }
 EVENTS = ("kill", "power", "transfer", "back")
-"""SIGKILL to the daemon, power loss, a planned transfer, and one there and back."""
+"""SIGKILL to the daemon, a power loss, a switchover, and a switchover there and back."""
 BEFORE_SECONDS = (1.0, 2.0)
-"""At random, so that the event keeps no step with heartbeats."""
+"""The delay is random, so that the event is not in step with the heartbeats."""
 AWAY_SECONDS = 3.0
 AFTER_SECONDS = 1.0
 DEAD_SECONDS = 60.0
 """A connection that has not answered by then is lost."""
 
 Silences: TypeAlias = dict[tuple[str, str], float]
-"""Of the connections that have survived one trial, by way and habit; in seconds."""
+"""The longest silence of each surviving connection in seconds, by target and pattern."""
 
 
-def befall(site: Gateways, first: int, event: str) -> None:
-    """Until the addresses are where the event takes them."""
+def cause(site: Gateways, first: int, event: str) -> None:
+    """Cause the event, and wait until the addresses have moved."""
     transfer = partial(site.transfer, target=(first + random.choice((1, 2))) % 3)
     {"kill": site.kill, "power": site.cut_power}.get(event, transfer)(first)
     second = site.holder(but=first)
@@ -62,7 +62,7 @@ def trial(site: Gateways, event: str) -> Silences:
     with site.traffic() as traffic:
         time.sleep(random.uniform(*BEFORE_SECONDS))
         try:
-            befall(site, first, event)
+            cause(site, first, event)
         except (AssertionError, NefiaError) as error:
             # An overloaded machine adds failovers of its own, which have to be survived too.
             print(f"{event} went otherwise, and counts: {error}", file=sys.stderr)
@@ -80,7 +80,7 @@ def trials_at(name: str, events: Sequence[str], count: int) -> dict[str, list[Si
     with tempfile.TemporaryDirectory() as directory, SITES[name](Path(directory)) as site:
         site.settle()
         with site.traffic():
-            time.sleep(AWAY_SECONDS)  # a hub learns where its client is
+            time.sleep(AWAY_SECONDS)  # Let the hub learn where its client is.
         for event in [*events] * count:
             found[event].append(silences := trial(site, event))
             told = " ".join(f"{each:.2f}" for each in silences.values())
@@ -90,7 +90,7 @@ def trials_at(name: str, events: Sequence[str], count: int) -> dict[str, list[Si
 
 
 def cell(trials: Sequence[Silences], names: Sequence[tuple[str, str]]) -> str:
-    """How many of these survived; median and worst of each trial's longest silence among them."""
+    """Format the number of survivors, and the median and worst of each trial's longest silence."""
     alive = [[each[name] for name in names if name in each] for each in trials]
     longest = [max(each) for each in alive if each]
     times = f"; {statistics.median(longest):.2f} / {max(longest):.2f}" if longest else ""
@@ -103,7 +103,7 @@ def main() -> None:
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=EVENTS)
     parser.add_argument("--sites", nargs="+", choices=SITES, default=[*SITES][:-1])
     options = parser.parse_args()
-    names = [(way, habit) for way in TARGETS for habit in HABITS]
+    names = [(way, pattern) for way in TARGETS for pattern in HABITS]
     rows = {"all": names} | {", ".join(name): [name] for name in names}
     print(f"| site | connection | {' | '.join(options.events)} |")
     print("|---" * (2 + len(options.events)) + "|", flush=True)

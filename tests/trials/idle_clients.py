@@ -1,4 +1,4 @@
-"""How long idle clients are without a hub that masquerades and drops by default, in a table.
+"""Measures how long idle clients are without a hub that masquerades and drops by default.
 
 python -m tests.trials.idle_clients [--trials 10] [FAULT ...]
 """

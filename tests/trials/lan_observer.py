@@ -41,7 +41,7 @@ class Observer:
 
 
 class Sightings(dict):
-    """By service and machine, the first and last Unix time at which it was seen there."""
+    """The first and last Unix time at which each service was seen on each machine."""
 
     def add(self, seen):
         for key, (first, last) in seen.items():

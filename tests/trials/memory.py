@@ -33,7 +33,7 @@ from tests.waiting import until
 
 MIB = 2**20
 RAFT = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "4s"}
-"""Long enough for a busy machine: these trials are not about time."""
+"""These timeouts suit a busy machine, since the trials do not measure time."""
 IN_FLIGHT = 64
 MAX_REQUESTS = 2_000_000
 VIP = "10.231.7.100"
@@ -47,7 +47,7 @@ def configure(daemon, **keys):
 
 
 def answers(daemon, requests):
-    """Sends the requests `IN_FLIGHT` at a time, and yields the answers to each such batch."""
+    """Send the requests `IN_FLIGHT` at a time, and yield the answers to each batch."""
     requests = islice(requests, MAX_REQUESTS)
     with connect(str(daemon.socket)) as connection, connection.makefile("rb") as lines:
         connection.settimeout(60)
@@ -60,14 +60,14 @@ def answers(daemon, requests):
 
 
 def _send(connection, text):
-    with suppress(OSError):  # the reader finds out
+    with suppress(OSError):  # The reader notices a failure.
         data = memoryview(text.encode())
-        while data:  # the timeout of sendall would be for all of it
+        while data:  # The timeout of sendall would apply to the whole text.
             data = data[connection.send(data) :]
 
 
 def until_full(daemon, requests):
-    """Until a whole batch is refused."""
+    """Send requests until a whole batch is refused."""
     for batch in answers(daemon, requests):
         codes = {answer["error"]["code"] for answer in batch if not answer["ok"]}
         assert codes <= {"overloaded"}, codes
@@ -76,7 +76,7 @@ def until_full(daemon, requests):
 
 
 def text(size_bytes):
-    """It hardly compresses."""
+    """Return text that compresses poorly."""
     return os.urandom(size_bytes // 2).hex()
 
 
@@ -91,7 +91,7 @@ def request_id(_=None):
 
 
 def worked(daemon, action, **fields):
-    """Claims tasks and yields this answer for each."""
+    """Claim tasks, and yield this answer for each."""
     claim = {"worker": "w", "limit": IN_FLIGHT, "lease": "1h"}
     while tasks := daemon.call("queue_claim", **claim)["tasks"]:
         for task in tasks:
@@ -115,7 +115,7 @@ def errors(daemon):
 
 
 def reserve(daemon):
-    """Payloads up to the limit, and results up to the end of the reserve."""
+    """Fill the limit with payloads, and the reserve with results."""
     until_full(daemon, pushes(100_000))
     until_full(daemon, worked(daemon, "queue_ack", result=text(250_000)))
 
@@ -133,7 +133,7 @@ def request_ids(daemon):
 
 
 def churn(daemon):
-    """Memory that one size of task has left must serve the next."""
+    """Memory freed by one size of task must be reusable for the next."""
     for size_bytes in (250_000, 2, 3_000, 400):
         until_full(daemon, pushes(size_bytes))
         remove_all(daemon)
@@ -165,7 +165,7 @@ def memory_of(daemon, field):
 
 
 def resident(directory, workload, limit):
-    """The most that a daemon has had beyond an empty one, by phase; and the state's size."""
+    """Return the peak memory above an empty daemon's by phase, and the state's size."""
     with new_cluster(directory, raft=RAFT | {"trailing_logs": 1}) as cluster:
         for daemon in cluster.daemons:
             configure(daemon, state_limit=limit)
@@ -216,12 +216,14 @@ def all_resident(options):
 
 @contextmanager
 def memory_cgroup(name):
-    """A cgroup of `SMALL_BYTES` without swap. Yields what runs a command in it."""
+    """Create a cgroup of `SMALL_BYTES` without swap, and yield a prefix that runs a command in
+    it.
+    """
     own = re.search(r"(?m)^\d+:memory:/(.*)$", Path("/proc/self/cgroup").read_text())
     if own:
         path = Path("/sys/fs/cgroup/memory", own[1], name)
         limits = {"memory.limit_in_bytes": SMALL_BYTES, "memory.swappiness": 0}
-    else:  # in cgroups v2, one that has processes cannot give its children limits
+    else:  # In cgroups v2, a cgroup with processes cannot give its children limits.
         path = Path("/sys/fs/cgroup", name)
         limits = {"memory.max": SMALL_BYTES, "memory.swap.max": 0}
     path.mkdir()
@@ -235,7 +237,7 @@ def memory_cgroup(name):
 
 
 def produce(cluster, ended, heard):
-    """Pushes tasks of 100 KB to whichever node leads, whatever the answers."""
+    """Push tasks of 100 KB to the current leader, regardless of the answers."""
     while not ended.wait(0.1):
         with suppress(NefiaError, OSError, ValueError):
             if (leader := cluster.leader()) is None:

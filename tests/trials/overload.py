@@ -1,11 +1,11 @@
-"""Greedy clients, beacons, strangers and members against real daemons with the default timeouts.
+"""Floods real daemons with the default timeouts from clients, beacons, strangers and members.
 
     python -m tests.trials.overload [ATTACK ...]
 
-Each attack gets three fresh nodes and lasts seconds. A line tells for how long at most a bystander
-had to wait for a change, and what memory the node that grew most had before, at its peak and
-afterwards. It fails where a node has ended, the term has changed, or a node has grown too much.
-The leader's lease is half a second, so this needs a machine that is not busy with other things.
+Each attack gets three fresh nodes and lasts some seconds. Its line shows the longest wait of a
+bystander for a change, and the memory of the node that grew most: before, at its peak and after. It
+fails if a node has exited, the term has changed, or a node has grown too much. The leader's lease
+is half a second, so the machine must be otherwise idle.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def line(action: str, **params: Any) -> bytes:
 def flood(
     connections: Sequence[socket.socket], data: bytes, *, again: bool = False, reads: bool = True
 ) -> None:
-    """Send `data` on each, once or `again` and again, for `FLOOD_SECONDS`."""
+    """Send `data` on each connection for `FLOOD_SECONDS`, once or, with `again`, repeatedly."""
     rests = {each: memoryview(data) for each in connections}
     end = time.monotonic() + FLOOD_SECONDS
     with selectors.DefaultSelector() as ready:
@@ -75,13 +75,13 @@ def flood(
 
 
 def all_at_once(connections: Sequence[socket.socket], data: bytes) -> None:
-    """All but the last byte, and then the last one on all connections together."""
+    """Send all but the last byte, and then the last byte on all connections together."""
     flood(connections, data[:-1])
     flood(connections, data[-1:])
 
 
-class Siege:
-    """A cluster, and ways to its doors. All connections end with `stack`."""
+class Target:
+    """A cluster, and ways to connect to its ports. All connections close with `stack`."""
 
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
         self.stack = stack
@@ -91,7 +91,7 @@ class Siege:
 
     def clients(self, count: int, of: Daemon | None = None) -> list[socket.socket]:
         def connect() -> socket.socket:
-            time.sleep(0.001)  # the backlog is short
+            time.sleep(0.001)  # The listen backlog is short.
             return self.stack.enter_context(admin(of or self.leader))
 
         return [connect() for _ in range(count)]
@@ -100,7 +100,7 @@ class Siege:
         return self.stack.enter_context(socket.create_connection(parse_address(address), 10))
 
     def caller(self, name: str, purpose: str, address: str = "") -> socket.socket:
-        """At the leader's Raft port, behind the handshake."""
+        """Return a connection to the leader's Raft port, after the handshake."""
         hello = Hello(
             purpose=purpose,
             node_id=name,
@@ -139,10 +139,10 @@ class Siege:
             self.leader.call("queue_push", tasks=tasks)
 
 
-ATTACKS: dict[str, Callable[[Siege], None]] = {}
+ATTACKS: dict[str, Callable[[Target], None]] = {}
 
 
-def attack(perform: Callable[[Siege], None]) -> None:
+def attack(perform: Callable[[Target], None]) -> None:
     ATTACKS[perform.__name__] = perform
 
 
@@ -150,16 +150,16 @@ def attack(perform: Callable[[Siege], None]) -> None:
 
 
 @attack
-def request_ids(siege: Siege) -> None:
-    session = siege.leader.call("session_open", host="h")["session"]["id"]
-    with AdminClient(siege.leader.socket) as client, suppress(NefiaError):
+def request_ids(target: Target) -> None:
+    session = target.leader.call("session_open", host="h")["session"]["id"]
+    with AdminClient(target.leader.socket) as client, suppress(NefiaError):
         for number in range(2000):
             client.call("session_update", id=session, labels=LABELS, request_id=str(number))
 
 
 @attack
-def waiting_claims(siege: Siege) -> None:
-    for number, client in enumerate(siege.clients(32)):
+def waiting_claims(target: Target) -> None:
+    for number, client in enumerate(target.clients(32)):
         queues = [f"{number}-{n}" for n in range(128)]
         client.sendall(
             b"".join(line("queue_claim", worker="w", queue=q, wait="1m") for q in queues)
@@ -168,57 +168,57 @@ def waiting_claims(siege: Siege) -> None:
 
 
 @attack
-def slow_watcher(siege: Siege) -> None:
-    [watcher] = siege.clients(1)
+def slow_watcher(target: Target) -> None:
+    [watcher] = target.clients(1)
     watcher.sendall(line("watch"))
-    session = siege.leader.call("session_open", host="h", labels=LABELS)["session"]["id"]
-    flood(siege.clients(1), line("session_touch", id=session) * 4096)
+    session = target.leader.call("session_open", host="h", labels=LABELS)["session"]["id"]
+    flood(target.clients(1), line("session_touch", id=session) * 4096)
     flood([watcher], b"")
 
 
 @attack
-def many_watchers(siege: Siege) -> None:
-    for watcher in siege.clients(64):
+def many_watchers(target: Target) -> None:
+    for watcher in target.clients(64):
         watcher.sendall(line("watch"))
-    flood(siege.clients(1), line("queue_push", tasks=[{"payload": 1}] * 1000) * 100)
+    flood(target.clients(1), line("queue_push", tasks=[{"payload": 1}] * 1000) * 100)
 
 
 @attack
-def many_queues(siege: Siege) -> None:
-    siege.fill(8, lambda number: {"queue": f"q{number}"})
-    flood(siege.clients(4), line("queue_stats") * 100, again=True)
-    flood(siege.browsers(60), b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 100)
+def many_queues(target: Target) -> None:
+    target.fill(8, lambda number: {"queue": f"q{number}"})
+    flood(target.clients(4), line("queue_stats") * 100, again=True)
+    flood(target.browsers(60), b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 100)
 
 
 @attack
-def many_priorities(siege: Siege) -> None:
-    siege.fill(100, lambda number: {"priority": number})
-    flood(siege.clients(1), line("queue_list", limit=1) * 100, again=True)
+def many_priorities(target: Target) -> None:
+    target.fill(100, lambda number: {"priority": number})
+    flood(target.clients(1), line("queue_list", limit=1) * 100, again=True)
 
 
 @attack
-def large_pushes(siege: Siege) -> None:
-    flood(siege.clients(8), line("queue_push", tasks=[{"payload": 1}] * 1000) * 25)
+def large_pushes(target: Target) -> None:
+    flood(target.clients(8), line("queue_push", tasks=[{"payload": 1}] * 1000) * 25)
 
 
 @attack
-def large_claims(siege: Siege) -> None:
-    siege.fill(100)
-    flood(siege.clients(1), line("queue_claim", worker="w", limit=1000) * 1000)
+def large_claims(target: Target) -> None:
+    target.fill(100)
+    flood(target.clients(1), line("queue_claim", worker="w", limit=1000) * 1000)
 
 
 @attack
-def releases(siege: Siege) -> None:
-    siege.fill(100)
+def releases(target: Target) -> None:
+    target.fill(100)
     for number in range(400):
-        siege.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
-    flood(siege.clients(1), b"".join(line("queue_release", claim=str(n)) for n in range(400)))
+        target.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
+    flood(target.clients(1), b"".join(line("queue_release", claim=str(n)) for n in range(400)))
 
 
 @attack
-def removals(siege: Siege) -> None:
-    siege.fill(100)
-    for thousand, client in enumerate(siege.clients(100)):
+def removals(target: Target) -> None:
+    target.fill(100)
+    for thousand, client in enumerate(target.clients(100)):
         client.sendall(
             line("queue_remove", ids=[str(1000 * thousand + n + 1) for n in range(1000)])
         )
@@ -226,66 +226,66 @@ def removals(siege: Siege) -> None:
 
 
 @attack
-def large_removals(siege: Siege) -> None:
+def large_removals(target: Target) -> None:
     for _ in range(1000):
-        siege.leader.call("queue_push", payload=LARGE)
-    siege.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
+        target.leader.call("queue_push", payload=LARGE)
+    target.leader.ask("queue_remove", ids=[str(number + 1) for number in range(1000)])
 
 
 @attack
-def due_together(siege: Siege) -> None:
+def due_together(target: Target) -> None:
     due = time.monotonic() + 6
-    siege.fill(150, lambda _: {"delay": f"{max(due - time.monotonic(), 0):.3f}s"})
+    target.fill(150, lambda _: {"delay": f"{max(due - time.monotonic(), 0):.3f}s"})
     time.sleep(max(due - time.monotonic() - 1, 0))
-    flood(siege.clients(1), line("queue_cancel", id="999999") * 1000, again=True)
+    flood(target.clients(1), line("queue_cancel", id="999999") * 1000, again=True)
 
 
 @attack
-def one_key(siege: Siege) -> None:
-    siege.leader.call("queue_push", payload=LARGE, key="k")
+def one_key(target: Target) -> None:
+    target.leader.call("queue_push", payload=LARGE, key="k")
     tasks = [{"payload": 1, "key": "k"}] * 1000
-    flood(siege.clients(1), line("queue_push", tasks=tasks) * 4)
-    flood(siege.clients(1), line("queue_push", tasks=tasks, request_id="r"))
-    siege.leader.status()
+    flood(target.clients(1), line("queue_push", tasks=tasks) * 4)
+    flood(target.clients(1), line("queue_push", tasks=tasks, request_id="r"))
+    target.leader.status()
 
 
 @attack
-def large_answers(siege: Siege) -> None:
-    task = siege.leader.call("queue_push", payload=LARGE)["task"]["id"]
+def large_answers(target: Target) -> None:
+    task = target.leader.call("queue_push", payload=LARGE)["task"]["id"]
     cancels = [line("queue_cancel", id=task, request_id=str(number)) for number in range(4000)]
-    flood(siege.clients(4), b"".join(cancels))
+    flood(target.clients(4), b"".join(cancels))
 
 
 @attack
-def unknown_actions(siege: Siege) -> None:
-    flood(siege.clients(4), line("queue_session_service") * 2000, again=True)
+def unknown_actions(target: Target) -> None:
+    flood(target.clients(4), line("queue_session_service") * 2000, again=True)
 
 
 @attack
-def empty_lines(siege: Siege) -> None:
-    flood(siege.clients(200), b"\n" * 4000)
+def empty_lines(target: Target) -> None:
+    flood(target.clients(200), b"\n" * 4000)
 
 
 @attack
-def many_requests(siege: Siege) -> None:
-    flood(siege.clients(200), line("status") * 4096, reads=False)
+def many_requests(target: Target) -> None:
+    flood(target.clients(200), line("status") * 4096, reads=False)
 
 
 @attack
-def long_lines(siege: Siege) -> None:
-    all_at_once(siege.clients(500), line("queue_push", payload=[0.5] * 250_000))
+def long_lines(target: Target) -> None:
+    all_at_once(target.clients(500), line("queue_push", payload=[0.5] * 250_000))
 
 
 @attack
-def padded_reads(siege: Siege) -> None:
-    siege.leader.call("queue_push", payload=LARGE)
-    flood(siege.clients(4), b" " * 1_000_000 + line("queue_list"), again=True, reads=False)
+def padded_reads(target: Target) -> None:
+    target.leader.call("queue_push", payload=LARGE)
+    flood(target.clients(4), b" " * 1_000_000 + line("queue_list"), again=True, reads=False)
 
 
 @attack
-def forwarded(siege: Siege) -> None:
+def forwarded(target: Target) -> None:
     ack = line("queue_ack", id="1", token=1, result=[[]] * 40_000, forward=True)
-    flood(siege.clients(4, siege.follower), ack, again=True)
+    flood(target.clients(4, target.follower), ack, again=True)
 
 
 # Beacons.
@@ -297,63 +297,63 @@ def event(size: int) -> bytes:
 
 
 @attack
-def large_events(siege: Siege) -> None:
-    all_at_once(siege.beacons(100), event(21_000))
+def large_events(target: Target) -> None:
+    all_at_once(target.beacons(100), event(21_000))
 
 
 @attack
-def small_events(siege: Siege) -> None:
-    flood(siege.beacons(1000), event(1300) * 16)
+def small_events(target: Target) -> None:
+    flood(target.beacons(1000), event(1300) * 16)
 
 
-# Strangers, and members that do not keep to the protocol.
+# Strangers, and members that violate the protocol.
 
 
 @attack
-def many_entries(siege: Siege) -> None:
+def many_entries(target: Target) -> None:
     body = b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"
-    flood(siege.strangers(4), frame(FrameKind.MESSAGE, body))
+    flood(target.strangers(4), frame(FrameKind.MESSAGE, body))
 
 
 @attack
-def many_digests(siege: Siege) -> None:
-    flood(siege.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
+def many_digests(target: Target) -> None:
+    flood(target.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
 
 
 @attack
-def datagrams(siege: Siege) -> None:
-    sender = siege.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-    address = parse_address(siege.leader.address)
+def datagrams(target: Target) -> None:
+    sender = target.stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+    address = parse_address(target.leader.address)
     for size in (0, 32, 64, 65, 60_000) * 50_000:
         sender.sendto(bytes(size), address)
 
 
 @attack
-def pings(siege: Siege) -> None:
-    flood(siege.strangers(60), frame(FrameKind.PING, b"") * 20_000, again=True)
+def pings(target: Target) -> None:
+    flood(target.strangers(60), frame(FrameKind.PING, b"") * 20_000, again=True)
 
 
 @attack
-def pre_votes(siege: Siege) -> None:
-    to = siege.leader.node_id
+def pre_votes(target: Target) -> None:
+    to = target.leader.node_id
     asked = PreVote(sender="s", recipient=to, term=0, round=1, last_log_index=0, last_log_term=0)
-    stranger = siege.caller("s", RAFT, "127.0.0.1:1")
+    stranger = target.caller("s", RAFT, "127.0.0.1:1")
     flood([stranger], frame(FrameKind.MESSAGE, MESSAGES.encode(asked)) * 5000, again=True)
 
 
-def dialled_back(siege: Siege) -> list[socket.socket]:
-    """The lanes that the leader opens to strangers that have told it where they are."""
+def dialled_back(target: Target) -> list[socket.socket]:
+    """Return the connections that the leader opens to strangers that have given it an address."""
     lanes = []
     for number in range(16):
-        door = siege.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        door.settimeout(10)
-        siege.caller(f"guest-{number}", RAFT, f"127.0.0.1:{door.getsockname()[1]}")
+        listener = target.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.settimeout(10)
+        target.caller(f"guest-{number}", RAFT, f"127.0.0.1:{listener.getsockname()[1]}")
         for _ in range(2):
-            lanes.append(siege.stack.enter_context(door.accept()[0]))
+            lanes.append(target.stack.enter_context(listener.accept()[0]))
             hello = decode(lanes[-1].recv(4096)[5:])
             assert isinstance(hello, Hello)
             me: Any = {"node_id": hello.expected_id, "instance_id": "", "incarnation": "siege"}
-            welcome = Welcome(cluster_id=siege.cluster_id, **me)
+            welcome = Welcome(cluster_id=target.cluster_id, **me)
             lanes[-1].sendall(frame(FrameKind.HANDSHAKE, encode(welcome)))
     return lanes
 
@@ -362,55 +362,55 @@ UNFINISHED = frame(FrameKind.REQUEST, bytes(MAX_FRAME_BYTES - 1))[:-1]
 
 
 @attack
-def pongs(siege: Siege) -> None:
-    flood(dialled_back(siege), frame(FrameKind.PONG, b"") * 20_000, again=True)
+def pongs(target: Target) -> None:
+    flood(dialled_back(target), frame(FrameKind.PONG, b"") * 20_000, again=True)
 
 
 @attack
-def unfinished_frames(siege: Siege) -> None:
-    flood(siege.strangers(60), UNFINISHED)
+def unfinished_frames(target: Target) -> None:
+    flood(target.strangers(60), UNFINISHED)
 
 
 @attack
-def unfinished_of_guests(siege: Siege) -> None:
-    lanes = dialled_back(siege)
-    flood(lanes + [siege.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
+def unfinished_of_guests(target: Target) -> None:
+    lanes = dialled_back(target)
+    flood(lanes + [target.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
 
 
 @attack
-def unfinished_of_members(siege: Siege) -> None:
-    flood(siege.members(128), UNFINISHED)
+def unfinished_of_members(target: Target) -> None:
+    flood(target.members(128), UNFINISHED)
 
 
 @attack
-def long_requests(siege: Siege) -> None:
+def long_requests(target: Target) -> None:
     request = line("queue_push", payload=[[]] * 45_000, priority="x").strip()
-    all_at_once(siege.members(100), frame(FrameKind.REQUEST, request))
+    all_at_once(target.members(100), frame(FrameKind.REQUEST, request))
 
 
 @attack
-def long_readiness(siege: Siege) -> None:
+def long_readiness(target: Target) -> None:
     body = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 8_000_000])
-    flood(siege.members(1, ASK), frame(FrameKind.REQUEST, body))
+    flood(target.members(1, ASK), frame(FrameKind.REQUEST, body))
 
 
 @attack
-def absurd_questions(siege: Siege) -> None:
+def absurd_questions(target: Target) -> None:
     numbers = (-(2**63), -1, 0, 1, 3, 2**64 - 1)
     bodies = [b"\x01" + msgspec.msgpack.encode([a, b, 1]) for a in numbers for b in numbers]
     bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]
     for body in bodies:
-        [member] = siege.members(1, ASK)
+        [member] = target.members(1, ASK)
         member.sendall(frame(FrameKind.REQUEST, body))
         member.recv(65536)
-        siege.leader.call("members")
+        target.leader.call("members")
 
 
-# What comes of it.
+# Measurement.
 
 
 class Bystander(threading.Thread):
-    """Asks for a change again and again, and looks at the memory of all nodes."""
+    """Keeps requesting a change, and samples the memory of all nodes."""
 
     def __init__(self, cluster: Cluster, leader: Daemon) -> None:
         super().__init__()
@@ -421,7 +421,7 @@ class Bystander(threading.Thread):
         self.peak = dict(self.before)
 
     def memory_mib(self) -> dict[str, int]:
-        with suppress(OSError, StopIteration):  # one has just ended
+        with suppress(OSError, StopIteration):  # A node may have just exited.
             return {each.node_id: memory_kib(each.pid) // 1024 for each in self._cluster.running}
         return {}
 
@@ -440,7 +440,7 @@ def withstands(name: str, cluster: Cluster) -> bool:
     bystander.start()
     try:
         with ExitStack() as stack:
-            ATTACKS[name](Siege(cluster, stack))
+            ATTACKS[name](Target(cluster, stack))
     except (NefiaError, OSError) as error:
         faults.append(f"cut short ({error})")
     finally:
@@ -461,7 +461,7 @@ def withstands(name: str, cluster: Cluster) -> bool:
     return not faults
 
 
-def besiege(name: str) -> bool:
+def run_attack(name: str) -> bool:
     with tempfile.TemporaryDirectory(prefix="nefia-") as place, new_cluster(Path(place)) as cluster:
         with_reactors(cluster, max_connections_per_address=1000)
         for daemon, port in zip(cluster.daemons, free_ports(3), strict=True):
@@ -471,5 +471,5 @@ def besiege(name: str) -> bool:
 
 
 if __name__ == "__main__":
-    withstood = [besiege(name) for name in sys.argv[1:] or ATTACKS]
+    withstood = [run_attack(name) for name in sys.argv[1:] or ATTACKS]
     sys.exit(not all(withstood))

@@ -1,8 +1,8 @@
-"""Events of many beacons through failovers: every acknowledged event has its task, none twice.
+"""Many beacons send events through failovers. Each acknowledged event must have exactly one task.
 
     python -m tests.trials.reactor_load --events 10000 --beacons 20 --failovers 5
 
-prints the figures. Without failovers it measures events per second.
+It prints its figures. Without failovers it measures events per second.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from tests.processes import free_ports
 from tests.waiting import until
 
 WINDOW = 8
-"""Events of one beacon that are sent and not acknowledged."""
+"""The most unacknowledged events of one beacon."""
 ANSWER_SECONDS = 3.0
-"""After so long without an answer a beacon tries another node."""
+"""After this long without an answer, a beacon tries another node."""
 PAUSE_SECONDS = 0.05
 EVENTS_PER_SECOND = 100_000
 DEADLINE_SECONDS = 300.0
 
 
 def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
-    """Give each node, none of which runs yet, a Reactor; returns their URLs."""
+    """Configure a Reactor on each node before it starts, and return their URLs."""
     ports = free_ports(len(cluster.daemons))
     urls = {d.node_id: f"ws://127.0.0.1:{p}" for d, p in zip(cluster.daemons, ports, strict=True)}
     rule = {
         "name": "all",
-        "match": {"type": "[!n]*"},  # what beacons send, and not "nefia.*"
+        "match": {"type": "[!n]*"},  # Match the beacons' events, but not "nefia.*".
         "do": [{"action": "enqueue", "queue": "events"}],
     }
     for daemon, url in zip(cluster.daemons, urls.values(), strict=True):
@@ -63,7 +63,7 @@ def with_reactors(cluster: Cluster, **fields: Any) -> list[str]:
 
 @define
 class Beacon:
-    """Sends `count` events of `host`, each again until it is acknowledged."""
+    """Sends `count` events of `host`, and repeats each until it is acknowledged."""
 
     host: str
     count: int
@@ -140,7 +140,7 @@ class Beacons(threading.Thread):
         until(lambda: self.acknowledged >= count, f"{count} acknowledged events", DEADLINE_SECONDS)
 
     def longest_gap(self) -> float:
-        """Seconds in which nobody was acknowledged anything."""
+        """Return the longest time without any acknowledgement, in seconds."""
         times = sorted(each for beacon in self.all for each in beacon.acknowledged_at)
         return max((b - a for a, b in pairwise(times)), default=0.0)
 
@@ -159,7 +159,7 @@ def check(beacons: Beacons, daemon: Daemon) -> Counter[tuple[str, str]]:
 
 
 def go_through(cluster: Cluster, beacons: Beacons, failovers: int) -> None:
-    """Kill and transfer in turns, evenly over the events."""
+    """Alternate between killing the leader and a switchover, spread evenly over the events."""
     for number in range(1, failovers + 1):
         beacons.wait_for(number * beacons.events // (failovers + 1))
         leader = cluster.wait_leader()

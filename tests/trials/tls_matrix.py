@@ -1,10 +1,10 @@
-"""Every kind of certificate and of failure, on both sides of a real daemon: what comes of it.
+"""Tabulates how a real daemon treats each kind of certificate and TLS failure, on both sides.
 
-python -m tests.trials.tls_matrix [--rewrite]   # fixtures/tls-matrix.md
+    python -m tests.trials.tls_matrix [--rewrite]   # fixtures/tls-matrix.md
 
-One daemon leads a cluster of its own. A stranger, whose TLS is the standard library's and not
-nefia's, comes to it with each certificate, or waits for it to be dialled. The stranger accepts
-anything, so that what happens is the daemon's doing.
+One daemon leads a cluster of its own. A stranger that uses the standard library's TLS connects to
+it with each certificate, or waits for the daemon to connect. The stranger accepts anything, so
+every refusal is the daemon's.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ OTHERS = ("no certificate", "TLS 1.2", "plaintext")
 
 @frozen
 class Row:
-    """`stranger`: what the other side has. `log`: the daemon's line on it, from the event on."""
+    """`stranger` names the peer's certificate. `log` is the daemon's log line, from the event
+    on.
+    """
 
     stranger: str
     side: str
@@ -46,12 +48,12 @@ class Row:
 
 
 def node_of(stranger: str) -> str:
-    """Each has an id of its own, so that each has log lines of its own."""
+    """Give each stranger its own id, so that its log lines can be told apart."""
     return "node-" + stranger.replace(" ", "-")
 
 
 def context_of(stranger: str, directory: Path, *, server: bool) -> ssl.SSLContext | None:
-    """None for plaintext."""
+    """Return the stranger's TLS context, or None for plaintext."""
     if stranger == "plaintext":
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
@@ -72,7 +74,7 @@ def wrapped(raw: socket.socket, context: ssl.SSLContext | None, *, server: bool)
 
 
 def one_handshake(connection: socket.socket) -> object:
-    """The first frame that comes, decoded. Raises OSError."""
+    """Return the first frame that arrives, decoded. Raises OSError."""
     reader = FrameReader(1 << 20)
     while (frame := reader.next()) is None:
         data = connection.recv(4096)
@@ -87,7 +89,7 @@ def send(connection: socket.socket, message: Hello | Welcome) -> None:
     connection.sendall(header(FrameKind.HANDSHAKE, body) + body)
 
 
-def come(daemon: Daemon, stranger: str, directory: Path) -> Row:
+def inbound(daemon: Daemon, stranger: str, directory: Path) -> Row:
     """The stranger dials the daemon."""
     host, port = daemon.address.rsplit(":", 1)
     context = context_of(stranger, directory, server=False)
@@ -112,7 +114,7 @@ def come(daemon: Daemon, stranger: str, directory: Path) -> Row:
 
 @contextmanager
 def waiting(stranger: str, directory: Path, cluster_id: str) -> Iterator[str]:
-    """A stranger that can be dialled at the address that this gives."""
+    """Run a stranger that accepts connections, and yield its address."""
     context = context_of(stranger, directory, server=True)
     listener = socket.create_server(("127.0.0.1", 0))
     held = []
@@ -152,8 +154,8 @@ def waiting(stranger: str, directory: Path, cluster_id: str) -> Iterator[str]:
             connection.close()
 
 
-def go(daemon: Daemon, stranger: str, directory: Path) -> Row:
-    """The daemon dials the stranger, which has become a member without being looked at first."""
+def outbound(daemon: Daemon, stranger: str, directory: Path) -> Row:
+    """The daemon dials the stranger, which was added as a member without a preflight check."""
     node = node_of(stranger)
     cluster_id = daemon.status()["cluster_id"]
     with waiting(stranger, directory, cluster_id) as address:
@@ -168,7 +170,7 @@ def go(daemon: Daemon, stranger: str, directory: Path) -> Row:
 
 
 def log_line(daemon: Daemon, pattern: str) -> str:
-    """The first with `pattern`, from its event on; ports, which differ each time, left out."""
+    """Return the first log line with `pattern`, from its event on and without the varying ports."""
     for line in daemon.log_text.splitlines():
         if re.search(pattern, line):
             fields = line[line.index("event=") :].partition(" message=")[0]
@@ -181,11 +183,11 @@ def measure(directory: Path) -> list[Row]:
         cluster: Cluster = stack.enter_context(new_cluster(directory, 1, tls=True))
         [daemon] = cluster.form().daemons
         strangers = (*CERTIFICATES, *OTHERS)
-        rows = [come(daemon, stranger, directory) for stranger in strangers]
+        rows = [inbound(daemon, stranger, directory) for stranger in strangers]
         rows += [
-            go(daemon, stranger, directory)
+            outbound(daemon, stranger, directory)
             for stranger in strangers
-            if stranger != "no certificate"  # TLS 1.3 knows no server without one
+            if stranger != "no certificate"  # TLS 1.3 has no server without a certificate.
         ]
         assert daemon.status()["is_leader"]
         assert daemon.status()["term"] == 2, "nobody has disturbed it"

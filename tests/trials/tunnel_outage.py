@@ -1,4 +1,4 @@
-"""How long remote hosts are without their hub when the leader changes, in a table.
+"""Measures how long remote hosts are without their hub when the leader changes.
 
 python -m tests.trials.tunnel_outage [--trials 5] [KIND ...]
 """
@@ -22,7 +22,7 @@ from tests.opened import Opened
 from tests.waiting import until
 
 KINDS = ("kill", "transfer", "stop", "freeze", "freeze all")
-"""SIGKILL, a planned transfer, SIGTERM, SIGSTOP for a while: of the daemon, or of its guard too."""
+"""SIGKILL, a switchover, SIGTERM, and a temporary SIGSTOP of the daemon or of its guard too."""
 MAX_LOSS_SECONDS = 10.0
 """A remote host starts a handshake after 15 s. If it is back sooner, the hub has started one."""
 BEFORE_SECONDS = 0.5
@@ -68,14 +68,14 @@ class Tunnelled(Opened):
         ]
 
     def has_one_hub(self) -> bool:
-        """Whether nobody but the leader has a tunnel or the virtual IP."""
+        """Return whether only the leader has a tunnel or the virtual IP."""
         leader = self.cluster.daemons.index(self.cluster.wait_leader())
         shown = [hub.run("ip", "-brief", "address") for hub in self.network.hubs]
         has_either = [n for n, text in enumerate(shown) if "wg0 " in text or FLOATING in text]
         return has_either == [leader]
 
     def remote_configurations(self) -> list[str]:
-        """What is set on the remote hosts. The endpoint may follow; here it need not."""
+        """Return the remote hosts' settings. Their endpoints could roam, but here they need not."""
         return [host.run("wg", "showconf", "wg0") for host in self.network.remotes]
 
     def _are_all_connected(self) -> bool:
@@ -85,14 +85,14 @@ class Tunnelled(Opened):
         )
 
     def _are_remembered(self) -> bool:
-        """Whether the leader has seen each remote host where it is, for the first time."""
+        """Return whether the leader has had a first handshake with each remote host."""
         status = self.cluster.wait_leader().ask("status") or {"services": []}
         details = [each["detail"] for each in status["services"] if each.get("detail")]
         peers = [peer for detail in details for peer in detail.get("peers", ())]
         return sum(bool(peer["latest_handshake"]) for peer in peers) == len(self.network.remotes)
 
     def fail_over(self, kind: str) -> list[float]:
-        """Have the leader change; the longest silence of each remote host, in seconds."""
+        """Change the leader, and return each remote host's longest silence in seconds."""
         leader = self.cluster.wait_healthy()
         until(self._are_all_connected, "all remote hosts reach the hub")
         pings = [Ping(host) for host in self.network.remotes]
@@ -123,7 +123,7 @@ class Tunnelled(Opened):
                 raise AssertionError(f"what is {kind}?")
 
     def _guards(self, daemon: Daemon) -> list[int]:
-        """The pids of the daemon's guard and of what watches over that."""
+        """Return the pids of the daemon's guard and of the process that supervises it."""
         pids = self.network.hubs[self.cluster.daemons.index(daemon)].processes()
         return [pid for pid in pids if b"nefia.guard" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 

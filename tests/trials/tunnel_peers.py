@@ -45,7 +45,7 @@ class Office(Tunnelled):
         return next(each for each in self.cluster.running if each is not leader)
 
     def tunnel(self, *arguments: str, timeout: float = 60.0) -> str:
-        """What the command prints on a follower."""
+        """Run the command on a follower, and return its output."""
         done = self.follower().cli("tunnel", *arguments, timeout=timeout)
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -54,7 +54,7 @@ class Office(Tunnelled):
         return self.network.hubs[self.cluster.daemons.index(self.cluster.wait_leader())]
 
     def await_hub(self) -> float:
-        """Until the leader's tunnel runs; since when it does, on the wall clock."""
+        """Wait until the leader's tunnel runs, and return its start on the wall clock."""
 
         def since() -> float | None:
             time.sleep(0.02)
@@ -74,9 +74,10 @@ class Office(Tunnelled):
         return leader
 
     def add_laptop(self, *, is_eager: bool) -> float:
-        """Seconds from the next hub's start to the laptop's first reply through the tunnel.
+        """Return the seconds from the next hub's start to the laptop's first reply through the
+        tunnel.
 
-        An eager one brings its tunnel up at once, another when there is a hub.
+        An eager laptop brings its tunnel up at once. Otherwise it waits until there is a hub.
         """
         file = str(self.laptop_file)
         killed = self.kill_at_answer("add", "laptop", "--preshared-key", "--output", file)
@@ -94,7 +95,7 @@ class Office(Tunnelled):
         return seconds
 
     def peers_as_set(self) -> dict[str, list[str]]:
-        """By key: preshared key, endpoint, allowed IPs and keepalive."""
+        """Return each peer's preshared key, endpoint, allowed IPs and keepalive, by public key."""
         lines = map(str.split, self.hub().run("wg", "show", "wg0", "dump").splitlines()[1:])
         return {key: [*rest[:3], rest[-1]] for key, *rest in lines}
 
@@ -118,7 +119,7 @@ def eager(office: Office, options: argparse.Namespace) -> None:
 
 
 def removed(office: Office, options: argparse.Namespace) -> None:
-    """It pings all the while, and begins a handshake with each new hub."""
+    """The removed peer pings continuously, and starts a handshake with each new hub."""
     host, other = office.network.remotes[:2]
     key, settings = office.network.remote_keys[0].public, office.laptop_file.with_name("settings")
     settings.write_text(host.run("wg", "showconf", "wg0"))
@@ -140,7 +141,9 @@ def removed(office: Office, options: argparse.Namespace) -> None:
 
 
 def thousand(office: Office, options: argparse.Namespace) -> None:
-    """Two of the others are real, and ping; of the rest the hub's settings are compared."""
+    """Two existing peers are real and keep pinging. The hub's settings for the rest are
+    compared.
+    """
     others = [
         {"PublicKey": public_key_of(new_private_key()), "AllowedIPs": f"fd78::{number + 1:x}"}
         for number in range(options.peers)
@@ -176,7 +179,7 @@ def thousand(office: Office, options: argparse.Namespace) -> None:
 
 
 def unasked(office: Office, _: argparse.Namespace) -> None:
-    """How soon a peer goes that has expired, and a file shows that was edited on the leader."""
+    """Measure how soon an expired peer is removed, and an edit of the leader's file is reported."""
     office.tunnel("add", "guest", "--expires", "5s")
     guest = office.follower().call("tunnel_list", forward=True)["peers"][0]
     assert guest["public_key"] in office.peers_as_set()
@@ -185,7 +188,8 @@ def unasked(office: Office, _: argparse.Namespace) -> None:
     print(f"gone {late:.2f} s after its expiry", office.tunnel("list"), sep="\n", end="")
     file, edited, follower = office.network.hub_file, office.laptop_file, office.follower()
     edited.write_text(file.read_text() + "# edited\n")
-    office.hub().run("mount", "--bind", str(edited), str(file))  # its mounts are its own
+    # The hub has its own mount namespace.
+    office.hub().run("mount", "--bind", str(edited), str(file))
     began = time.time()
     until(lambda: str(file) in follower.status().get("warning", ""), "the file is named", 30)
     print(f"the file is named after {time.time() - began:.0f} s")

@@ -268,7 +268,7 @@ def format3(directory):
             index = three.status()["last_index"]
             load.goes_on(300)
             assert three.status()["last_index"] == index
-            take_back(three)
+            undo_migration(three)
             until(lambda: three.status()["last_index"] > index, "it follows its old leader again")
             three.kill()
             start_as(TODAY, three)
@@ -292,7 +292,7 @@ def format3(directory):
     return f"{len(load.answered)} changes, none lost, and each repetition answered as before"
 
 
-def take_back(daemon):
+def undo_migration(daemon):
     """Undo a migration as docs/upgrading.md says."""
     assert daemon.stop() == 0
     data_dir = daemon.state_dir / "cluster"

@@ -20,7 +20,7 @@ from tests.waiting import IN_GUEST, at_leisure
 
 
 class Observed:
-    """A cluster whose client asks for `ips`."""
+    """A cluster whose client probes `ips`."""
 
     def __init__(self, stack, services, ips, raft, count=3):
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -51,7 +51,7 @@ class Observed:
 
 
 def many(count, raft):
-    """From the request to the first frame of the successor for its last address."""
+    """Measure from the request to the successor's first frame for its last address."""
     sizes = {
         "IPv4": lambda n: [
             f"192.0.2.{10 + i}/24" if i < 80 else f"10.9.{i // 250}.{i % 250 + 1}/16"

@@ -1,10 +1,10 @@
-"""Alerts of real daemons to webhooks that are down or hang, and failovers that a webhook hears of.
+"""Real daemons send alerts to webhooks that are down or hang, and report failovers to a webhook.
 
     python -m tests.trials.webhooks outage --seconds 600
     python -m tests.trials.webhooks failovers --rounds 10
 
 Each prints its figures, and fails if an alert is lost. All settings are the defaults. Signatures
-are checked by the code that docs/reactor.md gives for it.
+are checked with the code from docs/reactor.md.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ CATCH_UP_SECONDS = 180.0
 
 
 class Receiver:
-    """A webhook. It is down unless `listening`, and hangs unless `answers` is set.
+    """A webhook. It is down outside `listening`, and hangs unless `answers` is set.
 
-    `heard`: by its id, each event that was rightly signed, and when it was first taken.
+    `heard` maps the id of each correctly signed event to the event and its first arrival.
     """
 
     def __init__(self) -> None:
@@ -56,7 +56,7 @@ class Receiver:
         self.is_signed = documented["is_signed"]
 
     def alert(self, place: Path) -> dict[str, Any]:
-        """The action that posts to it."""
+        """Return the action that posts to this webhook."""
         files = {"secret_file": SECRET, "headers_file": f"Authorization: {AUTHORIZATION}"}
         for name, text in files.items():
             (place / name).touch(mode=0o600)
@@ -68,7 +68,7 @@ class Receiver:
         return [each for each in list(self.heard.values()) if each[0]["type"] == f"nefia.{name}"]
 
     def take(self, headers: Any, body: bytes) -> int:
-        """The status of the answer."""
+        """Handle a request, and return the HTTP status."""
         if not self.answers.is_set():
             self.answers.wait(LIMIT_SECONDS)
             return 503
@@ -84,7 +84,7 @@ class Receiver:
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
-                with suppress(OSError):  # it has given up, or was killed
+                with suppress(OSError):  # The sender has given up, or was killed.
                     body = self.rfile.read(int(self.headers["Content-Length"]))
                     self.send_response(take(self.headers, body))
                     self.end_headers()
@@ -112,7 +112,7 @@ def assert_no_secret_is_kept(cluster: Cluster) -> None:
 
 
 def outage(place: Path, seconds: float, events: int) -> str:
-    """Each event is for a webhook that is down, one that hangs, a sound one, and a command."""
+    """Send each event to a webhook that is down, one that hangs, a healthy one, and a command."""
     down, hung, sound = Receiver(), Receiver(), Receiver()
     hung.answers.clear()
     touch = {"action": "exec", "run": ["/bin/touch", f"{place}/ran-${{id}}"]}
@@ -150,14 +150,14 @@ def outage(place: Path, seconds: float, events: int) -> str:
 
 
 def elections(leader: Daemon) -> dict[int, float]:
-    """By term, when the history says that a leader was elected."""
+    """Return the time of each term's election, from the history."""
     lines = leader.call("history", consistency="local", limit=1000)["events"]
     elected = (line for line in lines if line["kind"] == "elected")
     return {line["term"]: datetime.fromisoformat(line["at"]).timestamp() for line in elected}
 
 
 def kill_leader(cluster: Cluster) -> Daemon:
-    """As soon as its election is committed."""
+    """Kill the leader as soon as its election is committed."""
     leader = cluster.wait_leader()
     term = leader.status()["term"]
     until(lambda: max(elections(leader)) >= term, "the election is in the history")
@@ -166,9 +166,9 @@ def kill_leader(cluster: Cluster) -> Daemon:
 
 
 def failovers(place: Path, rounds: int, in_a_row: int) -> list[float]:
-    """Seconds from each election until a Reactor without `listen` has told a webhook of it.
+    """Return the seconds from each election until a Reactor without `listen` has called a webhook.
 
-    So many nodes that `in_a_row` leaders can be killed without waiting for any to come back.
+    The cluster is large enough that `in_a_row` leaders can be killed before any returns.
     """
     hook = Receiver()
 

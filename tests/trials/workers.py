@@ -1,9 +1,10 @@
-"""The programs of docs/queue.md, as they stand there, on real daemons whose leaders are killed.
+"""Runs the programs of docs/queue.md unchanged, on real daemons whose leaders are killed.
 
     python -m tests.trials.workers [workers] [ticks]
 
-`workers`: both workers, on every node, with results of every kind, through five failovers.
-`ticks`: the timer on every node for ten minutes; at each tick the leader is killed. As root.
+`workers` runs both workers on every node, with results of every kind, through five failovers.
+`ticks` runs the timer on every node for ten minutes, and kills the leader at each tick. It needs
+root.
 """
 
 from __future__ import annotations
@@ -59,11 +60,13 @@ WORK: dict[str, dict[str, Any]] = {
         "head -c 2000000 /dev/zero": "\0\0\0",
     },
 }
-"""By the queue of each worker: what it does, and the result; of a string, how it begins."""
+"""Each worker's queue, with the work to do and its result. A string result is given by its
+prefix.
+"""
 
 
 def install(directory: Path, **programs: str) -> str:
-    """These, and `nefia`; returns a PATH on which they are found."""
+    """Install these programs and `nefia`, and return a PATH on which they are found."""
     programs["nefia"] = f'#!/bin/sh\nexec {sys.executable} -m nefia "$@"\n'
     for name, text in programs.items():
         (directory / name).write_text(text)
@@ -73,7 +76,7 @@ def install(directory: Path, **programs: str) -> str:
 
 @contextmanager
 def running(*argv: str, **environment: str) -> Iterator[None]:
-    """A worker and all that it starts, for as long as the context lasts."""
+    """Run a worker, and kill it with its children when the context exits."""
     worker = subprocess.Popen(
         argv, env=os.environ | environment, start_new_session=True, stdout=subprocess.DEVNULL
     )
@@ -87,7 +90,9 @@ def running(*argv: str, **environment: str) -> Iterator[None]:
 
 @contextmanager
 def at_work(daemons: list[Daemon], place: Path) -> Iterator[Path]:
-    """Both workers on each; gives the file in which they write the name of each task they begin."""
+    """Run both workers on each node. Yield the file in which they record each task that they
+    begin.
+    """
     path = install(place, worker=program(DOCUMENT, "worker.sh"), deliver=DELIVER)
     in_python = program(DOCUMENT, "worker.py").replace(SQUARE, EVALUATE)
     begun = place / "begun"
@@ -115,7 +120,7 @@ def fail_over(cluster: Cluster) -> None:
 
 
 def workers(cluster: Cluster, place: Path, failovers: int = 5, copies: int = 3) -> str:
-    """Raises AssertionError unless each task was begun once, and is done with its result."""
+    """Raises AssertionError unless each task was begun once, and finished with its result."""
     kinds = [(queue, work) for queue, works in WORK.items() for work in works] * copies
     with at_work(cluster.daemons, place) as begun:
 
@@ -165,7 +170,8 @@ def ticks(cluster: Cluster, place: Path, count: int = 10, seconds: int = 60) -> 
         first = (int(time.time()) // seconds + 1) * seconds
         wanted = range(first, first + count * seconds, seconds)
         for tick in wanted:
-            time.sleep(max(tick + random.random() - time.time(), 0))  # as the timers fire
+            # The timers fire at about this time.
+            time.sleep(max(tick + random.random() - time.time(), 0))
             fail_over(cluster)
         until(lambda: pushed() and pushed()[-1] >= wanted[-1], "the last tick has its task")
     assert [tick for tick in pushed() if tick in wanted] == list(wanted)
