@@ -1,0 +1,232 @@
+"""`nefia config push` and `invite --witness` on machines, in the sandbox of the shipped units."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
+from tests.end_to_end.tunnels import HUB_IN_TUNNEL, new_pair
+from tests.trials import killing_daemon
+from tests.trials.hub import (
+    CONFIG,
+    Hub,
+    changes_go_on,
+    elections,
+    form,
+    join,
+    listening,
+    status_of,
+)
+from tests.waiting import until
+
+YAML = "etc/nefia/nefia.yaml"
+SECOND_IP = """\
+  - name: second
+    kind: address
+    address: 10.99.0.20/24
+"""
+REPORT = """\
+  - name: report
+    kind: command
+    run: [/etc/nefia/scripts/report.sh]
+    env: {API_TOKEN: never-shown}
+"""
+PING_SECONDS = 0.02
+
+
+def edit(hub: Hub, machine: Machine, old: str, new: str, path: str = YAML) -> None:
+    """Replace `old`, or append `new` if `old` is empty."""
+    hub.say(f"{machine.name}# editor /{path}")
+    text = (machine.root / path).read_text()
+    assert old in text
+    (machine.root / path).write_text(text.replace(old, new) if old else text + new)
+
+
+def write_script(machine: Machine, word: str) -> None:
+    script = machine.root / "etc/nefia/scripts/report.sh"
+    script.parent.mkdir(exist_ok=True)
+    script.write_text(f"#!/bin/sh\necho {word} > /run/report\nexec sleep infinity\n")
+    script.chmod(0o755)
+
+
+def reported(machine: Machine) -> str:
+    time.sleep(LOOK_SECONDS)
+    return machine.run("cat", "/run/report", check=False).stdout.strip()
+
+
+def versions(hub: Hub) -> set[int | None]:
+    time.sleep(LOOK_SECONDS)
+    return {status_of(each).get("config_version", {}).get("node") for each in hub.machines}
+
+
+def answers(hub: Hub, address: str) -> bool:
+    return "1 received" in hub.remote.run("ping", "-c1", "-W1", address, check=False)
+
+
+def files(hub: Hub) -> dict[Path, bytes]:
+    trees = [each.root / "etc" / name for each in hub.machines for name in ("nefia", "wireguard")]
+    return {p: p.read_bytes() for tree in trees for p in tree.rglob("*") if p.is_file()}
+
+
+@contextmanager
+def undisturbed(hub: Hub) -> Iterator[None]:
+    """During the block, nobody is elected and every ping through the tunnel is answered."""
+    before = elections(hub)
+    log = hub.directory / "ping.log"
+    command = f"exec ping -n -i {PING_SECONDS} {HUB_IN_TUNNEL} > {log}"
+    with hub.remote.start("sh", "-c", command) as ping:
+        try:
+            time.sleep(1)
+            yield
+            time.sleep(1)
+            assert ping.poll() is None
+            replies = [int(n) for n in re.findall(r"from .* icmp_seq=(\d+) ttl", log.read_text())]
+            until(lambda: f"icmp_seq={replies[-1] + 100} ttl" in log.read_text(), "pings go on")
+        finally:
+            ping.kill()
+    replies = sorted(map(int, re.findall(r"icmp_seq=(\d+) ttl", log.read_text())))
+    hub.say(f"{replies[-1]} pings through the tunnel, {replies[-1] - len(replies)} lost")
+    assert replies == [*range(1, len(replies) + 1)]
+    assert elections(hub) == before
+
+
+def change(hub: Hub) -> None:
+    """One command changes a virtual IP and adds a service, while one node is off."""
+    form(hub, config=CONFIG + SECOND_IP)
+    leader = hub.settled()
+    pusher, absent = (each for each in hub.machines if each is not leader)
+    assert answers(hub, "10.99.0.20")
+    edit(hub, absent, "", "# A note of this node.\npriority: 50\n")
+    peer = new_pair()
+    with undisturbed(hub):
+        hub.switch_off(absent)
+        edit(hub, pusher, "10.99.0.20", "10.99.0.21")
+        edit(hub, pusher, "", REPORT)
+        write_script(pusher, "one")
+        added = f"\n[Peer]\nPublicKey = {peer.public}\nPresharedKey = {peer.private}\n"
+        edit(hub, pusher, "", added + "AllowedIPs = 10.77.0.12/32\n", "etc/wireguard/wg0.conf")
+        shown = hub.type(pusher, "nefia config push --yes")
+        assert "never-shown" not in shown
+        assert peer.private not in shown
+        until(lambda: reported(leader) == "one", "the new service runs")
+        until(lambda: answers(hub, "10.99.0.21"), "the new address answers")
+        assert not answers(hub, "10.99.0.20")
+        assert peer.public in hub.type(leader, "wg show wg0 peers")
+        hub.switch_on(absent)
+        until(lambda: versions(hub) == {1}, "the absent node has caught up")
+        assert hub.settled() is leader
+    assert "# A note of this node.\npriority: 50\n" in hub.type(absent, f"cat /{YAML}")
+    hub.type(leader, f"nefia cluster transfer-leader --to {absent.name}")
+    until(lambda: reported(absent) == "one" and answers(hub, "10.99.0.21"), "it runs the new ones")
+    assert not answers(hub, "10.99.0.20")
+    hub.settled()
+    with undisturbed(hub):
+        text = (absent.root / YAML).read_text()
+        edit(hub, absent, re.search(r"(?s) *- name: report.*never-shown}\n", text)[0], "")
+        hub.type(absent, "nefia config push --yes")
+        assert "report" not in hub.type(leader, "nefia service list")
+        hub.settled()
+
+
+def refusals(hub: Hub) -> None:
+    """Each refused push leaves all files as they were."""
+    first, second, third = form(hub)
+    edit(hub, second, "", "  - {name: rules, kind: hook, on_promote: [only-here]}\n")
+    for machine in (first, second):
+        hub.type(machine, "ln -s /bin/true /usr/local/bin/only-here")
+
+    def refused(machine: Machine, command: str, reason: str) -> None:
+        before = files(hub)
+        assert reason in hub.type(machine, command, fails=True)
+        assert files(hub) == before
+        assert versions(hub) == {None}
+
+    refused(second, "runuser -u nobody -- nefia config push --yes", "only root may push")
+    refused(second, "nefia config push --yes", "node-3: only-here")
+    hub.type(third, "ln -s /bin/true /usr/local/bin/only-here")
+    refused(second, "nefia config push", "needs confirmation")
+    pid = "$(systemctl show --value -p MainPID nefia)"
+    assert "PRIVATE" not in hub.type(
+        second, f"cat /proc/{pid}/root/etc/nefia/operator-key.pem || true", shows=False
+    )
+    hub.type(second, "systemctl stop nefia nefia-guard")
+    hub.type(second, "mv /etc/nefia/operator-key.pem /root && systemctl start nefia")
+    refused(second, "nefia config push --yes", "this node has no operator key")
+    for machine in hub.machines:
+        edit(hub, machine, "tls_enabled: true", "tls_enabled: false")
+        hub.type(machine, "systemctl restart nefia")
+    hub.leader()
+    refused(first, "nefia config push --yes", "a push needs TLS")
+
+
+def killed(hub: Hub) -> None:
+    """The leader dies at each step, of its own push and of a follower's. All nodes converge."""
+    form(hub, config=CONFIG)
+    for machine in hub.machines:
+        killing_daemon.install(machine)
+        hub.type(machine, "systemctl daemon-reload && systemctl restart nefia")
+    leader = hub.settled()
+    edit(hub, leader, "", REPORT)
+    write_script(leader, "word-1")
+    hub.type(leader, "nefia config push --yes")
+    version, word = 1, "word-1"
+    cases = [(step, True) for step in killing_daemon.STEPS]
+    cases += [(step, False) for step in killing_daemon.STEPS_OF_EVERY_NODE]
+    with changes_go_on(hub):
+        for number, (step, is_own) in enumerate(cases, 2):
+            leader = hub.settled()
+            pusher = leader if is_own else hub.follower()
+            hub.say(f"{leader.name} will be killed at: {step}")
+            flag = leader.root / "etc/nefia/kill-at"
+            flag.write_text(step)
+            write_script(pusher, f"word-{number}")
+            told = hub.type(pusher, "nefia config push --yes || true")
+            until(lambda flag=flag: not flag.exists(), "the leader has died at that step")
+            if is_own and step == "check":  # The operator has not confirmed anything yet.
+                assert "in force" not in told
+                write_script(pusher, word)
+            else:
+                version, word = version + 1, f"word-{number}"
+            until(lambda v=version: versions(hub) == {v}, f"all nodes have version {version}")
+            scripts = {content for path, content in files(hub).items() if path.name == "report.sh"}
+            assert [word.encode() in each for each in scripts] == [True]
+            leader = hub.settled()
+            until(lambda m=leader, w=word: reported(m) == w, "the leader runs that version")
+
+
+def witness(hub: Hub) -> None:
+    """Two servers and a witness without WireGuard survive the loss of each."""
+    first, _ = form(hub, 2)
+    third = hub.add("node-3")
+    hub.type(
+        third, "apt-get purge --yes wireguard-go; rm /usr/bin/wg /usr/bin/wg-quick", shows=False
+    )
+    join(hub, first, third, "--witness")
+    until(lambda: status_of(hub.leader())["failure_tolerance"] == 1, "the witness votes")
+    hub.settled()
+    edit(hub, first, "", SECOND_IP)
+    hub.type(first, "nefia config push --yes")
+    hub.settled()
+    hub.type(third, "nefia cluster status --check; nefia cluster members -o wide")
+    hub.type(third, "nefia config push --yes", fails=True)
+    key = re.search(r"PrivateKey = (\S+)", (first.root / "etc/wireguard/wg0.conf").read_text())[1]
+    hub.type(third, f"! grep -rlF '{key}' /etc/nefia /etc/wireguard /var/lib/nefia", shows=False)
+    assert not (third.root / "etc/nefia/operator-key.pem").exists()
+    with changes_go_on(hub):
+        for machine in [*hub.machines]:
+            leader = hub.settled()
+            if machine not in (leader, third):
+                hub.type(leader, f"nefia cluster transfer-leader --to {machine.name}")
+                hub.settled()
+            with listening(hub, f"loss of {machine.name}"):
+                hub.switch_off(machine)
+                until(lambda: hub.answers() and answers(hub, "10.99.0.20"), "the hub answers")
+                assert hub.leader() is not third
+                hub.switch_on(machine)
+
+
+SCENARIOS = (change, refusals, killed, witness)
