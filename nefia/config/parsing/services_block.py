@@ -14,12 +14,14 @@ from typing import Any
 
 from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
+from ruamel.yaml.nodes import CollectionNode, MappingNode
 
 from nefia.config.parsing.writer import dump, load_document
 
 OWN_KEYS = ("interface", "flows_interface")
 """The keys of a service that may differ between nodes."""
 
+_LINE = re.compile(r".*\n|.+")
 _ITEM = re.compile(r"( *)-(\s|$)")
 
 
@@ -45,15 +47,12 @@ def with_services_of(text: str, block: str) -> str:
     if wanted == services_in(text):
         return text
     before, old, after = _split(text)
-    with suppress(YAMLError, ValueError):
-        merged = before + _merged(old, block, wanted) + after
-        if services_in(merged) == wanted and _others(merged) == _others(text):
-            return merged
-    # Flow style and aliases cannot be edited service by service.
-    if block and services_in(block) == wanted and _is_block_style(text) and _is_block_style(block):
-        return before + block + after
-    if _is_block_style(text):
-        return before + _written(wanted) + after
+    # Flow style and aliases cannot be edited service by service, so each result is verified.
+    for make in (lambda: _merged(old, block, wanted), lambda: block, lambda: _written(wanted)):
+        with suppress(YAMLError, LookupError):
+            merged = before + make() + after
+            if services_in(merged) == wanted and _others(merged) == _others(text):
+                return merged
     yaml, document = load_document(text)
     document["services"] = wanted
     return dump(yaml, document)
@@ -74,8 +73,6 @@ def _merged(old: str, new: str, wanted: list[dict[str, Any]]) -> str:
     """Return a block with the wanted services, each in the node's own text if it has one."""
     heading, margin, items = _items(old if services_in(old) else new)
     items = _items(new)[2] | items
-    if {each["name"] for each in wanted} - items.keys():
-        raise ValueError("the list is in flow style")
     return heading + "".join(indent(_edited(items[s["name"]], s), margin) for s in wanted)
 
 
@@ -84,7 +81,7 @@ def _items(block: str) -> tuple[str, str, dict[str, str]]:
 
     A service's text begins with the comments above it, and is not indented.
     """
-    lines = block.splitlines(keepends=True)
+    lines = _LINE.findall(block)
     dashes = [(n, found[1]) for n, line in enumerate(lines) if (found := _ITEM.match(line))]
     margin = dashes[0][1] if dashes else ""
     starts = [_above_comments(lines, number) for number, its in dashes if its == margin]
@@ -126,15 +123,26 @@ def _update(own: Any, wanted: Any) -> Any:
 def _split(text: str) -> tuple[str, str, str]:
     """Return the text before the `services:` block, the block, and the text after it."""
     text += "" if text.endswith("\n") or not text else "\n"
-    lines = text.splitlines(keepends=True)
+    lines = _LINE.findall(text)
     root = YAML(pure=True).compose(text)
-    keys = [key for key, _ in root.value] if root is not None else []
-    for key, following in pairwise([*keys, None]):
-        if key is not None and key.value == "services":
-            first = key.start_mark.line
-            end = _above_comments(lines, following.start_mark.line if following else len(lines))
-            return "".join(lines[:first]), "".join(lines[first:end]), "".join(lines[end:])
-    return text, "", ""
+    if not isinstance(root, MappingNode):
+        return text, "", ""
+    marks = [key.start_mark for key, _ in root.value] + [root.end_mark]
+    starts = [text.count("\n", 0, mark.index) for mark in marks]
+    first = end = starts[-1]
+    for (key, value), span in zip(root.value, pairwise(starts), strict=True):
+        if key.value == "services":
+            first, end = span
+            while isinstance(value, CollectionNode) and value.value:
+                value = value.value[-1][1] if isinstance(value, MappingNode) else value.value[-1]
+            # In a text of several lines, "#" begins no comment.
+            last = (
+                text.count("\n", 0, value.end_mark.index)
+                if getattr(value, "style", "") in ("|", ">")
+                else 0
+            )
+            end = min(end, max(_above_comments(lines, end), last))
+    return "".join(lines[:first]), "".join(lines[first:end]), "".join(lines[end:])
 
 
 def _above_comments(lines: list[str], number: int) -> int:
@@ -142,11 +150,6 @@ def _above_comments(lines: list[str], number: int) -> int:
     while number and lines[number - 1].lstrip()[:1] in ("", "#"):
         number -= 1
     return number
-
-
-def _is_block_style(text: str) -> bool:
-    root = YAML(pure=True).compose(text)
-    return root is None or not (root.flow_style or root.start_mark.column)
 
 
 def _written(services: list[dict[str, Any]]) -> str:

@@ -1,0 +1,111 @@
+"""Another node's services are merged into nefia.yaml, and nothing of this node's is lost."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nefia.config.parsing.services_block import (
+    _others,
+    services_block,
+    services_in,
+    with_services_of,
+)
+
+OWN = """\
+# The second hub.
+cluster: {enabled:   true}   # spaced oddly
+
+# What the leader runs.
+services:
+  # The office.
+  - name: office
+    kind: address
+    address: "192.0.2.10/24"   # from the provider
+    interface: ens3  # not eth0 here
+
+  # To be retired.
+  - name: old
+    kind: command
+    run: [old]
+  # The tunnel.
+  - {name: wg0, kind: wireguard, config: wg0.conf}
+
+# Prefer this node.
+priority: 60
+"""
+PUSHED = """\
+priority: 1
+services:
+- name: office
+  kind: address
+  address: 192.0.2.11/24  # their remark
+  interface: eth0
+- name: wg0
+  kind: wireguard
+  config: wg0.conf
+# A new one.
+- name: web
+  kind: command
+  run:
+  - sh
+  - -c
+  - |
+    # inside a script
+    - exec web
+# After the list.
+http: {}
+"""
+
+
+def test_own_settings_and_comments_stay():
+    merged = with_services_of(OWN, services_block(PUSHED))
+    expected = OWN.replace("192.0.2.10", "192.0.2.11")
+    expected = expected.replace(
+        "\n  # To be retired.\n  - name: old\n    kind: command\n    run: [old]\n", ""
+    )
+    web = PUSHED[PUSHED.index("# A new") : PUSHED.index("# After")]
+    web = "".join(f"  {line}\n" for line in web.splitlines())
+    assert merged == expected.replace("\n# Prefer", f"{web}\n# Prefer")
+    assert with_services_of(merged, services_block(PUSHED)) == merged
+
+
+ALIASED = """\
+services:
+  - &job {name: a, kind: command, run: [a]}
+  - {<<: *job, name: b}
+"""
+FORMS = {
+    "block": OWN,
+    "unindented": PUSHED,
+    "json": json.dumps({"priority": 7, "services": services_in(OWN)}),
+    "json on lines": json.dumps({"services": services_in(PUSHED), "priority": 7}, indent=2),
+    "aliases": ALIASED,
+    "an anchor outside": "admin_group: &g wheel\nservices:\n- {name: a, kind: hook, group: *g}\n",
+    "flow list": "services: [{name: a, kind: hook}]\npriority: 7\n",
+    "empty list": "services: []\npriority: 7\n",
+    "null": "services:\npriority: 7\n",
+    "no services": "priority: 7",
+    "only comments": "# Nothing yet.\n",
+    "CRLF": OWN.replace("\n", "\r\n"),
+    "document markers": f"---\n{OWN}services_end: 1\n".replace("services_end: 1", "..."),
+    "markers after the list": f"---\npriority: 7\n{ALIASED}...\n",
+    "ends in a script": "services:\n- name: a\n  kind: command\n  run:\n  - |\n    # c\n",
+    "line separator": OWN.replace("second hub", "second\x85 # hub").replace(
+        "retired", "re\u2028#t"
+    ),
+    "indented": "  priority: 7\n  services:\n  - {name: a, kind: hook}\n",
+}
+
+
+@pytest.mark.parametrize("own", FORMS)
+def test_every_form_of_file_takes_the_services(own):
+    def shared(text):
+        return [{k: v for k, v in each.items() if k != "interface"} for each in services_in(text)]
+
+    others = ("unindented", "json", "aliases", "null") if own != "block" else FORMS
+    for name in others:
+        merged = with_services_of(FORMS[own], services_block(FORMS[name]))
+        assert shared(merged) == shared(FORMS[name]), name
+        assert _others(merged) == _others(FORMS[own]), name
