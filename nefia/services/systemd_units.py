@@ -26,12 +26,16 @@ from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 DROP_INS = Path("/etc/systemd/system")
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
+MISSING_UNIT = "nefia-start-gate-was-reset.service"
+"""While a later drop-in does that, the unit requires this one, which does not exist. systemd then
+refuses every start, and no drop-in can remove a dependency: systemd.unit(5)."""
 POLL_SECONDS = 1.0
 """The pause between checks of the drop-ins and of the running units."""
 
 _OWNER = "# Written, and removed with the service, by the nefia whose state directory is "
 _USABILITY = ("Id", "LoadState", "Type", "RemainAfterExit", "DropInPaths", "ExecCondition")
 """The properties that `_why_unusable` reads."""
+_ENDING = ("ActiveState", "Result", "Job")
 _SKIPPED = "Not started: only the leader runs this unit. See nefia service list."
 _LOCKED = 75
 _SCRIPT = (
@@ -43,12 +47,13 @@ _SCRIPT = (
 _log = structlog.get_logger("nefia.services")
 
 
-def drop_in(state_dir: Path, unit: str) -> str:
+def drop_in(state_dir: Path, unit: str, *, is_reset: bool = False) -> str:
     """Return the drop-in. It uses ExecCondition=, since Restart= can bypass Condition...=."""
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
+    blocked = f"[Unit]\nRequires={MISSING_UNIT}\n" if is_reset else ""
     return f"""{_heading(state_dir)}
 # This unit starts only while nefia holds the lease for it.
-[Service]
+{blocked}[Service]
 ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
 EnvironmentFile=-{GATES}/{pattern}.env
 """
@@ -82,13 +87,15 @@ def other_owner(state_dir: Path, unit: str) -> Path | None:
     return None
 
 
-def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
+def write_gates(state_dir: Path, units: Collection[str], reset: Collection[str] = ()) -> set[str]:
     """Give these units, and no others, the drop-in. Returns the units whose file has changed.
 
-    Another daemon's drop-in stays as it is. Blocks. Raises OSError.
+    Those in `reset` get one that refuses every start. Another daemon's drop-in stays as it is.
+    Blocks. Raises OSError.
     """
     found = gated_units(state_dir)
-    outdated = [unit for unit in units if found.get(unit) != drop_in(state_dir, unit)]
+    texts = {unit: drop_in(state_dir, unit, is_reset=unit in reset) for unit in units}
+    outdated = [unit for unit in units if found.get(unit) != texts[unit]]
     outdated = [unit for unit in outdated if not other_owner(state_dir, unit)]
     for unit in outdated:
         path = _path_of(unit)
@@ -96,7 +103,7 @@ def write_gates(state_dir: Path, units: Collection[str]) -> set[str]:
             path.parent.mkdir()
             path.parent.chmod(0o755)  # The daemon's umask would hide the operator's later drop-ins.
         beside = path.with_suffix(".new")
-        beside.write_text(drop_in(state_dir, unit))
+        beside.write_text(texts[unit])
         beside.chmod(0o644)
         beside.replace(path)
     unwanted = found.keys() - set(units)
@@ -123,6 +130,8 @@ class Units:
         self._lock = trio.Lock()
         self._changed: set[str] = set()
         """The units whose drop-in systemd has yet to read."""
+        self._reset: set[str] = set()
+        """The units whose gate a later drop-in has reset."""
         self._threads = trio.CapacityLimiter(1)
         self._reconfigured = trio.Event()
         self._watched: dict[trio.MemorySendChannel[str], str] = {}
@@ -140,6 +149,9 @@ class Units:
         while True:
             self._reconfigured = trio.Event()
             wanted = self._wanted()
+            # If systemd does not answer, as during its upgrade, the units may still be fine.
+            with suppress(ServiceFailed):
+                await self._poll()
             try:
                 await self.update()
                 logged = ""
@@ -147,9 +159,6 @@ class Units:
                 if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
-            # If systemd does not answer, as during its upgrade, the units may still be fine.
-            with suppress(ServiceFailed):
-                await self._poll()
             with clock.deadline_scope(
                 clock.now() + (POLL_SECONDS if wanted or logged else math.inf)
             ):
@@ -165,11 +174,17 @@ class Units:
             del self._watched[send]
 
     async def _poll(self) -> None:
+        """Report the watched units that have ended, and stop those that run without a gate."""
         watched = dict(self._watched)
-        for channel, reason in zip(watched, await why_ended(*watched.values()), strict=True):
-            if reason:
+        units = sorted({*self._wanted(), *watched.values()})
+        shown = dict(zip(units, await show(units, *_USABILITY, *_ENDING), strict=True))
+        for channel, unit in watched.items():
+            if reason := _why_ended(shown[unit]):
                 with suppress(trio.WouldBlock):
                     channel.send_nowait(reason)
+        self._reset = {unit for unit in units if _is_reset(shown[unit])}
+        if strays := [u for u in sorted(self._reset - self._started()) if not _why_ended(shown[u])]:
+            await systemctl("stop", "--no-block", *strays)
 
     async def update(self) -> None:
         """Write and remove drop-ins, and have systemd read them. Raises ServiceFailed."""
@@ -179,6 +194,7 @@ class Units:
                     write_gates,
                     self._state_dir,
                     self._wanted(),
+                    self._reset,
                     abandon_on_cancel=True,
                     limiter=self._threads,
                 )
@@ -207,9 +223,12 @@ class Units:
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
                 f"{_path_of(unit)}"
             )
-        names = (*_USABILITY, "TriggeredBy")
-        [shown] = await show([unit], *names)
-        if shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]:
+        async with self._lock:  # `update` may be about to stop it, if a reload has just added it.
+            names = (*_USABILITY, "TriggeredBy")
+            [shown] = await show([unit], *names)
+        lacks_gate = shown["LoadState"] == "loaded" and str(GATES) not in shown["ExecCondition"]
+        if not _is_reset(shown) and (lacks_gate or unit in self._reset):
+            self._reset = self._reset - {unit}
             self._changed.add(unit)
             await self.update()
             [shown] = await show([unit], *names)
@@ -244,14 +263,16 @@ def _why_unusable(unit: str, shown: dict[str, str]) -> str:
         return f"{unit} is an alias; write unit: {shown['Id']}"
     if shown["Type"] == "oneshot" and shown["RemainAfterExit"] != "yes":
         return f"{unit} has Type=oneshot, and so needs RemainAfterExit=yes"
-    if DROP_IN_NAME in shown["DropInPaths"] and str(GATES) not in shown["ExecCondition"]:
-        return _no_gate(unit)
-    return ""
+    return _no_gate(unit) if _is_reset(shown) else ""
+
+
+def _is_reset(shown: dict[str, str]) -> bool:
+    return DROP_IN_NAME in shown["DropInPaths"] and str(GATES) not in shown["ExecCondition"]
 
 
 def _no_gate(unit: str) -> str:
     return (
-        f"a drop-in resets ExecCondition=, so {unit} can start on a standby; "
+        f"a drop-in resets ExecCondition=, so {unit} must not start on this node; "
         f"see systemctl cat {unit}"
     )
 
@@ -267,12 +288,14 @@ async def why_cannot_run(units: Sequence[str]) -> str:
 
 async def why_ended(*units: str) -> list[str]:
     """Return why each unit has ended; "" while it is active or restarting. Raises ServiceFailed."""
-    return [
-        f"{each['Id']} is {each['ActiveState']} ({each['Result']}); see journalctl -u {each['Id']}"
-        if each["ActiveState"] in ("inactive", "failed") and not each["Job"]
-        else ""
-        for each in await show(units, "Id", "ActiveState", "Result", "Job")
-    ]
+    return [_why_ended(each) for each in await show(units, "Id", *_ENDING)]
+
+
+def _why_ended(shown: dict[str, str]) -> str:
+    if shown["ActiveState"] not in ("inactive", "failed") or shown["Job"]:
+        return ""
+    unit = shown["Id"]
+    return f"{unit} is {shown['ActiveState']} ({shown['Result']}); see journalctl -u {unit}"
 
 
 async def logged_cause(unit: str, seconds: float) -> str:

@@ -10,12 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration, ServiceFailed
 from nefia.config import load
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.kinds import systemd
 from nefia.guard.plan import Do
 from nefia.services import systemd_units
+from tests.waiting import eventually
 
 
 @pytest.fixture(autouse=True)
@@ -185,5 +187,33 @@ async def test_a_standby_notices_a_gate_that_is_reset(monkeypatch, paths, is_nam
 
     monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     assert (
-        "can start on a standby" in await systemd_units.why_cannot_run(["a.service"])
+        "must not start on this node" in await systemd_units.why_cannot_run(["a.service"])
     ) == is_named
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+async def test_a_unit_whose_gate_is_reset_is_stopped_and_refused(
+    tmp_path, monkeypatch, nursery, is_leader
+) -> None:
+    """On the leader it goes on until the switchover, since its fence unit still ends it."""
+    condition, stopped = "", []
+
+    async def systemctl(verb: str, *arguments: str) -> str:
+        if verb == "stop":
+            stopped.append(arguments[-1])
+        shown = "Id=a.service\nLoadState=loaded\nActiveState=active\nDropInPaths=zz-nefia.conf"
+        return f"{shown}\nExecCondition={condition}"
+
+    def is_refused() -> bool:
+        text = systemd_units.gated_units(tmp_path).get("a.service", "")
+        return f"[Unit]\nRequires={systemd_units.MISSING_UNIT}\n" in text
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    started = {"a.service"} if is_leader else set()
+    units = systemd_units.Units(tmp_path, lambda: {"a.service"}, lambda: started)
+    nursery.start_soon(units.run, TrioNodeClock())
+    await eventually(is_refused)
+    assert set(stopped) == {"a.service"} - started
+    condition = str(systemd_units.GATES)
+    units.reconfigured()
+    await eventually(lambda: not is_refused())

@@ -447,19 +447,26 @@ def gate(site: Site, _count: int) -> None:
 
 
 def revert(site: Site, _count: int) -> None:
-    """A gate that is removed comes back, and a node whose unit is masked is not eligible."""
+    """A removed gate comes back. A unit whose gate is reset, or that is masked, is refused."""
     _, follower = site.settled()
     follower.run("sh", "-c", "systemctl revert nginx && systemctl start nginx")
     at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
     fitness = lambda: call(follower, "status")["evidence"]["fitness"]  # noqa: E731
     later = follower.root / "etc/systemd/system/nginx.service.d/zzz.conf"
     later.write_text("[Service]\nExecCondition=\n")
-    follower.run("systemctl", "daemon-reload")
+    follower.run("sh", "-c", "systemctl daemon-reload; systemctl start nginx", check=False)
+    at_leisure(lambda: "gate-was-reset" in prop(follower, "nginx", "Requires"), "it is refused")
+    at_leisure(lambda: not runs(follower, "nginx"), "it is stopped")
+    follower.run("systemctl", "stop", "nefia")
+    assert "gate-was-reset" in follower.run("sh", "-c", "! systemctl start nginx 2>&1").stdout
+    assert not runs(follower, "nginx")
+    follower.run("systemctl", "start", "nefia")
     at_leisure(lambda: "resets ExecCondition=" in (fitness()["unfit_because"] or ""), "it says so")
     later.unlink()
     follower.run("systemctl", "mask", "nginx")
     at_leisure(lambda: "is masked" in (fitness()["unfit_because"] or ""), "it says so")
     follower.run("systemctl", "unmask", "nginx")
+    at_leisure(lambda: "gate-was-reset" not in prop(follower, "nginx", "Requires"), "it may start")
 
 
 def reboot(site: Site, _count: int) -> None:
@@ -509,12 +516,14 @@ def reconfigure(site: Site, _count: int) -> None:
     for services in (command, "", NGINX + OTHERS):
         for machine in site.machines:
             configure(machine, services)
-            machine.run("systemctl", "restart", "nefia")
+            machine.run("systemctl", "reload", "nefia")
         if services == command:
             listed = lambda: machine.run("nefia", "service", "list", check=False).stdout  # noqa: B023, E731
             at_leisure(lambda: "sandbox of nefia-guard.service" in listed(), "the hint")  # noqa: B023
         if services != NGINX + OTHERS:
-            assert not list(machine.root.glob("etc/systemd/system/*.service.d/zz-nefia.conf"))
+            gates = "etc/systemd/system/*.service.d/zz-nefia.conf"
+            for each in site.machines:
+                at_leisure(lambda m=each: not list(m.root.glob(gates)), "the gates are gone")  # noqa: B023
     site.settled()
 
 
