@@ -134,6 +134,7 @@ MESSAGES = {
     "service_fenced": "A service did not stop in time, and was fenced.",
     "service_reloaded": "Reloaded a service.",
     "service_not_reloaded": "Could not reload a service.",
+    "failover": "The services have moved to this node.",
     "services_changed": "The list of services has changed: the old ones stop, the new start.",
     "services_wait": "The services cannot start yet.",
     "output": "Output of a service.",

@@ -16,6 +16,8 @@ from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_REASON_CHARACTERS
 
 ELECTED = "elected"
 TRANSFER = "transfer"
+FAILOVER = "failover"
+"""The services have moved to this leader (`node.placement.failovers`)."""
 SERVICE = "service"
 SERVICES_RUNNING = "services_running"
 SERVICE_FAILED = "service_failed"

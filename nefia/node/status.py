@@ -113,6 +113,7 @@ def eligibility_view(eligibility: Eligibility) -> dict[str, Any]:
         "fitness": eligibility.ability.name.lower(),
         "priority": eligibility.priority,
         "unfit_because": eligibility.reason or None,
+        "config_drift": eligibility.drift or None,
     }
 
 

@@ -49,7 +49,7 @@ PLACEMENT_MUTANTS = (
         NUMBER,
         "who fails again and again is as good as any",
         "nefia/node/placement/member_health.py",
-        "        if self._suspect_seconds(node_id) > 0:\n",
+        "        if self.suspect_seconds(node_id) > 0:\n",
         "        if False:\n",
         PLACEMENT,
         simulated=False,

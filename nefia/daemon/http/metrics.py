@@ -152,6 +152,7 @@ def _node(status: Mapping[str, Any] | None) -> Iterator[Metric]:
     )
     yield from _state_size(status["state_size"])
     yield from _timing(status)
+    yield from _failover(status.get("last_failover"))
     yield from _peers(status["evidence"]["peers"])
     yield from _services(status["services"])
     yield from _tunnels(status["services"])
@@ -187,6 +188,19 @@ def _timing(status: Mapping[str, Any]) -> Iterator[Metric]:
             "When this node's certificate expires, in seconds since 1970.",
             datetime.fromisoformat(expires).timestamp(),
         )
+
+
+def _failover(last: Mapping[str, Any] | None) -> Iterator[Metric]:
+    if last is None:
+        return
+    yield _gauge(
+        "last_failover_timestamp_seconds",
+        "When the last failover or switchover was recorded, in seconds since 1970.",
+        datetime.fromisoformat(last["at"]).timestamp(),
+    )
+    if last["downtime_ms"] is not None:
+        doc = "How long the services were down in the last failover or switchover."
+        yield _gauge("last_failover_downtime_seconds", doc, last["downtime_ms"] / 1000)
 
 
 def _peers(peers: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:

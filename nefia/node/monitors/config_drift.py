@@ -1,90 +1,162 @@
-"""Detects configuration drift: settings that differ between this node and the leader.
+"""Detects configuration drift: settings that differ between a member and the leader.
 
-Each welcome carries one digest of all settings that should be equal. Only if the leader's differs
-does a node ask the leader, once, for the digest of each key.
+Each health report carries one digest of all settings that should be equal, and so does each
+welcome, for members of earlier versions. Only if a member's differs from its own does a node ask
+that member, once, for the digest of each key. Every node judges all members, since drift also
+decides who campaigns first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
 
 import structlog
+import trio
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.base.text import printable
 from nefia.config.diff import differing, listed
 from nefia.net.handshake import Welcome
-from nefia.node.replication.forwarding import part_of
+from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
+from nefia.node.replication.forwarding import encode_request, part_of, result_of
 from nefia.node.settings import digest_of
 
 CHECK_SECONDS = 5.0
+ASK_SECONDS = 1.0
+NOT_COMPARED = "its settings are not compared yet"
+_OF_WITNESSES = "cluster."
+"""A witness runs no services, so only its keys with this prefix count."""
 
 _log = structlog.get_logger("nefia.node")
 
 
 class DriftMonitor:
-    """Compares this node's settings with the leader's.
+    """Compares the members' settings with the leader's, once `attach` has been called.
 
-    `leader` returns the leader's welcome, and `ask` forwards a request to it. `machine` names an
-    embedding program's state machine, or is "". Peers read it from `digest` (`Welcome.machine`).
+    `machine` names an embedding program's state machine, or is "". Peers read it from `digest`
+    (`Welcome.machine`).
     """
 
+    _member_health: MemberHealth | None = None
+
     def __init__(
-        self,
-        clock: NodeClock,
-        digests: Mapping[str, str],
-        machine: str,
-        leader: Callable[[], Welcome | None],
-        ask: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]],
+        self, clock: NodeClock, digests: Mapping[str, str], machine: str, **_: object
     ) -> None:
         self._clock = clock
         self._machine = machine
-        self._leader = leader
-        self._ask = ask
-        self._compared = ("", "")
-        self._keys: list[str] = []
+        self._known: dict[str, tuple[str, Mapping[str, str]]] = {}
+        """For each other member, the digest that it last had, and the digests of its keys."""
+        self._logged: list[str] = []
         self.update(digests)
+
+    def attach(
+        self,
+        member_health: MemberHealth,
+        met: Callable[[str], Welcome | None],
+        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+    ) -> None:
+        """Take the parts that are built later, because the mesh needs `digest`."""
+        self._member_health, self._met, self._ask = member_health, met, ask
+        member_health.drift_of = self._drift_of
+        member_health.update(settings=self.digest)
 
     def update(self, digests: Mapping[str, str]) -> None:
         """Set the digest of each key, at the start and after a reload."""
         self.digests = dict(digests)
         own = f"/{self._machine}" if self._machine else ""
         self.digest = digest_of(sorted(self.digests.items())) + own
+        if self._member_health is not None:
+            self._member_health.update(settings=self.digest)
 
     def update_files(self, files: Mapping[str, str]) -> None:
         """Replace the digests of files, whose keys are absolute paths."""
         self.update({key: it for key, it in self.digests.items() if key[0] != "/"} | dict(files))
 
     async def run(self) -> None:
+        """Keep the members' settings known, until cancelled."""
+        if (health := self._member_health) is None:
+            return
         while True:
-            await sleep(self._clock, CHECK_SECONDS)
-            leader = self._leader()
-            if leader is not None and leader.settings != self.digest:
-                await self._compare(leader)
+            changed = health.changed
+            self._known = {peer: it for peer, it in self._known.items() if peer in health.members}
+            async with trio.open_nursery() as nursery:
+                for peer in health.connected():
+                    if (digest := self._digest_of(peer)) == self.digest:
+                        self._known[peer] = digest, self.digests
+                    elif self._settings_of(peer) is None:
+                        nursery.start_soon(self._fetch, peer, digest)
+            health.refresh()
+            keys = self._keys_of(health.node_id) or []
+            if keys and keys != self._logged:
+                _log.warning("settings_differ", leader=health.leader_id, keys=keys)
+            self._logged = keys
+            with self._clock.deadline_scope(self._clock.now() + CHECK_SECONDS):
+                await changed.wait()
 
-    async def _compare(self, leader: Welcome) -> None:
-        now = (self.digest, leader.settings)
-        if now == self._compared:
-            return
+    async def _fetch(self, peer: str, digest: str) -> None:
         try:
-            theirs = part_of(await self._ask({"action": "settings"}), "settings", dict[str, str])
+            answer = await self._ask(peer, encode_request({"action": "settings"}), ASK_SECONDS)
+            self._known[peer] = digest, part_of(result_of(answer), "settings", dict[str, str])
         except NefiaError as error:
-            _log.debug("settings_not_compared", leader=leader.node_id, reason=error.message)
-            return
-        keys = differing(self.digests, theirs)
-        if keys and keys != self._keys:
-            _log.warning("settings_differ", leader=leader.node_id, keys=keys)
-        self._compared, self._keys = now, keys
+            _log.debug("settings_not_compared", peer=peer, reason=error.message)
+
+    @property
+    def _health(self) -> MemberHealth:
+        assert self._member_health is not None
+        return self._member_health
+
+    def _digest_of(self, node_id: str) -> str:
+        """Return the member's latest digest, or "" if it has never been met."""
+        report = self._health.report_of(node_id)
+        if report is not None and report.settings:
+            return report.settings
+        welcome = self._met(node_id)
+        return welcome.settings if welcome else self._known.get(node_id, ("",))[0]
+
+    def _settings_of(self, node_id: str) -> Mapping[str, str] | None:
+        digest = self._digest_of(node_id)
+        if digest == self.digest:
+            return self.digests
+        known_digest, settings = self._known.get(node_id, ("", None))
+        return settings if known_digest == digest else None
+
+    def _keys_of(self, node_id: str) -> list[str] | None:
+        """Return the keys in which the member differs from the leader, or None if not known yet."""
+        pair = node_id, self._health.leader_id
+        digests = [*map(self._digest_of, pair)]
+        if not all(digests) or digests[0] == digests[1]:
+            return []
+        own, leaders = map(self._settings_of, pair)
+        if own is None or leaders is None:
+            return None
+        reports = map(self._health.report_of, pair)
+        prefix = "" if all(each is None or each.may_lead for each in reports) else _OF_WITNESSES
+        return [key for key in differing(own, leaders) if key.startswith(prefix)]
+
+    def _drift_of(self, node_id: str) -> str:
+        keys = self._keys_of(node_id)
+        return NOT_COMPARED if keys is None else printable(listed(keys), MAX_REASON_CHARACTERS)
 
     @property
     def warning(self) -> str:
-        """The warning for the status, or "" if no drift is known."""
-        leader = self._leader()
-        if leader is None or not self._keys or self._compared != (self.digest, leader.settings):
+        """The warning for the status, or "" if no drift is known. A leader's names the members."""
+        if (health := self._member_health) is None:
+            return ""
+        node_id, leader_id = health.node_id, health.leader_id
+        if node_id == leader_id:
+            found = [
+                f"configuration of {peer} differs from leader {leader_id}: {self._drift_of(peer)}"
+                for peer in health.connected()
+                if self._keys_of(peer)
+            ]
+        elif self._keys_of(node_id) and self._met(leader_id):
+            found = [f"configuration differs from leader {leader_id}: {self._drift_of(node_id)}"]
+        else:
+            found = []
+        if not found:
             return ""
         return (
-            f"configuration differs from leader {leader.node_id}: {listed(self._keys)}. Make it "
-            "equal on all nodes, then run systemctl reload nefia, or restart nefia for keys "
-            "below cluster.raft"
+            f"{'; '.join(found)}. Make it equal on all nodes, then run systemctl reload nefia, or "
+            "restart nefia for keys below cluster.raft"
         )

@@ -38,6 +38,8 @@ REPAIR_REPORT_SECONDS = 30.0
 """A repaired node reports its corruption for this long, since no leader may have seen the
 repair.
 """
+LACKING_SECONDS = 10.0
+"""A new service reaches the members one by one. Lacking it is an event only after this long."""
 PROBLEM_KINDS = (DISK_LOW, MEMORY_LOW, CERTIFICATE_EXPIRING, LOG_CORRUPTED)
 """The kinds of events that a member can report about itself."""
 
@@ -60,6 +62,7 @@ class HealthEvents:
         self._limiter = limiter
         self._member_health = member_health
         self._store = store
+        self._unfit_since: dict[str, float] = {}
         self._repair_report_left = (
             REPAIR_REPORT_SECONDS if self._replica.raft.hard_state.repair else 0.0
         )
@@ -91,6 +94,7 @@ class HealthEvents:
     async def report(self) -> None:
         """Record health events until cancelled. The predecessors' events must be applied first."""
         recorded_at: dict[tuple[str, str], float] = {}
+        self._unfit_since.clear()
         while True:
             changed, now = self._member_health.changed, self._clock.now()
             found = {(kind, node_id): detail for kind, node_id, detail in self._problems(now)}
@@ -116,7 +120,12 @@ class HealthEvents:
                 yield UNREACHABLE, node_id, f"silent for more than {format_duration(limit)}"
             elif report := self._member_health.report_of(node_id):
                 eligibility = raft.eligibility.get(node_id, UNKNOWN)
-                if eligibility.ability is Ability.UNFIT:
+                if eligibility.ability is not Ability.UNFIT:
+                    self._unfit_since.pop(node_id, None)
+                elif (
+                    report.reason
+                    or now >= self._unfit_since.setdefault(node_id, now) + LACKING_SECONDS
+                ):
                     yield UNFIT, node_id, eligibility.reason
                 for kind in PROBLEM_KINDS:
                     if kind in report.problems:

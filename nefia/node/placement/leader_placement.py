@@ -31,12 +31,14 @@ from nefia.raft.leader_preference import (
 from nefia.state.cluster.placement import (
     CALLED,
     DRAINED,
+    FAULT_EXPIRY_MS,
     FAULTS,
     NODE,
     PASSED_OVER,
     SERVED,
     STOPPED,
     YES,
+    Attempts,
     Faults,
     text_of,
 )
@@ -46,6 +48,8 @@ from nefia.state.records import Refusal
 CHECK_SECONDS = 1.0
 URGENT_CHECK_SECONDS = 0.05
 """The interval while this node is ineligible and a better voter only has to catch up."""
+ATTEMPTS_CHECK_SECONDS = 60.0
+"""The interval while a service that has moved may come to count as working."""
 RETRY_SECONDS = 1.0
 """The pause after a failed transfer."""
 WRITE_SECONDS = 0.5
@@ -77,16 +81,21 @@ class LeaderPlacement:
         """For each member, whether it was eligible at the last check."""
         self._write_failed = False
         """True if a write has failed since the last check."""
+        self._given_up: set[str] = set()
+        """The services with `on_failure: auto` that are to be tried on another node."""
+        self._has_yielded = False
+        """True if a service with `on_failure: yield` has failed since all services last ran."""
 
     # The loop.
 
     async def run(self) -> None:
         self._steady_since, self._could_serve = {}, {}
+        self._given_up, self._has_yielded = set(), False
         await self._assess_predecessor()
         while True:
             changed = self._member_health.changed
             await self._record_state()
-            best = choose_successor(self._own, self._candidates())
+            best = self._successor(self._candidates())
             if best is not None:
                 await self._transfer_to(best)
             elif self._own.ability is Ability.DRAINED:
@@ -100,14 +109,23 @@ class LeaderPlacement:
         raft = self._replica.raft
         own = rank(raft.node_id, raft.eligibility)
         others = raft.log.configuration.voters - {raft.node_id}
-        if all(rank(other, raft.eligibility) <= own for other in others):
-            return CHECK_SECONDS if self._write_failed else math.inf
-        return CHECK_SECONDS if self._own.ability.is_eligible else URGENT_CHECK_SECONDS
+        if any(rank(other, raft.eligibility) > own for other in others):
+            return CHECK_SECONDS if self._own.ability.is_eligible else URGENT_CHECK_SECONDS
+        if self._write_failed or self._own.ability is Ability.SUSPECT:
+            return CHECK_SECONDS
+        return ATTEMPTS_CHECK_SECONDS if self._member_health.placement.attempts else math.inf
 
     @property
     def _own(self) -> Eligibility:
-        """This node's eligibility. A leader that runs all its services is not suspect."""
-        own = self._replica.raft.eligibility.get(self._replica.raft.node_id, UNKNOWN)
+        """This node's eligibility. A leader that runs all its services is not suspect.
+
+        Nor does it lack a service that it has just dropped, however long it takes to record that.
+        """
+        node_id = self._replica.raft.node_id
+        own = self._replica.raft.eligibility.get(node_id, UNKNOWN)
+        lacks_services = own.ability is Ability.UNFIT and not self._member_health.own.reason
+        if lacks_services and self._could_serve.get(node_id, False):
+            return Eligibility(Ability.FIT, own.priority)
         if own.ability is Ability.SUSPECT and self._services().all_work:
             return Eligibility(Ability.FIT, own.priority)
         return own
@@ -117,7 +135,34 @@ class LeaderPlacement:
         """True if an answering voter would be a better leader once it has caught up."""
         heard = followers.counting(self._replica.raft, self._clock.now())
         others = [evolve(c, is_caught_up=c.node_id in heard) for c in self._candidates()]
-        return choose_successor(self._own, others) is not None
+        return self._successor(others) is not None
+
+    def _successor(self, candidates: list[TransferCandidate]) -> TransferCandidate | None:
+        """Return the voter that should lead instead of this node now, if any.
+
+        A voter with configuration drift would undo a change, so it is the last resort.
+        """
+        own, heard = self._own, followers.counting(self._replica.raft, self._clock.now())
+        without_drift = [each for each in candidates if not each.eligibility.drift]
+        may_stay = own.ability.is_eligible and not (self._given_up or self._has_yielded)
+        if may_stay or any(
+            e.node_id in heard and e.eligibility.ability.is_eligible for e in without_drift
+        ):
+            candidates = without_drift
+        best = choose_successor(own, candidates)
+        if best is not None or own.ability is not Ability.SUSPECT:
+            return best
+        # All others are suspect too, but perhaps for reasons that do not concern this failure.
+        worth_trying = [each for each in candidates if self._is_worth_trying(each)]
+        return choose_successor(Eligibility(Ability.UNFIT), worth_trying)
+
+    def _is_worth_trying(self, candidate: TransferCandidate) -> bool:
+        health, node_id = self._member_health, candidate.node_id
+        if self._has_yielded and health.suspect_seconds(node_id) <= 0:
+            return True
+        # If it has given up on a service that works here, the two would take turns for ever.
+        here, there = (set(health.failed_services(each)) for each in (health.node_id, node_id))
+        return there < here and not self._given_up.isdisjoint(here - there)
 
     def _candidates(self) -> list[TransferCandidate]:
         now, raft = self._clock.now(), self._replica.raft
@@ -152,7 +197,7 @@ class LeaderPlacement:
     async def _transfer_to(self, to: TransferCandidate) -> None:
         own = self._own
         reason = own.reason or "a service does not work here"
-        if own.ability is to.eligibility.ability:
+        if own.ability is to.eligibility.ability is Ability.FIT:
             reason = f"{to.node_id} has the higher priority"
         _log.info("leader_makes_way", to=to.node_id, reason=reason)
         # Record the target first: if it cannot win, this node no longer leads when that shows.
@@ -171,7 +216,7 @@ class LeaderPlacement:
             return
         await sleep(self._clock, SUCCESSOR_WAIT_SECONDS)
         own = self._own
-        if own.ability is Ability.DRAINED and choose_successor(own, self._candidates()) is None:
+        if own.ability is Ability.DRAINED and self._successor(self._candidates()) is None:
             await services.stand_down("this node is drained")
             self._replica.resign("it is drained, and has stopped its services")
 
@@ -224,11 +269,13 @@ class LeaderPlacement:
         if self._member_health.placement.served != own_id and self._services().is_serving:
             await self._write(Remember(SERVED, NODE, own_id))
         await self._record_services()
+        await self._record_recoveries()
         members = self._replica.raft.log.configuration.ids
         if forgotten := self._member_health.placement.forgetting(members):
             await self._write(*forgotten)
         for node_id, eligibility in self._replica.raft.eligibility.items():
-            could, can = self._could_serve.get(node_id, False), eligibility.ability.is_eligible
+            ability = (self._own if node_id == own_id else eligibility).ability
+            could, can = self._could_serve.get(node_id, False), ability.is_eligible
             if could and not can and self._member_health.has_failed(node_id):
                 await self._note_fault(node_id, is_suspect=True)
             self._could_serve[node_id] = can and self._member_health.is_examined(node_id)
@@ -245,6 +292,20 @@ class LeaderPlacement:
         is_eligible = self._own.ability.is_eligible or self._could_serve.get(node_id, False)
         if is_eligible or self._member_health.all_have(own):
             await self._write(*self._member_health.placement.recording(own))
+
+    async def _record_recoveries(self) -> None:
+        """End the attempts of each service that has run here for long, or is gone."""
+        services, health = self._services(), self._member_health
+        if services.all_work:
+            self._given_up, self._has_yielded = set(), False
+        for name, attempts in health.placement.attempts.items():
+            has_worked = services.running_seconds(name) * 1000 >= FAULT_EXPIRY_MS
+            # If it works on a node that had given up, its failures say nothing about any node.
+            is_common = has_worked and name in health.failed_services(health.node_id)
+            if is_common or name not in (*health.placement.services, *health.own.services):
+                await self._write(Attempts().stored_for(name))
+            elif has_worked and not attempts.is_over:
+                await self._write(evolve(attempts, is_over=True).stored_for(name))
 
     async def _note_fault(self, node_id: str, *, is_suspect: bool) -> None:
         placement, now_ms = self._member_health.placement, self._now_ms()
@@ -268,7 +329,21 @@ class LeaderPlacement:
     async def service_failed(self) -> None:
         """Record that a service with `on_failure: yield` has failed on this leader."""
         await self._note_fault(self._replica.raft.node_id, is_suspect=True)
+        self._has_yielded = True
         self._member_health.notify()
+
+    async def give_up(self, service: str) -> None:
+        """Record that a service with `on_failure: auto` keeps failing on this leader.
+
+        That makes this node suspect until its configuration changes, so the services move to a node
+        that has not given up on it. Once all have, they stay.
+        """
+        health = self._member_health
+        attempts = health.placement.attempts.get(service, Attempts())
+        if (more := attempts.with_node(health.node_id, health.own.settings)) != attempts:
+            await self._write(more.stored_for(service))
+        self._given_up.add(service)
+        health.notify()
 
     # Operators' requests.
 
@@ -287,6 +362,7 @@ class LeaderPlacement:
             # Clear the target's failures, or it would transfer the leadership back at once.
             against = (FAULTS, self._member_health.placement.faults), (PASSED_OVER, passed_over)
             await self._write(*[Remember(of, target, "") for of, who in against if target in who])
+            await self._write(*self._member_health.placement.forgetting_attempts({target}))
             return await self._transfers.transfer(to, reason)
         except NefiaError:
             await self._write(Remember(PASSED_OVER, node_id, ""))
@@ -310,7 +386,7 @@ class LeaderPlacement:
                 Remember(DRAINED, node_id, YES), f"{node_id} is drained", reason
             )
         raft = self._replica.raft
-        ends = self._services().is_serving or choose_successor(self._own, self._candidates())
+        ends = self._services().is_serving or self._successor(self._candidates())
         if node_id == raft.node_id and ends:
             term = raft.term
             await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)

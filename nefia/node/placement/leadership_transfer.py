@@ -21,7 +21,7 @@ from nefia.node.cluster import followers
 from nefia.node.history import TRANSFER, EventRecorder
 from nefia.node.placement.services import LeaderServices, services_stopped
 from nefia.node.replication.replica import Replica
-from nefia.raft.leader_preference import best_first, rank
+from nefia.raft.leader_preference import UNKNOWN, best_first, rank
 
 RECORD_SECONDS = 0.5
 """The time allowed for recording a transfer in the history. The transfer then goes ahead anyway."""
@@ -74,8 +74,8 @@ class LeadershipTransfer:
         """Check that a transfer can succeed, before any service is stopped for it.
 
         Returns the target and an index that its log has reached. Raises NotMember and
-        PeerUnreachable. With `able`, raises CannotServe if the target is ineligible although
-        another node is eligible.
+        PeerUnreachable. With `able`, raises CannotServe if the target is ineligible or has
+        configuration drift, although another node is eligible and has none.
         """
         self.replica.require_leader()
         raft = self.replica.raft
@@ -100,6 +100,15 @@ class LeadershipTransfer:
             raise CannotServe(
                 f"{target} could not run the services: {raft.eligibility[target].reason}",
                 hint="see nefia cluster members -o wide",
+            )
+        # A voter that answers counts although it lags for a moment.
+        others = sorted(followers.eligible(raft, self.clock.now(), 0) - {raft.node_id})
+        without_drift = [e for e in others if not raft.eligibility.get(e, UNKNOWN).drift]
+        if able and without_drift and target not in without_drift:
+            raise CannotServe(
+                f"the configuration of {target} differs from the leader's, so it would undo a "
+                f"change: {raft.eligibility[target].drift}",
+                hint=f"make it equal there and reload nefia, or choose {without_drift[0]}",
             )
         return target, enough
 

@@ -10,18 +10,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import structlog
 import trio
-from attrs import evolve, field, frozen
+from attrs import evolve, field, fields_dict, frozen
+from attrs.validators import max_len
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
+from nefia.net.handshake import Welcome
 from nefia.node.replication.replica import Replica
 from nefia.raft.configuration import Configuration
 from nefia.raft.leader_preference import DEFAULT_PRIORITY, Ability, Eligibility
-from nefia.state.cluster.placement import PlacementState
+from nefia.state.cluster.placement import AUTO_FAILURES, PlacementState
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.codec import Codec, Malformed
 
@@ -31,13 +33,16 @@ MAX_REASON_CHARACTERS = 300
 MAX_SERVICES, MAX_NAME_CHARACTERS = 128, 32
 MAX_REPORT_BYTES = 16 * 1024
 MAX_PROBLEMS = 8
+REPORT_LEVEL = 3
+
+R = TypeVar("R", bound="BasicReport")
 
 _log = structlog.get_logger("nefia.node")
 
 
 @frozen(kw_only=True)
-class HealthReport:
-    """What a node reports about itself."""
+class BasicReport:
+    """What a node reports about itself, to members of every version."""
 
     reason: str = ""
     """Why it could not run its services now. It is "" if it could, or has not checked yet."""
@@ -62,7 +67,23 @@ class HealthReport:
             raise ValueError("the health report is not printable")
 
 
-_CODEC: Codec[HealthReport] = Codec({3: HealthReport}, MAX_REPORT_BYTES)
+@frozen(kw_only=True)
+class HealthReport(BasicReport):
+    """The whole report, which members below `REPORT_LEVEL` cannot read and do not send."""
+
+    settings: str = field(default="", validator=max_len(MAX_REASON_CHARACTERS))
+    """The digest of its configuration (`node.monitors.config_drift`)."""
+    serving_term: int = 0
+    """The term in which it runs all services now, or 0 (`node.placement.failovers`)."""
+
+
+_CODEC: Codec[BasicReport] = Codec({3: BasicReport, 16: HealthReport}, MAX_REPORT_BYTES)
+
+
+def _as(kind: type[R], report: BasicReport) -> R:
+    """Convert a report, by dropping fields or by adding their defaults."""
+    shared = fields_dict(kind).keys() & fields_dict(type(report)).keys()
+    return kind(**{name: getattr(report, name) for name in shared})
 
 
 class MemberHealth:
@@ -73,7 +94,7 @@ class MemberHealth:
         replica: Replica,
         clock: NodeClock,
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
-        met: Callable[[str], object | None],
+        met: Callable[[str], Welcome | None],
         own: HealthReport,
         on_change: Callable[[str, Eligibility], None],
     ) -> None:
@@ -85,6 +106,11 @@ class MemberHealth:
         """Set, and replaced, whenever a report, an eligibility or the configuration changes."""
         self.placement_changed = trio.Event()
         """Set, and replaced, whenever `placement` is reloaded."""
+        self.node_id = replica.raft.node_id
+        self.leader_id = ""
+        """The last known leader. Drift is measured against it, during an election too."""
+        self.drift_of: Callable[[str], str] = lambda node_id: ""
+        """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
         self._replica = replica
         self._clock = clock
         self._ask = ask
@@ -108,7 +134,7 @@ class MemberHealth:
             if own.reason != self.own.reason:
                 _log.info("fitness_changed", reason=own.reason or "this node is eligible to lead")
             self.own = own
-            self._refresh()
+            self.refresh()
             self.notify()
             self._wake.set()
 
@@ -119,6 +145,9 @@ class MemberHealth:
 
     def reload_state(self) -> None:
         """Reload `placement` if the replicated state or the configuration has changed."""
+        if (leader_id := self._replica.raft.leader_id) and leader_id != self.leader_id:
+            self.leader_id = leader_id
+            self.refresh()
         succession = self._replica.applier.machine.service_lease
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
@@ -128,7 +157,7 @@ class MemberHealth:
             self.placement = PlacementState.of(succession)
             self.placement_changed.set()
             self.placement_changed = trio.Event()
-            self._refresh()
+            self.refresh()
             self._wake.set()
 
     def is_examined(self, node_id: str) -> bool:
@@ -151,6 +180,23 @@ class MemberHealth:
         reports = [self.report_of(voter) for voter in voters]
         return all(c is not None and (c.services == services or not c.may_lead) for c in reports)
 
+    def failed_services(self, node_id: str) -> list[str]:
+        """Return the services that the member, as it is configured now, has given up on."""
+        report = self.report_of(node_id)
+        attempts = self.placement.attempts.items()
+        return [
+            name for name, it in attempts if report and it.nodes.get(node_id) == report.settings
+        ]
+
+    @property
+    def members(self) -> frozenset[str]:
+        return self._replica.raft.log.configuration.ids
+
+    def connected(self, feature_level: int = 0) -> list[str]:
+        """Return the other members that are connected and support that feature level."""
+        welcomes = {peer: self._met(peer) for peer in sorted(self.members - {self.node_id})}
+        return [peer for peer, it in welcomes.items() if it and it.features >= feature_level]
+
     def report_of(self, node_id: str) -> HealthReport | None:
         is_own = node_id == self._replica.raft.node_id
         return self.own if is_own else self._reports.get(node_id)
@@ -168,17 +214,17 @@ class MemberHealth:
                     nursery.start_soon(self._send, peer, self.own)
                 with self._clock.deadline_scope(self._next_change()):
                     await self._wake.wait()
-                self._refresh()
+                self.refresh()
 
     def _outdated_peers(self) -> list[str]:
         """Return the connected members that lack this node's current report."""
-        raft = self._replica.raft
-        others = raft.log.configuration.ids - {raft.node_id} - self._sending
-        return [p for p in sorted(others) if self._met(p) and self._sent.get(p) != self.own]
+        idle = (peer for peer in self.connected() if peer not in self._sending)
+        return [peer for peer in idle if self._sent.get(peer) != self.own]
 
     async def _send(self, peer: str, report: HealthReport) -> None:
+        readable = report if peer in self.connected(REPORT_LEVEL) else _as(BasicReport, report)
         try:
-            answer = await self._ask(peer, _CODEC.encode(report), SEND_SECONDS)
+            answer = await self._ask(peer, _CODEC.encode(readable), SEND_SECONDS)
             self._store(peer, _CODEC.decode(answer))
             self._sent[peer] = report
         except (NefiaError, Malformed) as error:
@@ -190,22 +236,25 @@ class MemberHealth:
 
     @staticmethod
     def handles(request: bytes) -> bool:
-        return request[:1] == b"\x03"
+        return request[:1] in (b"\x03", b"\x10")
 
     def answer(self, peer: str, request: bytes) -> bytes:
         """Store the report of `peer` and return this node's. Raises Malformed."""
-        self._store(peer, _CODEC.decode(request))
-        return _CODEC.encode(self.own)
+        received = _CODEC.decode(request)
+        self._store(peer, received)
+        return _CODEC.encode(_as(type(received), self.own))
 
-    def _store(self, peer: str, report: HealthReport) -> None:
+    def _store(self, peer: str, received: BasicReport) -> None:
+        report = _as(HealthReport, received)
         if self._reports.get(peer) != report:
             self._reports[peer] = report
-            self._refresh()
+            self.refresh()
             self.notify()
 
     # Deriving eligibility.
 
-    def _refresh(self) -> None:
+    def refresh(self) -> None:
+        """Derive the eligibility of all members again."""
         raft = self._replica.raft
         eligibility = {
             node_id: self._eligibility_of(node_id) for node_id in raft.log.configuration.ids
@@ -227,7 +276,7 @@ class MemberHealth:
         if report is None:
             return Eligibility(Ability.UNFIT, reason="it has not reported its health yet")
         ability, reason = self._assess(node_id, report)
-        return Eligibility(ability, report.priority, reason)
+        return Eligibility(ability, report.priority, reason, self.drift_of(node_id))
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, str]:
         placement = self.placement
@@ -240,11 +289,13 @@ class MemberHealth:
             return Ability.UNFIT, report.reason
         if missing:
             return Ability.UNFIT, f"its configuration lacks the services {', '.join(missing)}"
-        if self._suspect_seconds(node_id) > 0:
+        if failed := self.failed_services(node_id):
+            return Ability.SUSPECT, f"{failed[0]} has failed on it {AUTO_FAILURES} times in a row"
+        if self.suspect_seconds(node_id) > 0:
             return Ability.SUSPECT, "it has failed recently"
         return Ability.FIT, ""
 
-    def _suspect_seconds(self, node_id: str) -> float:
+    def suspect_seconds(self, node_id: str) -> float:
         """Return for how much longer the member is suspect."""
         faults = self.placement.faults.get(node_id)
         if faults is None:
@@ -253,5 +304,5 @@ class MemberHealth:
 
     def _next_change(self) -> float:
         """Return when the next suspicion ends, on the node's clock."""
-        left = (self._suspect_seconds(node_id) for node_id in self.placement.faults)
+        left = (self.suspect_seconds(node_id) for node_id in self.placement.faults)
         return self._clock.now() + min((each for each in left if each > 0), default=math.inf)

@@ -40,6 +40,10 @@ class LeaderServices:
         """True if every service runs, except those that an operator stops, restarts or adds."""
         return True
 
+    def running_seconds(self, name: str) -> float:
+        """Return for how long the service has been running here without a break, or 0."""
+        return 0.0
+
     def status(self) -> list[dict[str, Any]]:
         """Return the status of each service, in the configured order."""
         return []

@@ -19,6 +19,7 @@ from nefia.base.text import format_instant
 from nefia.node import history
 from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.node.node import Node
+from nefia.node.placement.failovers import facts_of
 from nefia.raft.configuration import ADDED, MOVED, PROMOTED, RECOVERED, REMOVED
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import OWN_TYPE_PREFIX, HostEvent
@@ -29,6 +30,7 @@ from nefia.state.records import Event, Refusal
 
 TYPES = {
     history.ELECTED: ("leader_changed", "warning"),
+    history.FAILOVER: ("failover", "warning"),
     history.SERVICES_RUNNING: ("services_running", "info"),
     history.SERVICE_FAILED: ("service_failed", "error"),
     **dict.fromkeys((ADDED, PROMOTED, MOVED, REMOVED, RECOVERED), ("members_changed", "info")),
@@ -70,6 +72,8 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
     }
     if line.kind == history.SERVICE_FAILED:
         data["service"] = line.detail.partition(" ")[0]
+    elif line.kind == history.FAILOVER:
+        data |= facts_of(line)
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
 

@@ -6,11 +6,12 @@ every node reads them. Times are milliseconds of cluster time.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
+from collections.abc import Set as AbstractSet
 from typing import Annotated, TypeVar
 
 import msgspec
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from nefia.state.cluster.service_lease import OWN_PREFIX, ServiceLease
 from nefia.state.commands import Remember
@@ -22,6 +23,8 @@ STOPPED = f"{OWN_PREFIX}stopped"
 """The keys are the services that an operator has stopped, on whichever node leads."""
 FAULTS = f"{OWN_PREFIX}faults"
 """Maps each node to its `Faults`."""
+ATTEMPTS = f"{OWN_PREFIX}attempts"
+"""Maps each service with `on_failure: auto` that a node has given up on to its `Attempts`."""
 PASSED_OVER = f"{OWN_PREFIX}passed over"
 """The keys are the nodes from which an operator has transferred leadership. Their priority is
 ignored until the next failure."""
@@ -40,6 +43,8 @@ FIRST_FAILBACK_MS, SECOND_FAILBACK_MS = 15 * SECOND_MS, 60 * SECOND_MS
 MAX_COUNTED = 16
 FAULT_EXPIRY_MS = HOUR_MS
 """A node's faults stop counting after this long without another."""
+AUTO_FAILURES = 3
+"""After this many failures in a row, `on_failure: auto` tries another node."""
 
 _Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
 
@@ -77,6 +82,25 @@ class Faults:
 
 
 @frozen
+class Attempts:
+    """The nodes that have given up on one service. It moves to each node once, and then stays."""
+
+    nodes: dict[str, str] = field(factory=dict)
+    """The digest of each node's configuration at the time. With another, it is tried again."""
+    is_over: bool = False
+    """The service has since run elsewhere for `FAULT_EXPIRY_MS`, so its next failure is news."""
+
+    def with_node(self, node_id: str, digest: str) -> Attempts:
+        return Attempts(({} if self.is_over else self.nodes) | {node_id: digest})
+
+    def without(self, node_ids: Container[str]) -> Attempts:
+        return evolve(self, nodes={n: it for n, it in self.nodes.items() if n not in node_ids})
+
+    def stored_for(self, service: str) -> Remember:
+        return Remember(ATTEMPTS, service, text_of(self) if self.nodes else "")
+
+
+@frozen
 class PlacementState:
     """All placement facts of one state."""
 
@@ -84,6 +108,7 @@ class PlacementState:
     stopped: frozenset[str] = frozenset()
     passed_over: frozenset[str] = frozenset()
     faults: Mapping[str, Faults] = field(factory=dict)
+    attempts: Mapping[str, Attempts] = field(factory=dict)
     served: str = ""
     """The node that last ran the services; "" if unknown."""
     called: str = ""
@@ -94,12 +119,13 @@ class PlacementState:
     @classmethod
     def of(cls, succession: ServiceLease) -> PlacementState:
         served = succession.remembered(SERVED)
-        faults = succession.remembered(FAULTS)
+        faults, attempts = succession.remembered(FAULTS), succession.remembered(ATTEMPTS)
         return cls(
             drained=frozenset(succession.remembered(DRAINED)),
             stopped=frozenset(succession.remembered(STOPPED)),
             passed_over=frozenset(succession.remembered(PASSED_OVER)),
             faults={node_id: _read(text, Faults, Faults()) for node_id, text in faults.items()},
+            attempts={name: _read(text, Attempts, Attempts()) for name, text in attempts.items()},
             served=served.get(NODE, ""),
             called=served.get(CALLED, ""),
             services=tuple(
@@ -121,13 +147,20 @@ class PlacementState:
         """Return the commands that delete the facts about nodes that are no longer members."""
         known = {DRAINED: self.drained, FAULTS: frozenset(self.faults)}
         known[PASSED_OVER] = self.passed_over
-        return [Remember(of, gone, "") for of in known for gone in sorted(known[of] - members)]
+        commands = [Remember(of, gone, "") for of in known for gone in sorted(known[of] - members)]
+        tried = {node_id for each in self.attempts.values() for node_id in each.nodes}
+        return commands + self.forgetting_attempts(tried - members)
+
+    def forgetting_attempts(self, node_ids: AbstractSet[str]) -> list[Remember]:
+        """Return the commands after which these nodes count as not tried for any service."""
+        found = [(name, it) for name, it in self.attempts.items() if it.nodes.keys() & node_ids]
+        return [each.without(node_ids).stored_for(name) for name, each in found]
 
 
-T = TypeVar("T", Faults, tuple[str, ...])
+T = TypeVar("T", Faults, Attempts, tuple[str, ...])
 
 
-def text_of(value: Faults | tuple[str, ...]) -> str:
+def text_of(value: Faults | Attempts | tuple[str, ...]) -> str:
     return msgspec.json.encode(value).decode()
 
 

@@ -1,0 +1,287 @@
+"""Writes one record for each failover or switchover, with its cause and the services' downtime.
+
+No two wall clocks are compared. Every member notes when it last knew that all services ran, and
+tells the next leader how long ago that was. The old leader knows it exactly. If it is gone, the
+downtime counts from the last heartbeat that any member received from it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import structlog
+import trio
+from attrs import define, frozen
+
+from nefia.base.clock import sleep
+from nefia.base.errors import NefiaError
+from nefia.base.text import format_instant
+from nefia.node.history import (
+    ELECTED,
+    FAILOVER,
+    RETRY_SECONDS,
+    SERVICES_RUNNING,
+    TRANSFER,
+    EventRecorder,
+)
+from nefia.node.placement.member_health import MemberHealth
+from nefia.node.placement.services import LeaderServices
+from nefia.state.codec import Codec, Malformed
+from nefia.state.records import Event
+
+FEATURE_LEVEL = 3
+ASK_SECONDS = 0.5
+PATIENCE_SECONDS = 60.0
+"""If the services do not all run this long after the election, the record is written anyway."""
+MAX_MESSAGE_BYTES = 256
+MAX_TIME_MS = 2**53
+
+_DETAIL = re.compile(r"(\S+) to \S+: .*?(?:; services down ([0-9]+\.[0-9]+) s)?", re.DOTALL)
+
+_log = structlog.get_logger("nefia.node")
+
+
+@frozen
+class LastSeenRequest:
+    """Asks when the member last knew that the services ran, in a term before `term`."""
+
+    term: int
+
+
+@frozen
+class LastSeen:
+    """The answer. The times are on the clock of that term's leader. A `term` of 0 means never."""
+
+    term: int = 0
+    node_id: str = ""
+    seen_ms: int = 0
+    now_ms: int = 0
+    """`seen_ms` plus the time that has passed since, by the clock of the member that answers."""
+    is_exact: bool = False
+    """The member ran the services itself."""
+
+    def __attrs_post_init__(self) -> None:
+        if not (0 <= self.seen_ms <= self.now_ms < MAX_TIME_MS and self.node_id.isprintable()):
+            raise ValueError("the times or the node of a sighting are invalid")
+
+
+_REQUESTS: Codec[LastSeenRequest] = Codec({17: LastSeenRequest}, MAX_MESSAGE_BYTES)
+_ANSWERS: Codec[LastSeen] = Codec({18: LastSeen}, MAX_MESSAGE_BYTES)
+
+
+@define
+class _Sighting:
+    """The last moment at which this node knew that all services ran in one term."""
+
+    node_id: str
+    at: float = 0.0
+    cluster_ms: int = 0
+    is_open: bool = True
+    """They may still run."""
+
+
+class FailoverRecorder:
+    """Start `run` on every node, and `record` in the leadership scope. `ask` is `Mesh.ask`."""
+
+    def __init__(
+        self,
+        history: EventRecorder,
+        member_health: MemberHealth,
+        services: Callable[[], LeaderServices],
+        ask: Callable[[str, bytes, float], Awaitable[bytes]],
+    ) -> None:
+        self._history = history
+        self._replica = history.replica
+        self._clock = history.clock
+        self._member_health = member_health
+        self._services = services
+        self._ask = ask
+        self._sightings: dict[int, _Sighting] = {}
+        """By term. There are two, since the next leader asks when its own services already run."""
+
+    # Every node.
+
+    def services_up(self) -> None:
+        """Note that all services run on this node."""
+        raft = self._replica.raft
+        if raft.leader is not None and self._member_health.own.serving_term != raft.term:
+            self._see(raft.term, raft.node_id, self._clock.now())
+            self._member_health.update(serving_term=raft.term)
+
+    def services_down(self, since: float) -> None:
+        """Note that they do not all run here. `since` is in the past if this process was frozen."""
+        if term := self._member_health.own.serving_term:
+            since = max(since, self._sightings[term].at)
+            self._see(term, self._replica.raft.node_id, since).is_open = False
+            self._member_health.update(serving_term=0)
+
+    def _see(self, term: int, node_id: str, at: float) -> _Sighting:
+        now = self._clock.now()
+        cluster_ms = max(0, self._replica.cluster_ms(now) - round((now - at) * 1000))
+        sighting = self._sightings[term] = _Sighting(node_id, at, cluster_ms)
+        self._sightings = dict(sorted(self._sightings.items())[-2:])
+        return sighting
+
+    async def run(self) -> None:
+        """Follow the services of other leaders, until cancelled."""
+        self._replica.observers.append(self._observe)
+        while True:
+            await self._member_health.changed.wait()
+            self._observe()
+
+    def _observe(self) -> None:
+        raft = self._replica.raft
+        report = self._member_health.report_of(raft.leader_id or "")
+        serves = report is not None and report.serving_term == raft.term
+        for term, last in list(self._sightings.items()):
+            if not last.is_open or last.node_id == raft.node_id:
+                continue
+            if raft.leader_id is None:  # No later leader has been heard yet.
+                self._see(term, last.node_id, max(last.at, raft.heard_at))
+            elif term != raft.term:
+                last.is_open = False
+            elif not serves:
+                self._see(term, last.node_id, self._clock.now()).is_open = False
+        if serves and raft.leader_id not in (None, raft.node_id):
+            self._see(raft.term, raft.leader_id or "", raft.heard_at)
+
+    @staticmethod
+    def handles(request: bytes) -> bool:
+        return request[:1] == b"\x11"
+
+    def answer(self, request: bytes) -> bytes:
+        """Raises Malformed."""
+        return _ANSWERS.encode(self._last_seen(_REQUESTS.decode(request).term))
+
+    def _last_seen(self, before_term: int) -> LastSeen:
+        term = max((each for each in self._sightings if each < before_term), default=0)
+        if not term:
+            return LastSeen()
+        last = self._sightings[term]
+        is_exact = last.node_id == self._replica.raft.node_id and not last.is_open
+        now_ms = last.cluster_ms + round((self._clock.now() - last.at) * 1000)
+        return LastSeen(term, last.node_id, last.cluster_ms, now_ms, is_exact)
+
+    def last(self) -> dict[str, Any] | None:
+        """Return the newest record in the history, for the status."""
+        event = _newest(self._events(), FAILOVER)
+        if event is None:
+            return None
+        return {"at": format_instant(event.utc_ms), **facts_of(event), "detail": event.detail}
+
+    def _events(self) -> list[Event]:
+        return self._replica.applier.machine.history_after(0)
+
+    # The leader.
+
+    async def record(self, term: int) -> None:
+        """Wait until the services run here, and record how this term's leader got them."""
+        if not await self._await_services(term) or self._replica.feature_level < FEATURE_LEVEL:
+            return
+        down = [
+            e["name"] for e in self._services().status() if e["wanted"] and e["state"] != "running"
+        ]
+        is_up = term in self._sightings
+        sightings = await self._collect(term, self._sightings[term].at if is_up else None)
+        node_id = self._replica.raft.node_id
+        detail = describe(self._events(), sightings, node_id, term, [] if is_up else down)
+        if detail is None:
+            return
+        _log.warning("failover", summary=detail)
+        while not await self._history.record(FAILOVER, node_id, detail):
+            await sleep(self._clock, RETRY_SECONDS)
+            if (last := _newest(self._events(), FAILOVER)) and last.term == term:
+                return  # It was committed after all.
+
+    async def _await_services(self, term: int) -> bool:
+        """Wait until all services have run, or have had their time. Return False without any."""
+        health, deadline = self._member_health, self._clock.now() + PATIENCE_SECONDS
+        if health.own.may_lead and not (health.own.services or health.placement.services):
+            self.services_up()  # The time without services is no downtime.
+            return False
+        with self._clock.deadline_scope(deadline):
+            while term not in self._sightings:
+                await health.changed.wait()
+        while not self._services().is_serving:  # A drained leader starts nothing.
+            await health.changed.wait()
+            if self._services().is_serving:
+                return await self._await_services(term)
+        return True
+
+    async def _collect(self, term: int, until: float | None) -> list[LastSeen]:
+        """Ask all members. Each answer's `now_ms` is moved back to `until`, by default to now."""
+        until = self._clock.now() if until is None else until
+        found: list[LastSeen] = []
+
+        def add(seen: LastSeen) -> None:
+            now_ms = max(seen.seen_ms, seen.now_ms - round((self._clock.now() - until) * 1000))
+            found.append(LastSeen(seen.term, seen.node_id, seen.seen_ms, now_ms, seen.is_exact))
+
+        async def ask(peer: str) -> None:
+            with suppress(NefiaError, Malformed):
+                request = _REQUESTS.encode(LastSeenRequest(term))
+                add(_ANSWERS.decode(await self._ask(peer, request, ASK_SECONDS)))
+
+        add(self._last_seen(term))
+        with self._clock.deadline_scope(self._clock.now() + ASK_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for peer in self._member_health.connected(FEATURE_LEVEL):
+                    nursery.start_soon(ask, peer)
+        return [each for each in found if 0 < each.term < term]
+
+
+def describe(
+    events: Sequence[Event], sightings: Sequence[LastSeen], to: str, term: int, down: Sequence[str]
+) -> str | None:
+    """Return the record of the leader `to` of `term`, or None if no services have moved to it.
+
+    `down` are the services that do not run yet.
+    """
+    earlier = [each for each in events if each.term < term]
+    ran, recorded = _newest(earlier, SERVICES_RUNNING), _newest(earlier, FAILOVER)
+    newest_term = max([ran.term if ran else 0, *(each.term for each in sightings)])
+    sightings = [each for each in sightings if each.term == newest_term]
+    leaders = [(each.term, each.node_id) for each in (*sightings, ran, recorded) if each]
+    if not leaders:
+        return None
+    old_term, old = max(leaders)
+    if old == to and not sightings:
+        return None  # The daemon has only restarted.
+    downtime = _downtime(sightings) if sightings else "for an unknown time"
+    outcome = f"services down {downtime}"
+    if down:
+        outcome = f"still down{f' after {downtime}' if sightings else ''}: {', '.join(down)}"
+    return f"{old} to {to}: {_cause(events, old_term)}; {outcome}"
+
+
+def _downtime(sightings: Sequence[LastSeen]) -> str:
+    """A member that was partitioned saw the services too early, and one that was frozen read its
+    last heartbeat too late. Neither can make `seen_ms` or `now_ms` too large."""
+    sightings = [each for each in sightings if each.is_exact] or sightings
+    seconds = (max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)) / 1000
+    return f"{seconds:.{2 if seconds < 1 else 1}f} s"
+
+
+def _cause(events: Sequence[Event], old_term: int) -> str:
+    """Return why the leadership of `old_term` has ended."""
+    for event in events:
+        if event.kind == TRANSFER and event.term == old_term:
+            return f"switchover ({event.reason})" if event.reason else "switchover"
+        if event.kind == ELECTED and event.term > old_term:
+            return "no heartbeat" if event.detail.startswith("nothing heard") else event.detail
+    return "no heartbeat"
+
+
+def facts_of(event: Event) -> dict[str, Any]:
+    """Return the nodes and the downtime of a record. The downtime is None if it is not known."""
+    found = _DETAIL.fullmatch(event.detail)
+    old, seconds = found.groups() if found else ("", None)
+    downtime_ms = None if seconds is None else round(min(float(seconds) * 1000, MAX_TIME_MS))
+    return {"from": old, "to": event.node_id, "downtime_ms": downtime_ms}
+
+
+def _newest(events: Sequence[Event], kind: str) -> Event | None:
+    return next((each for each in reversed(events) if each.kind == kind), None)
