@@ -40,14 +40,14 @@ class Reloader:
     def __init__(self) -> None:
         self.warning = ""
 
-    async def read(self, running: Config, *, has_guard: bool = True) -> Reloaded | None:
+    async def read(self, running: Config) -> Reloaded | None:
         """Read and validate the whole file. Return None if it is invalid, so that nothing
         changes.
         """
         try:
             # With a large file or a hung disk, this can take longer than the lease.
             reloaded, waiting = await trio.to_thread.run_sync(
-                _read, running, has_guard, abandon_on_cancel=True
+                _read, running, abandon_on_cancel=True
             )
         except NefiaError as error:
             first, *more = error.message.splitlines()
@@ -80,7 +80,7 @@ async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor)
             drift_monitor.update_files(found)
 
 
-def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
+def _read(running: Config) -> tuple[Reloaded, list[str]]:
     """Return the new configuration, and the changed keys that need a restart. Raises NefiaError."""
     assert running.path is not None
     found = load(
@@ -90,8 +90,6 @@ def _read(running: Config, has_guard: bool) -> tuple[Reloaded, list[str]]:
         is_root=os.geteuid() == 0,
     )
     config = evolve(running, **{key: getattr(found, key) for key in RELOADABLE_KEYS})
-    if not has_guard and any(each.kind in EXTERNAL_KINDS for each in found.services):
-        config = evolve(config, services=running.services)  # Only a restart starts a guard.
     # A first service of its kind needs a slow import, which would stall the leader's heartbeats.
     for service in config.services:
         module = "guard_client.client" if service.kind in EXTERNAL_KINDS else "reactor.service"
