@@ -12,6 +12,7 @@ lane only listens. A node uses `mesh.Mesh` and implements `interfaces.MeshEvents
     acceptor     the accepting side, and its limits
     link         the lanes to one peer, with reconnection
     liveness     detects that a peer's process has died (pure)
+    clones       remembers second machines with a member's identity
     transfer     the transfer of a snapshot
     datagrams    the UDP port beside the Raft port
     mesh         all of these together

@@ -154,7 +154,7 @@ class Acceptor:
         deadline = clock.now() + self._context.transport_timeout_seconds
         try:
             with clock.deadline_scope(deadline) as scope:
-                inbound = await self._admit(channel, scope)
+                inbound = await self._admit(channel, remote, scope)
             if scope.cancelled_caught:
                 raise Disconnected("the handshake timed out, or too many others were pending")
             if inbound is not None:
@@ -178,14 +178,16 @@ class Acceptor:
 
     # Admission.
 
-    async def _admit(self, channel: Channel, scope: trio.CancelScope) -> Inbound | None:
+    async def _admit(
+        self, channel: Channel, remote: str, scope: trio.CancelScope
+    ) -> Inbound | None:
         """Run the handshake. Return None for a probe, which needs nothing further."""
         with self._handshakes.entering(scope):
-            hello = await self._handshake(channel)
+            hello = await self._handshake(channel, remote)
         channel.set_limit(FRAME_LIMITS.get(hello.purpose, MAX_FRAME_BYTES))
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
-    async def _handshake(self, channel: Channel) -> Hello:
+    async def _handshake(self, channel: Channel, remote: str) -> Hello:
         """Read the hello and answer it. Raises `_Refused` after sending a rejection."""
         frame, trust = await channel.receive_one(), self._context.trust()
         if locked := trust.refuse_key(channel.certificate):
@@ -200,7 +202,7 @@ class Acceptor:
             await self._refuse(channel, nameless)
         if hello.cluster_id not in ("", self._context.local().cluster_id) and hello.address:
             self._context.events.on_other_cluster(hello.node_id, hello.address)
-        if refusal := self._refusal(hello):
+        if refusal := await self._clone_refusal(hello, remote) or self._refusal(hello):
             await self._refuse(channel, refusal)
         try:
             welcome = await self._welcome(hello)
@@ -212,6 +214,12 @@ class Acceptor:
     async def _refuse(self, channel: Channel, refusal: Rejection) -> NoReturn:
         await channel.send(FrameKind.HANDSHAKE, encode(refusal))
         raise _Refused(refusal.message)
+
+    async def _clone_refusal(self, hello: Hello, remote: str) -> Rejection | None:
+        link = self._links.get(hello.node_id)
+        if link is None or hello.purpose in ONLY_WELCOME:  # The check itself sends a probe.
+            return None
+        return await link.clone_refusal(hello, host=remote.rpartition(":")[0] or remote)
 
     def _refusal(self, hello: Hello) -> Rejection | None:
         """Return a rejection if the handshake's rules or this node's limits forbid the hello."""

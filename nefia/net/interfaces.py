@@ -80,7 +80,7 @@ class MeshEvents(Protocol):
         """A connected peer was probed again. Its settings and its clock may have changed."""
 
     def on_first_attempt(self, peer: str) -> None:
-        """The first attempt to reach `peer` has succeeded or failed."""
+        """The first attempt to reach `peer` has ended, or the first since it became a guest."""
 
     def on_lane_down(self, peer: str) -> None:
         """A lane to `peer` has ended, so recent messages may be lost."""
@@ -106,6 +106,8 @@ class PeerTarget:
     """The data directory that the peer must have, or "" if it is unknown."""
     is_guest: bool = False
     """True for a non-member. It is answered, but under the limits for strangers."""
+    listed: str = ""
+    """Its address in this node's `peers`, which is tried when `address` fails, or ""."""
 
 
 @frozen(kw_only=True)

@@ -12,8 +12,9 @@ from attrs import frozen
 from nefia.base.clock import sleep
 from nefia.base.errors import NefiaError, PeerUnreachable
 from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_disconnected
+from nefia.net.clones import CloneTracker
 from nefia.net.dialer import PeerRefused, hello_to, probe, reach
-from nefia.net.handshake import RAFT, KeyRevoked, OtherLineage, Welcome
+from nefia.net.handshake import RAFT, Hello, KeyRevoked, OtherLineage, Rejection, Welcome, differ
 from nefia.net.interfaces import MeshContext, PeerTarget
 from nefia.net.liveness import LivenessDetector
 from nefia.net.trust import Trust
@@ -39,6 +40,8 @@ REFRESH_SECONDS = 15.0
 SILENT_PINGS = 2.5
 """A lane is closed after this many ping intervals without an answer."""
 TICKS_PER_PING = 2
+MAX_LOGGED_ERRORS = 8
+"""The limit on different errors that are logged during one outage of a peer."""
 
 
 class Lane(IntEnum):
@@ -86,6 +89,7 @@ class Link:
         """The address that the peer has announced for itself, or ""."""
         self.reached_at = target.address
         """The address at which the peer was last reached."""
+        self.clones = CloneTracker(context.clock)
         self.turns = trio.Semaphore(MAX_CONCURRENT_ASKS)
         """Limits concurrent requests (`Mesh.ask`)."""
         self._context = context
@@ -96,8 +100,17 @@ class Link:
         disk.
         """
         self._parted = False
-        self._error = ""
+        self._errors: dict[str, str] = {}
+        """The latest failure at each address."""
+        self._logged: set[str] = set()
+        """The errors of the present outage that were logged."""
         self._since = context.clock.now()
+
+    def retarget(self, target: PeerTarget) -> None:
+        """Adopt a new target whose address is the old one, or `reached_at`."""
+        if target.is_guest and not self.target.is_guest:
+            self._tried = False  # The node drops a guest that it cannot reach.
+        self.target = target
 
     async def run(self) -> None:
         with self.scope:
@@ -153,26 +166,84 @@ class Link:
 
     def status(self) -> PeerStatus:
         up = len(self.channels)
+        failing = self._addresses if up < len(self._lanes) else []
         return PeerStatus(
             peer=self.peer,
             address=self.target.address,
             lanes_up=up,
             lane_count=len(self._lanes),
             since=self._since,
-            error=self._error if up < len(self._lanes) else "",
+            error="; ".join(filter(None, map(self._errors.get, failing))),
             said_goodbye=self.liveness.said_goodbye and not self._refuses,
             parted=self._parted and not up,
         )
 
-    def address(self, attempt: int) -> str:
-        """Return the address to dial, alternating between the configured and the announced one.
+    # Addresses.
 
-        A member may return at a new address. Only a leader can record that in the configuration,
-        and electing a leader may need that member's vote.
+    @property
+    def _addresses(self) -> list[str]:
+        """The addresses to try, the recorded one first.
+
+        Members may return at new addresses. Only a leader can record that in the configuration,
+        and electing a leader may need those members' votes.
         """
-        known = self.target.address
-        choices = [known, self.announced] if self.announced not in ("", known) else [known]
-        return choices[attempt % len(choices)]
+        known = (self.target.address, self.announced, self.target.listed, self.reached_at)
+        return [*dict.fromkeys(filter(None, known))]
+
+    def address(self, failures: int) -> str:
+        """Return the address to dial after that many failures.
+
+        The first dials of an outage go where the peer was, to learn quickly whether it has died.
+        """
+        if self.channels or self._context.clock.now() - self._since < STABLE_SECONDS:
+            return self.reached_at
+        return self._addresses[failures % len(self._addresses)]
+
+    async def _return_to_recorded(self) -> Welcome | None:
+        """Probe the recorded address, and move the lanes there if the peer answers."""
+        # A handshake that the peer has begun may be waiting for this.
+        seconds = self._context.attempt_seconds / 2
+        try:
+            welcome = await probe(self._context, self.target.address, self.peer, seconds)
+        except NefiaError:
+            return None
+        if differ(welcome.instance_id, self.target.instance):
+            return None
+        self.clones.clear(welcome.incarnation)
+        if self.reached_at != self.target.address:
+            self.reached_at = self.target.address
+            for lane in self._lanes:
+                lane.renewal.set()
+        return welcome
+
+    async def new_address(self) -> str:
+        """Return the address to record for the peer, or "" if it has not moved.
+
+        The operator's `peers` and the peer itself must both name it, and the recorded one must
+        fail. So a clone cannot take a member's place by announcing an address of its own.
+        """
+        address = self.target.listed
+        if self.channels and address == self.reached_at == self.announced != self.target.address:
+            return "" if await self._return_to_recorded() else address
+        return ""
+
+    async def clone_refusal(self, hello: Hello, host: str) -> Rejection | None:
+        """Return a rejection if another process than the sender runs at the recorded address.
+
+        Lanes to another incarnation prove nothing, since they outlive a machine that reboots.
+        """
+        welcome = self.welcome if self.channels else None
+        if self.target.is_guest or hello.instance_id != self.target.instance:
+            return None
+        if hello.incarnation not in self.clones:
+            if welcome is None or welcome.incarnation == hello.incarnation:
+                return None
+            welcome = await self._return_to_recorded()
+            if welcome is None or welcome.incarnation == hello.incarnation:
+                return None
+        return self.clones.refuse(hello, host, self.target.address)
+
+    # Lanes.
 
     @property
     def channels(self) -> list[Channel]:
@@ -206,35 +277,41 @@ class Link:
     def lane_up(self, welcome: Welcome, lane: int, round_trip_seconds: float) -> None:
         events = self._context.events
         self.welcome = welcome
+        if self.reached_at == self.target.address:
+            self.clones.clear(welcome.incarnation)
         if len(self.channels) == 1:
             self._since = self._context.clock.now()
-            self._error = ""
             events.report("info", "peer_connected", peer=self.peer, address=self.reached_at)
+        if len(self.channels) == len(self._lanes):
+            self._errors.clear()
+            self._logged.clear()
         if lane == Lane.CONTROL:
             events.on_peer_connected(self.peer, welcome, round_trip_seconds)
             self._have_tried()
 
     def lane_down(self, end: Disconnected | Malformed) -> None:
-        self._failed(str(end), "peer_disconnected")
+        self._failed(self.reached_at, str(end), "peer_disconnected")
         if not self.channels:
             self._since = self._context.clock.now()
         self._context.events.on_lane_down(self.peer)
 
-    def attempt_failed(self, error: NefiaError) -> None:
-        self._refuses = not isinstance(error, PeerUnreachable)
-        self._parted = isinstance(error, OtherLineage)
-        self._failed(error.message, "peer_unreachable")
-        if isinstance(error, PeerRefused):
-            self.refused()
+    def attempt_failed(self, address: str, error: NefiaError) -> None:
+        self._failed(address, error.message, "peer_unreachable")
+        if address == self.reached_at:  # Another address may be out of date, and proves nothing.
+            self._refuses = not isinstance(error, PeerUnreachable)
+            self._parted = isinstance(error, OtherLineage)
+            if isinstance(error, PeerRefused):
+                self.refused()
         if isinstance(error, KeyRevoked):
             self._context.events.on_key_revoked(error.details["index"], error.details["term"])
         self._have_tried()
 
-    def _failed(self, error: str, event: str) -> None:
-        """Log a failure, unless it repeats the previous one."""
-        if error != self._error:
+    def _failed(self, address: str, error: str, event: str) -> None:
+        """Log each error once in an outage. A dead host alternates between several."""
+        if error not in self._logged and len(self._logged) < MAX_LOGGED_ERRORS:
+            self._logged.add(error)
             self._context.events.report("warning", event, peer=self.peer, error=error)
-        self._error = error
+        self._errors = {a: self._errors.get(a, "") for a in self._addresses} | {address: error}
 
     def _have_tried(self) -> None:
         if not self._tried:
@@ -292,11 +369,11 @@ class _DialledLane:
         hello = hello_to(context.local(), RAFT, link.peer, link.target.instance, lane=self._number)
         began = context.clock.now()
         deadline = began + context.attempt_seconds
+        address = link.address(self._failures)
         try:
-            address = link.address(self._failures)
             channel, welcome = await reach(context, address, hello, deadline)
         except NefiaError as error:
-            link.attempt_failed(error)
+            link.attempt_failed(address, error)
             return None
         up_at = context.clock.now()
         link.reached_at = address

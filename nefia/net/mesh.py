@@ -84,12 +84,12 @@ class Mesh:
         """
         me = self._context.local().node_id
         for peer in [*self._links]:
-            target = targets.get(peer)
-            if target is None or target.address != self._links[peer].target.address:
+            link, target = self._links[peer], targets.get(peer)
+            if target is None or target.address not in (link.target.address, link.reached_at):
                 self._links.pop(peer).scope.cancel()
         for peer, target in targets.items():
             if peer in self._links:
-                self._links[peer].target = target
+                self._links[peer].retarget(target)
             elif peer != me:
                 self._start(Link(self._context, peer, target))
 
@@ -203,6 +203,15 @@ class Mesh:
             return certificate_of(self._context.network)
         link = self._links.get(peer)
         return link.channels[0].certificate if link and link.channels else None
+
+    async def new_address(self, peer: str) -> str:
+        """Return the address to which `peer` has moved, or "" (`Link.new_address`)."""
+        link = self._links.get(peer)
+        return await link.new_address() if link else ""
+
+    def clone_warnings(self) -> list[str]:
+        """Return a clause for each machine that has recently dialled with a member's identity."""
+        return [each for link in self._links.values() for each in link.clones.warnings()]
 
     @property
     def garbage(self) -> BadFrameCounter:

@@ -34,6 +34,7 @@ from nefia.node import status as report
 from nefia.node.claim_waiters import Waiters
 from nefia.node.cluster import followers
 from nefia.node.cluster.address_book import AddressBook
+from nefia.node.cluster.address_changes import REPORT, AddressRecorder
 from nefia.node.cluster.bootstrap import Bootstrapper, assign_cluster_id
 from nefia.node.cluster.discovery import PeerProber
 from nefia.node.cluster.duplicate_cluster import DuplicateClusterResolver
@@ -160,7 +161,7 @@ class Node:
         self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
         self.responders: dict[bytes, Callable[[str, bytes], Awaitable[bytes]]] = {}
-        """The daemon's own protocols between members, by the first byte of their requests."""
+        """Further protocols between members, by the first byte of their requests."""
         self._settings = settings
         self._store = store
         self._raft = raft
@@ -203,7 +204,9 @@ class Node:
         )
         self.ask = self._mesh.ask
         """Sends a request to one of a member's `responders`."""
-        self._addresses = AddressBook(self._raft.node_id, self._mesh.set_peers)
+        self._addresses = AddressBook(
+            self._raft.node_id, self._mesh.set_peers, self._settings.peers
+        )
 
     def _wire_replication(self, machine: Machine) -> None:
         settings, store, clock, mesh = self._settings, self._store, self._clock, self._mesh
@@ -281,6 +284,10 @@ class Node:
             features=settings.features,
             dead_after_seconds=settings.dead_peer_cleanup,
         )
+        self._address_recorder = AddressRecorder(
+            replica, clock, mesh, settings, self._reconciler.record_address
+        )
+        self.responders[REPORT] = self._address_recorder.answer
 
     def _wire_placement(self) -> None:
         clock, mesh, replica = self._clock, self._mesh, self.replica
@@ -323,6 +330,7 @@ class Node:
             nursery.start_soon(self.health_events.examine)
             nursery.start_soon(self._state_rebuilder.run)
             nursery.start_soon(self.bootstrapper.discover)
+            nursery.start_soon(self._address_recorder.run)
             if self._store.identity.lineage:
                 nursery.start_soon(self._split_brain.run)
 
@@ -436,6 +444,7 @@ class Node:
             self.drift_monitor.warning,
             self.duplicates.warning,
             self._split_brain.warning,
+            *self._mesh.clone_warnings(),
             report.low_disk_warning(room) if room.is_low else None,
             *self.limiter.warnings(),
             self.fence_proofs.warning,

@@ -178,7 +178,8 @@ class Cluster:
                     self.settings,
                     address=address,
                     options=evolve(self.settings.options, may_lead=name not in self.witnesses),
-                    peers=tuple(PeerConfig(id=peer, address=f"{peer}:9700") for peer in peers),
+                    peers=self.settings.peers
+                    + tuple(PeerConfig(id=peer, address=f"{peer}:9700") for peer in peers),
                 ),
                 store=store,
                 clock=clock,

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from attrs import evolve
 
+from nefia.config import PeerConfig
 from nefia.net.interfaces import PeerTarget
 from nefia.raft.configuration import Configuration
 
@@ -21,7 +22,13 @@ class AddressBook:
     removal. `set_peers` is called after every change.
     """
 
-    def __init__(self, node_id: str, set_peers: Callable[[Mapping[str, PeerTarget]], None]) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        set_peers: Callable[[Mapping[str, PeerTarget]], None],
+        peers: Sequence[PeerConfig] = (),
+    ) -> None:
+        self._listed = {peer.id: peer.address for peer in peers}
         self._node_id = node_id
         self._set_peers = set_peers
         self._members: dict[str, PeerTarget] = {}
@@ -30,7 +37,9 @@ class AddressBook:
     def follow(self, configuration: Configuration) -> None:
         """Adopt a configuration. A former member stays as a guest, to be told of its removal."""
         members = {
-            member.id: PeerTarget(member.address, member.instance)
+            member.id: PeerTarget(
+                member.address, member.instance, listed=self._listed.get(member.id, "")
+            )
             for member in configuration.members
             if member.id != self._node_id
         }

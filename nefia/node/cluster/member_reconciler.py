@@ -22,7 +22,7 @@ from nefia.node.cluster import followers
 from nefia.node.cluster.membership import require_quorum_without
 from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.replica import Replica
-from nefia.raft.configuration import MET, REMOVED, Configuration, Member, Note
+from nefia.raft.configuration import MET, MOVED, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft
 from nefia.raft.timing import first_of_epoch
 
@@ -98,6 +98,15 @@ class MemberReconciler:
                 note = Note(MET, member.id) if is_notable else Note()
                 self._change(now, self._configuration.with_member(known, note))
                 return
+
+    def record_address(self, node_id: str, address: str, now: float) -> None:
+        """Record that a member has moved (`address_changes`)."""
+        member = self._configuration.get(node_id)
+        if member is not None and member.address != address:
+            note = Note(MOVED, node_id, f"{member.address} failed, and peers has {address}")
+            self._change(
+                now, self._configuration.with_member(evolve(member, address=address), note)
+            )
 
     def _as_connected(self, member: Member) -> Member:
         shown = self.shown_by(member.id)

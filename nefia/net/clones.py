@@ -1,0 +1,47 @@
+"""Remembers the processes that run with a member's identity beside that member."""
+
+from __future__ import annotations
+
+from nefia.base.clock import NodeClock
+from nefia.net.handshake import Hello, Rejection
+
+MAX_CLONES = 8
+"""The limit on remembered clones of one member. The one that was silent longest is forgotten."""
+WARNING_SECONDS = 10.0
+"""A clone is reported for this long after its last attempt. It makes one each second."""
+
+
+class CloneTracker:
+    """The clones of one member, by incarnation.
+
+    A clone stays refused while the member is down, because it lacks the member's later votes and
+    entries.
+    """
+
+    def __init__(self, clock: NodeClock) -> None:
+        self._clock = clock
+        self._seen: dict[str, tuple[float, str]] = {}
+        """The time of each clone's last attempt, and the reason for refusing it."""
+
+    def __contains__(self, incarnation: str) -> bool:
+        return incarnation in self._seen
+
+    def refuse(self, hello: Hello, host: str, recorded: str) -> Rejection:
+        """Note an attempt from `host`. The address in `hello` may be a copy of the member's."""
+        message = (
+            f"a second machine, at {host}, runs as {hello.node_id}, whose recorded address is "
+            f"{recorded}: stop nefia on {host}, and empty its data directory"
+        )
+        self.clear(hello.incarnation)
+        self._seen[hello.incarnation] = self._clock.now(), message
+        if len(self._seen) > MAX_CLONES:
+            self.clear(next(iter(self._seen)))
+        return Rejection("other_node", message)
+
+    def clear(self, incarnation: str) -> None:
+        """Forget an incarnation, such as one that has answered at the recorded address."""
+        self._seen.pop(incarnation, None)
+
+    def warnings(self) -> list[str]:
+        since = self._clock.now() - WARNING_SECONDS
+        return sorted({message for at, message in self._seen.values() if at > since})

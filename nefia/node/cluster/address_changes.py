@@ -1,0 +1,70 @@
+"""Records the new addresses of members that were found through `peers` in nefia.yaml.
+
+An address is recorded on the evidence of a node that has dialled it (`Link.new_address`). The
+leader has that for its followers. It cannot tell how others reach it, so its followers report that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from attrs import frozen
+
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import NefiaError
+from nefia.config import PeerConfig
+from nefia.net.mesh import Mesh
+from nefia.node.replication.replica import Replica
+from nefia.node.settings import Settings
+
+FEATURE_LEVEL = 3
+"""A leader of a lower level does not know the report."""
+REPORT = b"\x06"
+"""The first byte of the report. The address at which the leader was reached follows."""
+CHECK_SECONDS = 2.0
+
+
+@frozen
+class AddressRecorder:
+    """Runs on every node. `record` is `MemberReconciler.record_address`."""
+
+    replica: Replica
+    clock: NodeClock
+    mesh: Mesh
+    settings: Settings
+    record: Callable[[str, str, float], None]
+
+    async def run(self) -> None:
+        """Check until cancelled. A change that is refused is retried next time."""
+        while self.settings.peers:
+            await sleep(self.clock, CHECK_SECONDS)
+            raft = self.replica.raft
+            if raft.leader is not None:
+                await self._check_members()
+            elif raft.leader_id is not None:
+                await self._check_leader(raft.leader_id)
+
+    async def _check_members(self) -> None:
+        raft = self.replica.raft
+        members = raft.log.configuration.members
+        for member in members:
+            if address := await self.mesh.new_address(member.id):
+                self.replica.post(partial(self.record, member.id, address))
+        own = PeerConfig(id=raft.node_id, address=self.settings.address)
+        if len(members) == 1 and members[0].address != own.address and own in self.settings.peers:
+            self.replica.post(partial(self.record, own.id, own.address))
+
+    async def _check_leader(self, leader: str) -> None:
+        address, welcome = await self.mesh.new_address(leader), self.mesh.met(leader)
+        if address and welcome and welcome.features >= FEATURE_LEVEL:
+            with suppress(NefiaError):
+                await self.mesh.ask(leader, REPORT + address.encode(), CHECK_SECONDS)
+
+    async def answer(self, peer: str, request: bytes) -> bytes:
+        """Record this node's own address, if that is the one that `peer` reports."""
+        address = self.settings.address
+        if request == REPORT + address.encode():
+            self.replica.post(partial(self.record, self.replica.raft.node_id, address))
+        return b""
