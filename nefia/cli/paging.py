@@ -42,7 +42,7 @@ def show_list(
         return
     line(f'{{"{name}": [')
     separator = ""
-    for page in _pages(setup, action, name, limit, cursor, params):
+    for page in pages(setup, action, name, limit, cursor, params):
         for record in page[name]:
             sys.stdout.write(separator + to_json(record))
             separator = ",\n"
@@ -51,7 +51,7 @@ def show_list(
     line(f'\n], "cursor": {json.dumps(cursor)}}}')
 
 
-def _pages(
+def pages(
     setup: Setup,
     action: str,
     name: str,

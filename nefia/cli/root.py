@@ -14,6 +14,7 @@ MAX_DEV_NODES = 9
 
 MODULES = frozenset(
     {
+        "backup",
         "bench",
         "cert",
         "cluster",
@@ -22,6 +23,7 @@ MODULES = frozenset(
         "event",
         "mcp",
         "queue",
+        "restore",
         "service",
         "session",
         "snapshot",

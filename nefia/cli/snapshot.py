@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from nefia.base.errors import (
+    NefiaError,
     NoDaemon,
     NoLeader,
     NoQuorum,
     OtherCluster,
     OtherMachine,
     OutcomeUnknown,
+    RecoveryRefused,
 )
+from nefia.base.text import format_duration
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import forward_option, output_option, timeout_option
 from nefia.cli.output import STRUCTURED, label_of, line, note, show_fields, show_table
+from nefia.cli.paging import pages
 
 if TYPE_CHECKING:
+    from nefia.storage.snapshot.backup import Summary
     from nefia.storage.snapshot.format import SnapshotInfo
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
@@ -32,6 +38,8 @@ LEADER_WAIT_SECONDS = 30.0
 """How long a restore waits for a leader or a quorum before it gives up."""
 RETRY_SECONDS = 0.5
 POLL_SECONDS = 0.02
+MAX_NAMES = 200
+MINUTES_PER_DAY = 24 * 60
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))
 
@@ -52,25 +60,33 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
     The backup has the state that this node has applied. If no daemon is running, it is the newest
     snapshot on disk.
     """
-    from nefia.storage.snapshot.backup import newest_in
     from nefia.storage.snapshot.backup import save as write
 
-    data_dir = setup.load().data_dir
+    source, saved_ms = current_snapshot(setup, setup.load().data_dir, timeout)
+    summary = write(source, file, saved_ms)
+    if form in STRUCTURED:
+        STRUCTURED[form](described(summary))
+        return
+    info = summary.info
+    records = sum(each.count for each in info.kinds)
+    line(f"Snapshot {info.id} is in {file}: {records} records, {file.stat().st_size} bytes.")
+
+
+def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tuple[Path, int]:
+    """Return the directory of a fresh snapshot and the UTC time, or without a daemon the newest
+    snapshot and 0."""
+    from nefia.storage.snapshot.backup import newest_in
+
     try:
         taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
-        source = data_dir / "snapshots" / f"{taken['term']}-{taken['index']}"
     except NoDaemon:
-        source = newest_in(data_dir)
+        newest = newest_in(data_dir)
         note(
             "No daemon is running here, so this is its newest snapshot. Later changes are not in "
             "it."
         )
-    info = write(source, file)
-    if form in STRUCTURED:
-        STRUCTURED[form](described(info))
-        return
-    records = sum(each.count for each in info.kinds)
-    line(f"Snapshot {info.id} is in {file}: {records} records, {file.stat().st_size} bytes.")
+        return newest, 0
+    return data_dir / "snapshots" / f"{taken['term']}-{taken['index']}", time.time_ns() // 1_000_000
 
 
 @snapshot.command()
@@ -78,9 +94,9 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
 @output_option
 def inspect(file: Path, form: str) -> None:
     """Verify the backup in FILE, and show what it holds."""
-    from nefia.storage.snapshot.backup import verify
+    from nefia.storage.snapshot.backup import summarize
 
-    shown = described(verify(file))
+    shown = described(summarize(file))
     if form in STRUCTURED:
         STRUCTURED[form](shown)
         return
@@ -94,11 +110,17 @@ def inspect(file: Path, form: str) -> None:
 @_FILE
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--force", is_flag=True, help="Restore even a snapshot of another cluster.")
+@click.option("--yes", is_flag=True, help="Do not ask, even on a terminal.")
 @forward_option
 @timeout_option
 @pass_setup
-def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float | None) -> None:
+def restore(
+    setup: Setup, file: Path, dry_run: bool, force: bool, yes: bool, timeout: float | None
+) -> None:
     """Replace all sessions, tasks and tunnel peers with those in FILE.
+
+    It shows the date of FILE and the tunnel peers that would be dropped, and asks if both stdin and
+    stdout are a terminal.
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
@@ -106,9 +128,10 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
     stay removed.
     """
     from nefia.state.restore import encode_step, steps
-    from nefia.storage.snapshot.backup import opened, verify
+    from nefia.storage.snapshot.backup import opened, summarize
 
-    info = verify(file)
+    summary = summarize(file)
+    info = summary.info
     status = setup.ask("status", timeout=timeout)
     _check_cluster(info, status, force)
     _check_application(info)
@@ -116,10 +139,16 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
     what = f"{counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks of {info.id}"
     if peers := counts.get("tunnel_peer"):
         what = f"{peers} tunnel peers, {what}"
+    tell = line if dry_run else note
+    tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
+    for sentence in _dropped_peers(setup, summary, status, timeout):
+        tell(sentence)
     if dry_run:
         replaced = "all sessions, tasks and tunnel peers"
         line(f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
+    if not yes and is_terminal():
+        confirm("Replace all sessions, tasks and tunnel peers?")
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file) as (_, records):
         level = status.get("feature_level") or 2
@@ -128,6 +157,54 @@ def restore(setup: Setup, file: Path, dry_run: bool, force: bool, timeout: float
             _send(setup, encode_step(step), request_id, timeout)
     _await_epoch(setup, status["term"], timeout)
     line(f"Restored {what}.")
+
+
+def _dropped_peers(
+    setup: Setup, summary: Summary, status: dict[str, Any], timeout: float | None
+) -> Iterator[str]:
+    """Yield a sentence for each tunnel with peers that the snapshot lacks."""
+    kept = {(peer.service, peer.public_key) for peer in summary.peers if not peer.is_undone}
+    for name in (s["name"] for s in status.get("services", ()) if s["kind"] == "wireguard"):
+        params = {"service": name, "consistency": "local", "timeout": timeout}
+        try:
+            dropped = [
+                peer["name"]
+                for page in pages(setup, "tunnel_list", "peers", None, None, params)
+                for peer in page["peers"]
+                if peer["source"] == "cluster"
+                and peer["state"] != "expired"
+                and (name, peer["public_key"]) not in kept
+            ]
+        except NefiaError as error:  # A broken tunnel must not prevent a restore.
+            yield f"The peers of {name} cannot be compared: {error.message}."
+        else:
+            yield f"Peers of {name} that would be dropped: {named(dropped)}."
+
+
+def dated(summary: Summary) -> str:
+    """Return the date of a backup, with its age."""
+    minutes = (time.time() - summary.utc_ms / 1000) // 60
+    if not summary.utc_ms or minutes < 1:
+        return summary.date
+    is_old = minutes >= 2 * MINUTES_PER_DAY
+    age = f"{minutes // MINUTES_PER_DAY:.0f} days" if is_old else format_duration(minutes * 60)
+    return f"{summary.date} ({age} ago)"
+
+
+def named(names: Sequence[str]) -> str:
+    """List the first `MAX_NAMES` names, and count the rest."""
+    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
+    return ", ".join(names[:MAX_NAMES]) + more or "none"
+
+
+def is_terminal() -> bool:
+    """Return whether somebody can be asked. A script that captures the output is never asked."""
+    return os.isatty(0) and os.isatty(1)
+
+
+def confirm(question: str) -> None:
+    if not click.confirm(question, err=True):
+        raise RecoveryRefused("the restore was not confirmed")
 
 
 def _await_epoch(setup: Setup, before: int, timeout: float | None) -> None:
@@ -182,10 +259,12 @@ def _text(value: object) -> object:
     return ", ".join(value) if isinstance(value, list) else value
 
 
-def described(info: SnapshotInfo) -> dict[str, Any]:
+def described(summary: Summary) -> dict[str, Any]:
     """Describe a snapshot as JSON."""
+    info = summary.info
     return {
         "id": info.id,
+        "date": summary.date if summary.utc_ms else None,
         "cluster_id": info.described.cluster_id,
         "index": info.place.index,
         "term": info.place.term,

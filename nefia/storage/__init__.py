@@ -4,5 +4,6 @@
 * `wal` is the write-ahead log, and `snapshot` has the snapshot files.
 * `startup` loads the state at a start, and records or repairs corruption.
 * `recovery` is `nefia cluster recover`, and `format3` migrates the first release's directories.
+* `backup` is the encrypted file of `nefia backup`.
 * `files`, `io_thread` and `locking` are the system calls, threads and lock that these use.
 """

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nefia.admin.protocol import AdminRequest
-from nefia.base.errors import ChangeInProgress, NefiaError, NoLeader, OutcomeUnknown
+from nefia.base.errors import ChangeInProgress, NefiaError, NoLeader, NotFound, OutcomeUnknown
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
+from nefia.state.records import TunnelPeer
 from nefia.state.restore import decode_step
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
@@ -21,6 +23,7 @@ from tests.storage.sample_snapshots import described, state
 
 INDEX = 40
 TASKS = 1_200
+PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",))
 
 
 @pytest.fixture
@@ -40,8 +43,8 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SnapshotDirect
     return directory
 
 
-def make(directory: SnapshotDirectory, index: int) -> None:
-    encoder, sealer = Encoder(state(index, TASKS)), Sealer()
+def make(directory: SnapshotDirectory, index: int, *more: Any) -> None:
+    encoder, sealer = Encoder([*state(index, TASKS), *more]), Sealer()
     path, file = directory.begin(f"2-{index}")
     while records := encoder.next_chunk():
         file.append(sealer.seal(records))
@@ -73,6 +76,7 @@ class TestSaving:
         assert (tmp_path / "f").stat().st_mode & 0o777 == 0o600
         shown = run("snapshot", "inspect", str(tmp_path / "f"))
         assert f"ID:          2-{INDEX}\n" in shown.stdout
+        assert f"Date:        {time.strftime('%Y-', time.gmtime())}" in shown.stdout
         assert "Cluster ID:  cluster-a\n" in shown.stdout
         assert "Members:     node-1, node-2\n" in shown.stdout
         assert f"task     {TASKS}" in shown.stdout
@@ -148,6 +152,12 @@ def test_inspecting_what_is_no_snapshot(tmp_path: Path) -> None:
     assert "Traceback" not in refused.stderr
 
 
+def test_a_file_of_a_release_is_dated_by_its_history() -> None:
+    recorded = ROOT / "fixtures" / "snapshots" / "format-1.snapshot"
+    shown = json.loads(run("snapshot", "inspect", str(recorded), "-o", "json").stdout)
+    assert shown["date"].startswith("2026-09-21T")
+
+
 class Cluster:
     """What a leader would do with the steps."""
 
@@ -173,7 +183,7 @@ class Cluster:
 
 class TestRestoring:
     def restore(
-        self, tmp_path: Path, cluster: Cluster, cluster_id: str, *options: str
+        self, tmp_path: Path, cluster: Cluster, cluster_id: str, *options: str, stdin: str = ""
     ) -> tuple[Any, list[str]]:
         (tmp_path / "admin.sock").unlink(missing_ok=True)
 
@@ -181,7 +191,7 @@ class TestRestoring:
             return cluster.status(request) | {"cluster_id": cluster_id}
 
         with FakeDaemon(tmp_path, status=status, snapshot_restore=cluster.restore) as daemon:
-            result = run("snapshot", "restore", str(tmp_path / "f"), *options)
+            result = run("snapshot", "restore", str(tmp_path / "f"), *options, stdin=stdin)
         return result, [request.action for request in daemon.requests]
 
     def test_the_state_is_that_of_the_file(
@@ -236,6 +246,39 @@ class TestRestoring:
         assert result.exit_code == 0
         assert "nothing was changed" in result.stdout
         assert actions == ["status"]
+
+    def test_it_asks_on_a_terminal(
+        self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        save(tmp_path)
+        monkeypatch.setattr("nefia.cli.snapshot.is_terminal", lambda: True)
+        result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
+        assert "All later changes would be lost.\nReplace all sessions" in result.stderr
+        assert (result.exit_code, actions) == (5, ["status"])
+        assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
+        assert self.restore(tmp_path, Cluster(), "cluster-a", "--yes")[0].exit_code == 0
+
+    def test_it_names_the_peers_that_it_drops(
+        self, tmp_path: Path, directory: SnapshotDirectory
+    ) -> None:
+        def peer(name: str, key: str, source: str = "cluster") -> dict[str, str]:
+            return {"name": name, "public_key": key, "source": source, "state": "active"}
+
+        def listed(request: AdminRequest) -> Any:
+            if request.params.service == "wg1":
+                return NotFound("its file is missing")
+            if request.params.cursor:
+                return {"peers": [peer("tablet", "c"), peer("office", "d", "file")], "cursor": None}
+            return {"peers": [peer("laptop", PEER.public_key), peer("phone", "b")], "cursor": "b"}
+
+        make(directory, INDEX + 1, ("tunnel_peer", PEER))
+        run("snapshot", "save", str(tmp_path / "f"))
+        services = [{"name": name, "kind": "wireguard"} for name in ("wg0", "wg1")]
+        status = {"cluster_id": "cluster-a", "services": services}
+        with FakeDaemon(tmp_path, status=status, tunnel_list=listed):
+            shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
+        assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
+        assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
 
     def test_another_clusters_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

@@ -14,6 +14,8 @@ FILES = {
     "signature.py": "tests/services/reactor/test_reactor_actions.py",
     "counter.py": "tests/end_to_end/test_embedding.py",
     "upgrade.sh": "tests/trials/machines.py",
+    "docs/addresses.md": "tests/trials/scenarios/addresses.py",
+    "docs/restore.md": "tests/trials/scenarios/backup.py",
     "docs/systemd-units.md": "tests/manual/test_systemd_unit.py",
 }
 """The module that reads and runs each of these files, or all blocks of a page."""

@@ -118,7 +118,7 @@ async def recover(
             reason=request.reason,
             utc_ms=time.time_ns() // 1_000_000,
         )
-        answering = await _answering(plan.absent)
+        answering = await answering_members(plan.absent)
         if plan_only:
             return RecoveryOutcome(plan, answering, None)
         if answering:
@@ -288,7 +288,7 @@ def _read_file(path: Path) -> Summary:
         raise InvalidArgument(f"{path} cannot be read: {error}") from error
 
 
-async def _answering(members: Sequence[Member]) -> tuple[Member, ...]:
+async def answering_members(members: Sequence[Member]) -> tuple[Member, ...]:
     """Return the members whose address accepts a connection, as even a frozen process does."""
     network = TcpNetwork(DIAL_SECONDS)
     found: set[str] = set()

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO
 
+from attrs import frozen
+
 from nefia.base.errors import DataDamaged, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.base.text import format_second
 from nefia.state.consistency import checked
+from nefia.state.limits import MAX_UTC_MS
+from nefia.state.records import Counters, Event, TunnelPeer
 from nefia.storage import files
 from nefia.storage.snapshot.file_store import DATA_FILE, METADATA_FILE, SNAPSHOTS_DIRECTORY
 from nefia.storage.snapshot.format import (
@@ -23,13 +30,35 @@ from nefia.storage.snapshot.format import (
 COPY_BYTES = 1024 * 1024
 
 
+@frozen
+class Summary:
+    """What an operator has to know about a backup before restoring it."""
+
+    info: SnapshotInfo
+    utc_ms: int
+    """When it was saved. If that is not recorded, it is `changed_ms`."""
+    changed_ms: int
+    """The UTC time of the state's last change, or 0 if the state has no history."""
+    last_token: int
+    peers: tuple[TunnelPeer, ...]
+
+    @property
+    def date(self) -> str:
+        return format_second(self.utc_ms / 1000) if self.utc_ms else "an unknown date"
+
+    def cluster_ms_at(self, utc_ms: int) -> int:
+        """Return the cluster time if the cluster had run until then, which extends no expiry."""
+        passed_ms = max(utc_ms - self.changed_ms, 0) if self.changed_ms else 0
+        return self.info.described.cluster_ms + passed_ms
+
+
 def newest_in(data_dir: Path) -> Path:
     """Return the newest snapshot in a data directory. Raises NotFound, Permission, NewerFormat."""
     found: list[tuple[tuple[int, int], Path]] = []
-    with _user_errors(data_dir):
+    with user_errors(data_dir):
         for path in (data_dir / SNAPSHOTS_DIRECTORY).glob("[0-9]*-[0-9]*"):
             try:
-                found.append((_metadata_of(path)[0].order, path))
+                found.append((_metadata_of(path).order, path))
             except DataDamaged:
                 continue
     if not found:
@@ -40,44 +69,53 @@ def newest_in(data_dir: Path) -> Path:
     return max(found)[1]
 
 
-def save(source: Path, target: Path) -> SnapshotInfo:
+def save(source: Path, target: Path, saved_ms: int = 0) -> Summary:
     """Copy the snapshot in the directory `source` to the file `target`, and verify the copy.
 
-    An existing `target` is replaced only after the new file is durable and verified. Raises
-    InvalidArgument, NotFound, DataDamaged, NewerFormat, DiskFailed and Permission.
+    `saved_ms` is the UTC time at which the snapshot was the current state, or 0 if that is unknown.
+    Raises like `replacing`, and DataDamaged and NewerFormat.
     """
-    if target.is_dir():
-        raise InvalidArgument(f"{target} is a directory", hint="Give the name of a file in it.")
-    if not target.absolute().parent.is_dir():
-        raise NotFound(f"there is no directory {target.parent}", hint="Create it first.")
-    unfinished = target.with_name(f".{target.name}.new")
-    with _user_errors(source), (source / DATA_FILE).open("rb") as data:
-        info, _ = _metadata_of(source)
-        try:
-            with _user_errors(target):
-                _write(unfinished, info, data)
-            verify(unfinished)
-            with _user_errors(target):
-                files.rename(unfinished, target)
-                files.sync_directory(target.absolute().parent)
-        except BaseException:
-            files.remove(unfinished)
-            raise
-    return info
+    with replacing(target, as_one_file(source, saved_ms)) as unfinished:
+        return summarize(unfinished)
 
 
-def _write(path: Path, info: SnapshotInfo, data: BinaryIO) -> None:
-    files.remove(path)
-    fd = files.open_new(path)
-    try:
-        files.append(fd, encode_metadata(info))
+def as_one_file(source: Path, saved_ms: int) -> Iterator[bytes]:
+    """Yield the parts of the file that `save` writes."""
+    with user_errors(source), (source / DATA_FILE).open("rb") as data:
+        yield encode_metadata(_metadata_of(source), saved_ms)
         while part := data.read(COPY_BYTES):
-            files.append(fd, part)
-        files.sync(fd)
-        # Drop it from the cache, so that the verification reads the disk.
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-    finally:
-        os.close(fd)
+            yield part
+
+
+def require_writable(target: Path) -> None:
+    """Raise InvalidArgument or NotFound unless `target` can be the name of a file."""
+    if os.path.isdir(target):
+        raise InvalidArgument(f"{target} is a directory", hint="Give the name of a file in it.")
+    if not os.path.isdir(target.absolute().parent):
+        raise NotFound(f"there is no directory {target.parent}", hint="Create it first.")
+
+
+@contextmanager
+def replacing(target: Path, parts: Iterable[bytes]) -> Iterator[Path]:
+    """Write a durable file, which the block verifies. Only then does it replace `target`.
+
+    Raises InvalidArgument, NotFound, DiskFailed and Permission.
+    """
+    require_writable(target)
+    unfinished = target.with_name(f".{target.name}.new")
+    try:
+        with user_errors(target):
+            files.write_new(unfinished, parts)
+            with unfinished.open("rb") as file:
+                # Drop it from the cache, so that the verification reads the disk.
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            yield unfinished
+            files.rename(unfinished, target)
+            files.sync_directory(target.absolute().parent)
+    except BaseException:
+        with suppress(OSError):
+            files.remove(unfinished)
+        raise
 
 
 def verify(path: Path) -> SnapshotInfo:
@@ -88,24 +126,53 @@ def verify(path: Path) -> SnapshotInfo:
     return info
 
 
+def summarize(source: Path | bytes) -> Summary:
+    """Like `verify`, but also return what a restore shows."""
+    peers, last_token, utc_ms = [], 0, 0
+    with opened(source) as (info, records):
+        for _, record in records:
+            match record:
+                case Counters():
+                    last_token = record.last_token
+                case Event() if record.utc_ms:  # The newest event dates the state's last change.
+                    utc_ms = record.utc_ms - record.time_ms + info.described.cluster_ms
+                case TunnelPeer():
+                    peers.append(record)
+    with _metadata_file(source) as file:
+        saved_ms = json.loads(file.readline()).get("saved_ms")
+    is_time = isinstance(saved_ms, int) and 0 < saved_ms <= MAX_UTC_MS
+    changed_ms = utc_ms if 0 < utc_ms <= MAX_UTC_MS else 0
+    return Summary(info, saved_ms if is_time else changed_ms, changed_ms, last_token, tuple(peers))
+
+
 @contextmanager
-def opened(path: Path) -> Iterator[tuple[SnapshotInfo, Records]]:
-    """Yield a snapshot's description and its records, which are checked as they are read."""
-    with _user_errors(path):
-        info, begin = _metadata_of(path)
-        with (path / DATA_FILE if path.is_dir() else path).open("rb", COPY_BYTES) as file:
-            file.seek(0 if path.is_dir() else begin)
-            yield info, checked(read_records(file, info, str(path)))
+def opened(source: Path | bytes) -> Iterator[tuple[SnapshotInfo, Records]]:
+    """Yield a snapshot's description and its records, which are checked as they are read.
+
+    `source` is a snapshot's directory, a backup file or the content of one.
+    """
+    where = str(source) if isinstance(source, Path) else "the backup's snapshot"
+    with user_errors(Path(where)), ExitStack() as stack:
+        file = stack.enter_context(_metadata_file(source))
+        info = read_metadata(file, where)
+        if isinstance(source, Path) and source.is_dir():
+            file = stack.enter_context((source / DATA_FILE).open("rb", COPY_BYTES))
+        yield info, checked(read_records(file, info, where))
 
 
-def _metadata_of(path: Path) -> tuple[SnapshotInfo, int]:
-    """Return the metadata, and the offset at which they end."""
-    with (path / METADATA_FILE if path.is_dir() else path).open("rb") as file:
-        return read_metadata(file, str(path)), file.tell()
+def _metadata_file(source: Path | bytes) -> BinaryIO:
+    if isinstance(source, bytes):
+        return BytesIO(source)
+    return (source / METADATA_FILE if source.is_dir() else source).open("rb", COPY_BYTES)
+
+
+def _metadata_of(path: Path) -> SnapshotInfo:
+    with _metadata_file(path) as file:
+        return read_metadata(file, str(path))
 
 
 @contextmanager
-def _user_errors(path: Path) -> Iterator[None]:
+def user_errors(path: Path) -> Iterator[None]:
     """Turn errors of the file system into errors for the user."""
     try:
         yield

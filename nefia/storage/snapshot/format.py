@@ -233,8 +233,11 @@ def gone(info: SnapshotInfo) -> NotFound:
 # Metadata.
 
 
-def encode_metadata(info: SnapshotInfo) -> bytes:
-    """Encode the metadata. `read_metadata` uses `format` and `info`; the rest is for operators."""
+def encode_metadata(info: SnapshotInfo, saved_ms: int = 0) -> bytes:
+    """Encode the metadata. `read_metadata` uses `format` and `info`; the rest is for operators.
+
+    `saved_ms` is the UTC time at which a backup's state was current. Readers need not know the key.
+    """
     value = {
         "format": info.format,
         "id": info.id,
@@ -247,7 +250,7 @@ def encode_metadata(info: SnapshotInfo) -> bytes:
         "data_bytes": info.data_bytes,
         "info": INFOS.encode(info).hex(),
     }
-    line = json.dumps(value).encode()
+    line = json.dumps(value | {"saved_ms": saved_ms} if saved_ms else value).encode()
     return line + b"\n" + _metadata_checksum(line) + b"\n"
 
 

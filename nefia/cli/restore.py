@@ -1,0 +1,370 @@
+"""`nefia restore`: build a cluster's first node on a bare machine, from a backup."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import socket
+import time
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from nefia.base.errors import (
+    AddressUnavailable,
+    Conflict,
+    DataDamaged,
+    InvalidArgument,
+    NoDaemon,
+    Permission,
+    RecoveryRefused,
+)
+from nefia.base.text import format_address, parse_address
+from nefia.cli.backup import MAX_SECRET_BYTES, passphrase, passphrase_option, read_limited
+from nefia.cli.config import note_lacking
+from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.output import line, note
+from nefia.cli.snapshot import confirm, dated, is_terminal, named
+from nefia.tls.keystore import CA_KEY, MODES, OPERATOR_KEY, OPERATOR_PIN, write_file
+
+if TYPE_CHECKING:
+    from nefia.config import Config
+    from nefia.storage.backup.archive import Backup, File, Manifest
+    from nefia.storage.snapshot.backup import Summary
+
+WILDCARDS = ("0.0.0.0", "::")
+
+
+@click.command(cls=NefiaCommand)
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--identity",
+    metavar="FILE",
+    type=click.Path(path_type=Path),
+    help="The age or SSH private key of one of the backup's recipients.",
+)
+@passphrase_option
+@click.option(
+    "--addr",
+    metavar="HOST:PORT",
+    help="This machine's address, if it is not that of the node that made the backup.",
+)
+@click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
+@click.option("--yes", is_flag=True, help="Confirm that all old nodes are off, without asking.")
+@pass_setup
+def restore(
+    setup: Setup,
+    file: Path,
+    identity: Path | None,
+    passphrase_file: Path | None,
+    addr: str | None,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    """Build the first node of a new cluster from the backup in FILE.
+
+    Use it on a bare machine when all nodes are lost. It writes the configuration, the services'
+    files, the keys and the state, and overwrites nothing. The old nodes must stay off.
+    """
+    from nefia.storage.snapshot.backup import summarize
+
+    backup = _open(file, identity, passphrase_file)
+    manifest, summary = backup.manifest, summarize(backup.snapshot)
+    _show(file, manifest, summary)
+    files = _with_new_keys(backup, summary) | _with_config(backup, addr)
+    line(f"Files: {', '.join(map(str, files))}")
+    if dry_run:
+        line("The backup is valid. Nothing was changed.")
+        return
+    _require_bare(setup, manifest, files, addr)
+    _require_off(summary)
+    if not yes:
+        if not is_terminal():
+            raise RecoveryRefused(
+                "the restore needs confirmation, but this is not a terminal",
+                hint="if all old nodes are off and will stay off, add --yes",
+            )
+        confirm("Are all old nodes off, and will they stay off?")
+    config, cluster_id = _install(setup, backup, summary, files)
+    line(f"Restored {config.node_id} as the first node of the new cluster {cluster_id}.")
+    note_lacking(config)
+    note("Next: systemctl enable --now nefia (or nefia daemon), then add the other nodes.")
+
+
+def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Backup:
+    from nefia.storage.backup import archive, encryption
+
+    sealed = read_limited(file, archive.MAX_BYTES)
+    if not sealed.startswith(encryption.MAGIC):
+        raise DataDamaged(
+            f"{file} is not a file of nefia backup, or its beginning is corrupt",
+            hint="for a file of nefia snapshot save, use nefia snapshot restore",
+        )
+    if encryption.has_passphrase(sealed):
+        if identity is not None:
+            raise InvalidArgument(f"{file} has a passphrase", hint="leave out --identity")
+        packed = encryption.decrypt(sealed, passphrase(passphrase_file, is_new=False), str(file))
+    elif identity is None:
+        raise InvalidArgument(
+            f"{file} is encrypted for a recipient's key",
+            hint="add --identity with the file of the private key",
+        )
+    else:
+        keys = encryption.parse_identities(read_limited(identity, MAX_SECRET_BYTES), str(identity))
+        packed = encryption.decrypt(sealed, keys, str(file))
+    return archive.unpack(packed, str(file))
+
+
+def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
+    from nefia.state.records import PeerState
+
+    info, now_ms = summary.info, summary.cluster_ms_at(time.time_ns() // 1_000_000)
+    counts = {each.kind: each.count for each in info.kinds}
+    active = [p for p in summary.peers if p.state(info.described.cluster_ms) is PeerState.ACTIVE]
+    kept = [peer.name for peer in active if peer.state(now_ms) is PeerState.ACTIVE]
+    expired = [peer.name for peer in active if peer.state(now_ms) is not PeerState.ACTIVE]
+    line(f"{file} was made on {manifest.node_id}, and has the state of {dated(summary)}.")
+    line(f"It has {counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks.")
+    line(f"Tunnel peers, besides those in the tunnels' files: {named(sorted(kept))}.")
+    if expired:
+        line(f"Peers that have expired since, and are dropped: {named(sorted(expired))}.")
+    line(
+        "All later changes are lost: any other peer is dropped, and a peer that was removed since "
+        "can connect again."
+    )
+    others = sorted(info.place.configuration.ids - {manifest.node_id})
+    line(f"Members that are dropped: {named(others)}.")
+
+
+# The files to write.
+
+
+def _with_new_keys(backup: Backup, summary: Summary) -> dict[Path, File]:
+    """Return the backup's files, with new keys in place of those that cannot or must not be used.
+
+    The lost machine has the node's old key. A CA of nefia's own and the operator key are replaced
+    if the backup lacks their private keys, since no other node is left that trusts them.
+    """
+    from nefia.storage.backup.archive import File
+    from nefia.tls import certificates, operator_key
+
+    manifest, files = backup.manifest, dict(backup.files)
+    if manifest.tls_files is None:
+        return files
+    cert, key, ca = map(Path, manifest.tls_files)
+    directory, ca_key = Path(manifest.config).parent, ca.with_name(CA_KEY)
+    if directory / OPERATOR_PIN in files and directory / OPERATOR_KEY not in files:
+        line("The backup has no operator key, so the new cluster gets a new one.")
+        files |= {directory / n: File(new, MODES[n]) for n, new in operator_key.new_files().items()}
+    not_before_s = summary.info.place.configuration.not_before(manifest.node_id)
+    now = datetime.fromtimestamp(max(time.time(), not_before_s), UTC)
+    if ca_key not in files and _is_own_ca(files[ca].content):
+        line("The backup has no CA key, so the new cluster gets a new CA.")
+        new = certificates.make_ca(f"nefia {manifest.node_id}", certificates.CA_LIFETIME, now)
+        files |= {ca: File(new.certificate, 0o644), ca_key: File(new.key, 0o600)}
+    if ca_key not in files:
+        # The operator may have put a newer certificate from the other CA in place.
+        return {p: f for p, f in files.items() if p not in (cert, key, ca) or not os.path.exists(p)}
+    signer = certificates.KeyPair(files[ca].content, files[ca_key].content)
+    try:
+        pair = certificates.make_node(signer, manifest.node_id, certificates.NODE_LIFETIME, now)
+    except ValueError as error:
+        raise DataDamaged(f"the backup's CA cannot issue a certificate: {error}") from None
+    if cert == key:
+        return files | {key: File(pair.certificate + pair.key, 0o600)}
+    return files | {cert: File(pair.certificate, 0o644), key: File(pair.key, 0o600)}
+
+
+def _is_own_ca(pem: bytes) -> bool:
+    """Return whether the CA has a name that `cluster init --tls` or `cert ca` gives by default."""
+    from nefia.tls.certificates import describe, parse_certificates
+
+    return all(describe(each).subject.split()[0] == "CN=nefia" for each in parse_certificates(pem))
+
+
+def _with_config(backup: Backup, addr: str | None) -> dict[Path, File]:
+    """Return nefia.yaml without the old nodes, and with this machine's address."""
+    from attrs import evolve
+
+    from nefia.config.parsing.reader import yaml_text
+    from nefia.config.parsing.writer import with_cluster
+
+    manifest = backup.manifest
+    path, values = Path(manifest.config), dict[str, object](peers=[])
+    if not manifest.advertise_addr:
+        if addr:
+            raise InvalidArgument("the backup is of a node without a cluster, so it has no address")
+        return {}
+    if addr:
+        try:
+            host, port = parse_address(addr)
+        except ValueError as error:
+            raise InvalidArgument(f"--addr {error}") from None
+        if (bound := parse_address(manifest.bind_addr)[0]) not in WILDCARDS:
+            bound = host if _is_local(host) else WILDCARDS[":" in host]
+        values |= {"bind_addr": format_address(bound, port), "advertise_addr": addr}
+    text = with_cluster(yaml_text(backup.files[path].content), values)
+    return {path: evolve(backup.files[path], content=text.encode())}
+
+
+def _is_local(host: str) -> bool:
+    try:
+        family, _, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family) as probe:
+            probe.bind(address)
+    except OSError as error:
+        return not isinstance(error, socket.gaierror) and error.errno != errno.EADDRNOTAVAIL
+    return True
+
+
+# Checks.
+
+
+def _require_bare(
+    setup: Setup, manifest: Manifest, files: Mapping[Path, File], addr: str | None
+) -> None:
+    """Raise unless this machine can take the files without losing anything."""
+    from nefia.config import place_of_config
+
+    path = place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
+    if os.path.abspath(path) != manifest.config:
+        raise InvalidArgument(
+            f"the backup's configuration belongs at {manifest.config}, and nefia would read {path}",
+            hint=f"add --config {manifest.config}, here and for the daemon",
+        )
+    if conflicts := [str(path) for path, file in files.items() if _is_taken(path, file, manifest)]:
+        raise Conflict(
+            f"restore would overwrite existing files: {', '.join(conflicts)}",
+            hint="move them away, and run the command again. To roll a running cluster back, use "
+            "nefia snapshot restore",
+        )
+    if setup.state_dir is None:
+        _require_no_data(Path(manifest.data_dir))
+    # An address that `--addr` gives may belong to a router in front of this machine.
+    if manifest.bind_addr and not addr:
+        host = parse_address(manifest.bind_addr)[0]
+        if host in WILDCARDS:
+            host = parse_address(manifest.advertise_addr)[0]
+        if not _is_local(host):
+            raise AddressUnavailable(
+                f"{manifest.node_id} had the address {host}, which this machine does not have",
+                hint="add --addr HOST:PORT with the address at which other nodes reach this one",
+            )
+
+
+def _is_taken(path: Path, file: File, manifest: Manifest) -> bool:
+    """Return whether something else is at `path`. The package's empty nefia.yaml does not count."""
+    from nefia.config.parsing.writer import has_only_comments
+
+    try:
+        content = path.read_bytes()
+    except OSError:
+        return os.path.lexists(path)
+    return content != file.content and not (
+        str(path) == manifest.config and has_only_comments(content)
+    )
+
+
+def _require_no_data(data_dir: Path) -> None:
+    if any(each.name != "lost+found" for each in data_dir.glob("*")):
+        raise Conflict(
+            f"{data_dir} is not empty",
+            hint="if it has a member's data, nefia cluster recover loses less. Otherwise move it "
+            "away, and run the command again",
+        )
+
+
+def _require_off(summary: Summary) -> None:
+    import trio
+
+    from nefia.storage.recovery.execute import answering_members
+
+    members = [each for each in summary.info.place.configuration.members if each.address]
+    for member in trio.run(answering_members, members):
+        raise RecoveryRefused(
+            f"{member.id} is not off: something answers at {member.address}",
+            hint="stop it and keep it off. If its data are intact, nefia cluster recover there "
+            "loses less than this backup",
+        )
+
+
+# Writing.
+
+
+def _install(
+    setup: Setup, backup: Backup, summary: Summary, files: Mapping[Path, File]
+) -> tuple[Config, str]:
+    """Write the files and the data directory. After a failure, nothing of either is left."""
+    import trio
+
+    from nefia.daemon.runtime import make_state_dir
+
+    with ExitStack() as undo:
+        for path, file in files.items():
+            _write(path, file, undo)
+        config = setup.load_from(Path(backup.manifest.config))
+        # Only nefia.yaml says for certain where the socket and the data are.
+        with suppress(NoDaemon):
+            setup.ask("status", timeout=None)
+            raise Conflict("the daemon is running", hint="stop it, and run the command again")
+        _require_no_data(config.data_dir)
+        if not config.state_dir.exists():
+            undo.callback(shutil.rmtree, config.state_dir, ignore_errors=True)
+        make_state_dir(config)
+        undo.callback(_empty, config.data_dir)
+        cluster_id = trio.run(_write_data, config, backup, summary)
+        undo.pop_all()
+    return config, cluster_id
+
+
+def _write(path: Path, file: File, undo: ExitStack) -> None:
+    try:
+        for directory in reversed(path.parents):
+            if not directory.exists():
+                directory.mkdir()
+                undo.callback(directory.rmdir)
+                directory.chmod(0o755)  # A service may run as another user.
+        if path.exists():
+            undo.callback(write_file, path, path.read_bytes(), path.stat().st_mode & 0o777)
+        else:
+            undo.callback(path.unlink, missing_ok=True)
+        write_file(path, file.content, file.mode)
+        if file.user or file.group:
+            shutil.chown(path, file.user or os.geteuid(), file.group or os.getegid())
+    except Permission as error:
+        raise Permission(error.message, hint="run the command as root") from None
+    except OSError as error:
+        raise Permission(f"{path} cannot be written: {error.strerror}") from None
+    except LookupError as error:
+        hint = "create it, and run the command again"
+        raise Permission(f"{path} cannot be given to its owner: {error}", hint=hint) from None
+
+
+def _empty(data_dir: Path) -> None:
+    from nefia.storage.files import remove
+
+    with suppress(OSError):
+        for path in data_dir.glob("*"):
+            if path.name != "lost+found":
+                remove(path)
+        data_dir.rmdir()
+
+
+async def _write_data(config: Config, backup: Backup, summary: Summary) -> str:
+    from nefia.node.cluster.from_backup import restore_cluster
+    from nefia.storage.file_store import open_store
+    from nefia.storage.snapshot.backup import opened
+
+    address = config.cluster.advertise_addr if config.cluster.enabled else ""
+    store = await open_store(config.data_dir, config.node_id)
+    try:
+        with opened(backup.snapshot) as (_, records):
+            now_ms = time.time_ns() // 1_000_000
+            return await restore_cluster(store, summary, records, address, now_ms)
+    finally:
+        await store.close()

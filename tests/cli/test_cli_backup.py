@@ -1,0 +1,336 @@
+"""`nefia backup` and `nefia restore`, on real files. A fake daemon supplies the snapshot."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import tarfile
+import time
+from base64 import b64encode
+from io import BytesIO
+from pathlib import Path
+from random import Random
+
+import pyrage
+import pytest
+import trio
+from attrs import define, evolve
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from nefia.base.errors import DiskFailed
+from nefia.cli.framework import Setup
+from nefia.raft.configuration import Configuration, Member, RevokedKey
+from nefia.raft.entries import SnapshotMeta
+from nefia.raft.timing import epoch_of
+from nefia.state.commands import AddTunnelPeer, RecordEvent
+from nefia.storage import startup
+from nefia.storage.backup import archive
+from nefia.storage.file_store import open_store
+from nefia.storage.snapshot.file_store import SnapshotDirectory
+from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotOrigin
+from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN
+from tests.cli.fake_daemon import FakeDaemon, run
+from tests.processes import free_ports
+from tests.state.state_driver import DAY_MS, Driver
+
+CONFIG = """\
+# The hub in rack 7.
+state_dir: {root}/state
+cluster:
+  enabled: true
+  node_id: node-1
+  bind_addr: "{address}"
+  advertise_addr: "{address}"
+  peers: [{{id: node-2, address: "{other}"}}]
+services:
+  - {{name: app, kind: command, run: [sh, "{root}/etc/bin/app.sh"]}}
+"""
+REVOKED = RevokedKey("ab" * 32, 3, 2)
+
+
+def key(number: int) -> str:
+    return b64encode(bytes([number]) * 32).decode()
+
+
+def state_of_three_days_ago() -> Driver:
+    driver = Driver()
+    driver.do(RecordEvent("elected", "node-1", 2, "", "", int(time.time() * 1000) - 3 * DAY_MS))
+    driver.push()
+    driver.do(AddTunnelPeer("wg0", "laptop", key(1), ("10.77.0.2/32",)))
+    driver.do(AddTunnelPeer("wg0", "visitor", key(2), ("10.77.0.3/32",), lifetime_ms=DAY_MS))
+    return driver
+
+
+@define
+class Machine:
+    """A machine whose files are all below `root`. The backup and its key are outside."""
+
+    root: Path
+    other_port: int
+    identity: pyrage.x25519.Identity
+
+    @property
+    def etc(self) -> Path:
+        return self.root / "etc"
+
+    @property
+    def file(self) -> Path:
+        return self.root.with_name("hub.age")
+
+    def files(self) -> dict[Path, tuple[bytes, int]]:
+        found = (path for path in self.root.rglob("*") if path.is_file())
+        return {path: (path.read_bytes(), path.stat().st_mode) for path in found}
+
+    def back_up(self, *options: str):
+        options = options or ("--recipient", str(self.identity.to_public()))
+        (self.root / "state/admin.sock").unlink(missing_ok=True)
+        with FakeDaemon(self.root / "state", snapshot={"term": 2, "index": 4}):
+            return run("backup", str(self.file), *options)
+
+    def lose(self, *options: str) -> dict[Path, tuple[bytes, int]]:
+        """Back up, and leave only what the package installs. Return the lost files."""
+        made, lost = self.back_up(*options), self.files()
+        assert made.exit_code == 0, made.stderr
+        shutil.rmtree(self.root)
+        self.etc.mkdir(parents=True)
+        (self.etc / "nefia.yaml").write_text("# Only comments.\n")
+        return lost
+
+    def restore(self, *options: str, stdin: str | None = None):
+        identity = self.root.with_name("identity")
+        identity.write_text(f"# created by age-keygen\n{self.identity}\n")
+        return run("restore", str(self.file), "--identity", str(identity), *options, stdin=stdin)
+
+    def refuses(self, attempt, *words: str) -> None:
+        before, directories = self.files(), set(self.root.rglob("*"))
+        refused = attempt()
+        assert refused.exit_code, refused.stdout
+        for each in (*words, "Nothing was changed."):
+            assert each.lower() in refused.stderr.lower()
+        assert (self.files(), set(self.root.rglob("*"))) == (before, directories)
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    own, other = free_ports(2)
+    made = Machine(tmp_path / "m", other, pyrage.x25519.Identity.generate())
+    addresses = {"address": f"127.0.0.1:{own}", "other": f"127.0.0.1:{other}"}
+    (made.etc / "bin").mkdir(parents=True)
+    (made.etc / "bin/app.sh").write_text("sleep 1000\n")
+    (made.etc / "bin/app.sh").chmod(0o750)
+    (made.etc / "nefia.yaml").write_text(CONFIG.format(root=made.root, **addresses))
+    monkeypatch.setenv("NEFIA_CONFIG", str(made.etc / "nefia.yaml"))
+    monkeypatch.delenv("NEFIA_STATE_DIR")
+    assert run("cluster", "init", "--tls", "--force").exit_code == 0
+
+    members = [Member(f"node-{n}", at, True) for n, at in enumerate(addresses.values(), 1)]
+    state = state_of_three_days_ago().machine
+    place = SnapshotMeta(4, 2, Configuration(members, revoked_keys=(REVOKED,)), 1)
+    directory = SnapshotDirectory(made.root / "state/cluster/snapshots")
+    encoder, sealer = Encoder(state.snapshot_records()), Sealer()
+    path, file = directory.begin("2-4")
+    file.append(sealer.seal(encoder.next_chunk()))
+    file.close()
+    origin = SnapshotOrigin(place, "old-cluster", state.time_ms, "1.0")
+    directory.complete(path, sealer.info(origin, encoder.kinds))
+    return made
+
+
+def loaded():
+    """Return the identity, the log and the state with which the daemon would start."""
+
+    async def load():
+        config = Setup().load()
+        store = await open_store(config.data_dir, config.node_id)
+        try:
+            return store.identity, *(await startup.restore(store, Random()))[1:]
+        finally:
+            await store.close()
+
+    return trio.run(load)
+
+
+def test_a_lost_node_is_restored(machine: Machine) -> None:
+    lost = machine.lose()
+    assert machine.file.stat().st_mode & 0o777 == 0o600
+    assert b"PRIVATE KEY" not in machine.file.read_bytes()
+    restored = machine.restore("--yes")
+    assert restored.exit_code == 0, restored.stderr
+    assert f"has the state of {time.strftime('%Y-', time.gmtime())}" in restored.stdout
+    assert "tunnels' files: laptop.\n" in restored.stdout
+    assert "expired since, and are dropped: visitor.\n" in restored.stdout
+    assert "Members that are dropped: node-2.\n" in restored.stdout
+
+    found = machine.files()
+    for name in (CA, CA_KEY, OPERATOR_KEY, OPERATOR_PIN, "bin/app.sh"):
+        assert found[machine.etc / name] == lost[machine.etc / name]
+    assert found[machine.etc / KEY] != lost[machine.etc / KEY]
+    assert (machine.etc / "nefia.yaml").read_text().startswith("# The hub in rack 7.\n")
+    assert Setup().load().cluster.peers == ()
+
+    identity, log, state = loaded()
+    assert identity.cluster_id not in ("", "old-cluster")
+    assert (epoch_of(log.last_term), log.configuration.voters) == (1, {"node-1"})
+    assert log.configuration.revoked_keys == (REVOKED,)
+    assert state.get_task("1").payload == b"1"
+    peers = {peer.name: peer.state(state.time_ms) for peer in state.tunnels.table.records.values()}
+    assert peers == {"laptop": "active", "visitor": "expired"}
+
+
+def test_with_a_passphrase(machine: Machine, tmp_path: Path) -> None:
+    secret = tmp_path / "passphrase"
+    secret.write_bytes("\N{ZERO WIDTH NO-BREAK SPACE}naïve words \r\n".encode())
+    machine.lose("--passphrase-file", str(secret))
+    command = ("restore", str(machine.file), "--yes")
+    machine.refuses(lambda: run(*command), "stdin is not a terminal", "--passphrase-file")
+    machine.refuses(machine.restore, "has a passphrase")
+    command += ("--passphrase-file", str(secret))
+    secret.write_text("naïve words")
+    machine.refuses(lambda: run(*command), "the passphrase does not open")
+    secret.write_text("naïve words ")
+    assert run(*command).exit_code == 0
+
+
+def test_with_an_ssh_key(machine: Machine, tmp_path: Path) -> None:
+    ssh, pem = Ed25519PrivateKey.generate(), serialization.Encoding.PEM
+    public = ssh.public_key().public_bytes(
+        serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH
+    )
+    machine.lose("--recipient", f"{public.decode()} root@laptop\n")
+    machine.refuses(machine.restore, "the key does not open")
+    command = ("restore", str(machine.file), "--yes")
+    machine.refuses(lambda: run(*command), "add --identity")
+    command += ("--identity", str(tmp_path / "id"))
+    locked = serialization.BestAvailableEncryption(b"x")
+    (tmp_path / "id").write_bytes(ssh.private_bytes(pem, serialization.PrivateFormat.PKCS8, locked))
+    machine.refuses(lambda: run(*command), "holds no age key")
+    plain = serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
+    (tmp_path / "id").write_bytes(ssh.private_bytes(pem, *plain))
+    assert run(*command).exit_code == 0
+
+
+def test_a_corrupt_file_changes_nothing(machine: Machine) -> None:
+    machine.lose()
+    whole = machine.file.read_bytes()
+    flipped = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in (3, 30, 130, 900)]
+    for content in (b"", whole[:25], whole[:-1], whole + b"\n", *flipped):
+        machine.file.write_bytes(content)
+        machine.refuses(lambda: machine.restore("--yes"), "corrupt")
+
+
+def test_other_archives_are_refused(machine: Machine) -> None:
+    machine.lose()
+    backup = archive.unpack(pyrage.decrypt(machine.file.read_bytes(), [machine.identity]), "")
+    outside = {machine.etc / "../escaped": archive.File(b"", 0o600)}
+    for packed, words in (
+        (b"a letter", "is not a backup of nefia"),
+        (archive.pack(evolve(backup, files={}), 0), "is not a backup of nefia"),
+        (archive.pack(evolve(backup, files=backup.files | outside), 0), "is not a backup of nefia"),
+        (archive.pack(evolve(backup, snapshot=backup.snapshot[:-1]), 0), "snapshot is corrupt"),
+        (archive.pack(evolve(backup, manifest=evolve(backup.manifest, format=2)), 0), "format 2"),
+    ):
+        machine.file.write_bytes(pyrage.encrypt(packed, [machine.identity.to_public()]))
+        machine.refuses(lambda: machine.restore("--yes"), words)
+
+
+def test_the_archive_has_a_snapshot_for_other_tools(machine: Machine, tmp_path: Path) -> None:
+    machine.back_up()
+    packed = pyrage.decrypt(machine.file.read_bytes(), [machine.identity])
+    with tarfile.open(fileobj=BytesIO(packed)) as tar:
+        (tmp_path / "snapshot").write_bytes(tar.extractfile("snapshot").read())
+    shown = json.loads(run("snapshot", "inspect", str(tmp_path / "snapshot"), "-o", "json").stdout)
+    assert shown["cluster_id"] == "old-cluster"
+
+
+def test_the_operator_confirms(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine.lose()
+    machine.refuses(machine.restore, "needs confirmation", "add --yes")
+    monkeypatch.setattr("nefia.cli.restore.is_terminal", lambda: True)
+    machine.refuses(lambda: machine.restore(stdin="\n"), "Are all old nodes off", "not confirmed")
+    assert machine.restore(stdin="y\n").exit_code == 0
+
+
+def test_an_old_node_that_answers_prevents_it(machine: Machine) -> None:
+    machine.lose()
+    with socket.create_server(("127.0.0.1", machine.other_port)):
+        machine.refuses(lambda: machine.restore("--yes"), "node-2 is not off")
+
+
+def test_nothing_is_overwritten(machine: Machine) -> None:
+    machine.back_up()
+    before = machine.files()
+    assert "The backup is valid" in machine.restore("--dry-run").stdout
+    assert machine.files() == before
+    machine.refuses(lambda: machine.restore("--yes"), "would overwrite", CERT, "nefia.yaml")
+    shutil.rmtree(machine.etc)
+    machine.refuses(lambda: machine.restore("--yes"), "state/cluster is not empty")
+    shutil.rmtree(machine.root / "state/cluster")
+    (machine.root / "state/admin.sock").unlink()
+    with FakeDaemon(machine.root / "state", status={}):
+        machine.refuses(lambda: machine.restore("--yes"), "the daemon is running")
+
+
+def test_a_failure_at_the_end_is_undone(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def full(*_: object) -> None:
+        raise DiskFailed("No room left", full=True, changed=False)
+
+    machine.lose()
+    with monkeypatch.context() as patch:
+        patch.setattr("nefia.storage.file_store.FileStore.write", full)
+        machine.refuses(lambda: machine.restore("--yes"), "No room left")
+    assert machine.restore("--yes").exit_code == 0
+
+
+def test_at_another_address(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine.lose()
+    monkeypatch.setattr("nefia.cli.restore._is_local", lambda host: host == "127.0.0.2")
+    machine.refuses(lambda: machine.restore("--yes"), "does not have", "--addr")
+    assert machine.restore("--yes", "--addr", "127.0.0.2:9701").exit_code == 0
+    assert Setup().load().cluster.bind_addr == "127.0.0.2:9701"
+    assert loaded()[1].configuration.get("node-1").address == "127.0.0.2:9701"
+
+
+def test_a_member_without_the_private_keys_gives_new_ones(machine: Machine) -> None:
+    (machine.etc / CA_KEY).unlink()
+    (machine.etc / OPERATOR_KEY).unlink()
+    assert "This node has no CA key" in machine.back_up().stderr
+    lost = machine.lose()
+    assert "gets a new CA" in machine.restore("--yes").stdout
+    found = machine.files()
+    assert {machine.etc / CA_KEY, machine.etc / OPERATOR_KEY} <= found.keys()
+    for name in (CA, OPERATOR_PIN):
+        assert found[machine.etc / name] != lost[machine.etc / name]
+    assert run("config", "check").exit_code == 0
+
+
+def test_certificates_of_another_ca_are_kept(machine: Machine, tmp_path: Path) -> None:
+    other = tmp_path / "other"
+    assert run("cert", "ca", "--directory", str(other), "--name", "Example Ltd").exit_code == 0
+    issue = ("cert", "issue", "--node", "node-1", "--directory", str(other))
+    assert run(*issue, "--out", str(machine.etc), "--replace").exit_code == 0
+    (machine.etc / CA_KEY).unlink()
+    lost = machine.lose()
+    assert machine.restore("--yes").exit_code == 0
+    found = machine.files()
+    assert all(found[machine.etc / name] == lost[machine.etc / name] for name in (CA, CERT, KEY))
+
+
+def test_a_backup_is_refused(machine: Machine, tmp_path: Path) -> None:
+    def told(*options: str) -> str:
+        refused = machine.back_up(*options)
+        assert refused.exit_code
+        return refused.stderr
+
+    assert str(machine.identity) not in told("--recipient", str(machine.identity))
+    assert "--passphrase-file FILE, or --recipient KEY" in told("--timeout", "5s")
+    (tmp_path / "empty").write_text("\n")
+    assert "is empty" in told("--passphrase-file", str(tmp_path / "empty"))
+    assert not machine.file.exists()
+    machine.file.write_text("my notes")
+    assert "exists and is not a backup" in told()
+    machine.file.unlink()
+    config = machine.etc / "nefia.yaml"
+    config.write_text(config.read_text().replace("  node_id", "  may_lead: false\n  node_id"))
+    assert "node-1 is a witness" in told()

@@ -1,0 +1,51 @@
+"""A cluster whose first node was written from another cluster's snapshot."""
+
+from __future__ import annotations
+
+import time
+
+from nefia.node.cluster.from_backup import restore_cluster
+from nefia.raft.timing import epoch_of
+from nefia.state.cluster import placement
+from nefia.state.commands import PutStatement, Remember
+from nefia.state.records import Statement
+from nefia.storage.snapshot.backup import Summary
+from tests.node.cluster import Cluster, PausableClock
+from tests.storage.memory_store import Disk, open_memory
+
+
+async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -> None:
+    old = cluster.up["n1"]
+    for number in range(2):
+        await cluster.push("n1", number)
+    token = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]["token"]
+    await old.node.replica.change(PutStatement.of(Statement("config", 1, 1, b"", b"")))
+    await old.node.replica.change(Remember(placement.STOPPED, "web", placement.YES))
+    await old.node.replica.change(Remember(placement.DRAINED, "n1", placement.YES))
+    info = await old.node.snapshotter.take()
+    records = await old.node.snapshotter.snapshots.restore(info, list)
+    now_ms = int(time.time() * 1000)
+    summary = Summary(info, now_ms, now_ms, old.machine.last_token, ())
+    for name in ("n1", "n2", "n3"):
+        cluster.crash(name)
+    cluster.disks = {"n1": Disk()}
+
+    store = await open_memory(cluster.disks["n1"], "n1", PausableClock(), "restored")
+    await restore_cluster(store, summary, records, "n1:9700", now_ms)
+    await store.close()
+    new = await cluster.start("n1")
+    await cluster.new_leader()
+    assert not new.machine.statements.records
+    assert new.machine.service_lease.remembered(placement.STOPPED) == {"web": placement.YES}
+    assert not new.machine.service_lease.remembered(placement.DRAINED)
+    claimed = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]
+    assert (claimed["payload"], epoch_of(claimed["token"])) == (1, epoch_of(token) + 1)
+    assert "recovered" in [event.kind for event in new.machine.history(10)]
+
+    for name in ("n2", "n3"):
+        await cluster.start(name)
+        await cluster.ask("n1", "add_peer", id=name, addr=f"{name}:9700")
+    await cluster.until(cluster.is_calm)
+    assert len(cluster.digests()) == 1
+    cluster.crash("n1")
+    await cluster.push(await cluster.new_leader("n1"), "after a failover")
