@@ -48,6 +48,7 @@ from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.health_events import HealthEvents
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
+from nefia.node.placement.failovers import FailoverRecorder
 from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
@@ -185,13 +186,7 @@ class Node:
 
     def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
         # This monitor comes first, because its digest is part of the identity in each handshake.
-        self.drift_monitor = DriftMonitor(
-            self._clock,
-            self._settings.config_digests,
-            machine_name,
-            leader=lambda: self._mesh.met(self._raft.leader_id or ""),
-            ask=self.forward,
-        )
+        self.drift_monitor = DriftMonitor(self._clock, self._settings.config_digests, machine_name)
         self._mesh: Mesh = Mesh(
             clock=self._clock,
             network=network,
@@ -295,6 +290,10 @@ class Node:
         self.member_health = MemberHealth(
             replica, clock, mesh.ask, mesh.met, own, on_change=self._on_eligibility
         )
+        self.drift_monitor.attach(self.member_health, mesh.met, mesh.ask)
+        self.failovers = FailoverRecorder(
+            self.history, self.member_health, lambda: self.services, mesh.ask
+        )
         self.transfers = LeadershipTransfer(replica, clock, self.history, lambda: self.services)
         self.placement = LeaderPlacement(self.transfers, self.member_health)
         self.fence_proofs = FenceProofs(replica, clock)
@@ -327,6 +326,7 @@ class Node:
             nursery.start_soon(self._digest_checker.run)
             nursery.start_soon(self.drift_monitor.run)
             nursery.start_soon(self.member_health.run)
+            nursery.start_soon(self.failovers.run)
             nursery.start_soon(self.health_events.examine)
             nursery.start_soon(self._state_rebuilder.run)
             nursery.start_soon(self.bootstrapper.discover)
@@ -349,6 +349,7 @@ class Node:
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
+                nursery.start_soon(self.failovers.record, term)
         finally:
             _log.info("leadership_ends", term=term)
 
@@ -431,6 +432,8 @@ class Node:
             - self.member_health.placement.stopped
         ):
             shown["services_left_out"] = sorted(left_out)
+        if failover := self.failovers.last():
+            shown["last_failover"] = failover
         self._snapshot_repair.annotate(shown)
         self.annotate(shown)
         return shown
@@ -483,6 +486,7 @@ class Node:
             "members": shown,
             "source": self._raft.node_id,
             "note": note,
+            "warning": self.drift_monitor.warning or None,
             "services": self.services.status(),
         }
 
@@ -592,6 +596,8 @@ class Node:
             return await self._tail_check.answer(request)
         if SnapshotRepair.handles(request):
             return self._snapshot_repair.answer(peer, request)
+        if FailoverRecorder.handles(request):
+            return self.failovers.answer(request)
         if MemberHealth.handles(request):
             return self.member_health.answer(peer, request)
         if respond := self.responders.get(request[:1]):
