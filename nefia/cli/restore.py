@@ -30,7 +30,7 @@ from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note
 from nefia.cli.snapshot import confirm, dated, is_terminal, named
-from nefia.tls.keystore import CA_KEY, MODES, OPERATOR_KEY, OPERATOR_PIN, write_file
+from nefia.tls.keystore import CA_KEY, MODES, OPERATOR_KEY, OPERATOR_PIN, TlsFiles, write_file
 
 if TYPE_CHECKING:
     from nefia.config import Config
@@ -147,44 +147,62 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
 def _with_new_keys(backup: Backup, summary: Summary) -> dict[Path, File]:
     """Return the backup's files, with new keys in place of those that cannot or must not be used.
 
-    The lost machine has the node's old key. A CA of nefia's own and the operator key are replaced
+    The lost machine has the node's old key. The cluster's own CA and the operator key are replaced
     if the backup lacks their private keys, since no other node is left that trusts them.
     """
     from nefia.storage.backup.archive import File
-    from nefia.tls import certificates, operator_key
+    from nefia.tls import operator_key
 
     manifest, files = backup.manifest, dict(backup.files)
     if manifest.tls_files is None:
         return files
-    cert, key, ca = map(Path, manifest.tls_files)
-    directory, ca_key = Path(manifest.config).parent, ca.with_name(CA_KEY)
+    directory = Path(manifest.config).parent
     if directory / OPERATOR_PIN in files and directory / OPERATOR_KEY not in files:
         line("The backup has no operator key, so the new cluster gets a new one.")
         files |= {directory / n: File(new, MODES[n]) for n, new in operator_key.new_files().items()}
+    tls = TlsFiles(*map(Path, manifest.tls_files))
     not_before_s = summary.info.place.configuration.not_before(manifest.node_id)
     now = datetime.fromtimestamp(max(time.time(), not_before_s), UTC)
-    if ca_key not in files and _is_own_ca(files[ca].content):
-        line("The backup has no CA key, so the new cluster gets a new CA.")
-        new = certificates.make_ca(f"nefia {manifest.node_id}", certificates.CA_LIFETIME, now)
-        files |= {ca: File(new.certificate, 0o644), ca_key: File(new.key, 0o600)}
-    if ca_key not in files:
-        # The operator may have put a newer certificate from the other CA in place.
-        return {p: f for p, f in files.items() if p not in (cert, key, ca) or not os.path.exists(p)}
-    signer = certificates.KeyPair(files[ca].content, files[ca_key].content)
     try:
-        pair = certificates.make_node(signer, manifest.node_id, certificates.NODE_LIFETIME, now)
+        issued = _issue(files, tls, manifest.node_id, now)
     except ValueError as error:
-        raise DataDamaged(f"the backup's CA cannot issue a certificate: {error}") from None
-    if cert == key:
-        return files | {key: File(pair.certificate + pair.key, 0o600)}
-    return files | {cert: File(pair.certificate, 0o644), key: File(pair.key, 0o600)}
+        raise DataDamaged(f"the backup's certificates cannot be used: {error}") from None
+    if not issued:  # The operator may have put a newer certificate from the other CA in place.
+        for path in filter(os.path.exists, {tls.cert, tls.key, tls.ca}):
+            del files[path]
+    return files | issued
 
 
-def _is_own_ca(pem: bytes) -> bool:
-    """Return whether the CA has a name that `cluster init --tls` or `cert ca` gives by default."""
-    from nefia.tls.certificates import describe, parse_certificates
+def _issue(
+    files: Mapping[Path, File], tls: TlsFiles, node_id: str, now: datetime
+) -> dict[Path, File]:
+    """Return a new certificate and key, or nothing if another CA issues them. Raises ValueError."""
+    from nefia.storage.backup.archive import File
+    from nefia.tls import authority, certificates
 
-    return all(describe(each).subject.split()[0] == "CN=nefia" for each in parse_certificates(pem))
+    cas = certificates.parse_certificates(files[tls.ca].content)
+    old = certificates.parse_certificates(files[tls.cert].content)[0]
+    if (issuer := authority.own_issuer(old, cas)) is None:
+        return {}
+    new, key_path = {}, tls.ca.with_name(CA_KEY)
+    key = files[key_path].content if key_path in files else b""
+    public = certificates.private_key(key).public_key() if key else None
+    if signer := next((ca for ca in cas if ca.public_key() == public), None):
+        pair = certificates.KeyPair(authority.pem_of(signer), key)
+    elif authority.belongs_on_member(issuer):
+        line("The backup has no CA key, so the new cluster gets a new CA.")
+        name = f"{authority.CLUSTER_CA_PREFIX}{node_id}"[: certificates.MAX_NAME_CHARACTERS]
+        pair = certificates.make_ca(name, certificates.CA_LIFETIME, now)
+        new |= {tls.ca: File(pair.certificate, 0o644), key_path: File(pair.key, 0o600)}
+    else:
+        return {}
+    if sum(map(authority.belongs_on_member, cas)) > 1:  # A rotation was under way.
+        new[tls.ca] = File(pair.certificate, 0o644)
+    lifetime = authority.lifetime_of(certificates.describe(old))
+    own = certificates.make_node(pair, node_id, lifetime, now)
+    if tls.cert == tls.key:
+        return new | {tls.key: File(own.certificate + own.key, 0o600)}
+    return new | {tls.cert: File(own.certificate, 0o644), tls.key: File(own.key, 0o600)}
 
 
 def _with_config(backup: Backup, addr: str | None) -> dict[Path, File]:

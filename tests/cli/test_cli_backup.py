@@ -8,6 +8,7 @@ import socket
 import tarfile
 import time
 from base64 import b64encode
+from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from pathlib import Path
 from random import Random
@@ -30,6 +31,7 @@ from nefia.storage.backup import archive
 from nefia.storage.file_store import open_store
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotOrigin
+from nefia.tls.certificates import make_ca
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.processes import free_ports
@@ -303,6 +305,15 @@ def test_a_member_without_the_private_keys_gives_new_ones(machine: Machine) -> N
     for name in (CA, OPERATOR_PIN):
         assert found[machine.etc / name] != lost[machine.etc / name]
     assert run("config", "check").exit_code == 0
+
+
+def test_a_backup_during_a_rotation_trusts_one_ca(machine: Machine) -> None:
+    own = (machine.etc / CA).read_bytes()
+    next_ca = make_ca("nefia CA 2", timedelta(days=1), datetime.now(UTC))
+    (machine.etc / CA).write_bytes(next_ca.certificate + own)
+    machine.lose()
+    assert machine.restore("--yes").exit_code == 0
+    assert (machine.etc / CA).read_bytes() == own
 
 
 def test_certificates_of_another_ca_are_kept(machine: Machine, tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from nefia.storage.snapshot.backup import Summary
 from nefia.storage.snapshot.format import Encoder, Records, SnapshotOrigin
 
 _OF_OLD_MEMBERS = (
+    placement.ATTEMPTS,
     placement.DRAINED,
     placement.FAULTS,
     placement.PASSED_OVER,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import time
 
 from nefia.config.parsing.writer import with_cluster
@@ -55,7 +56,7 @@ def clone_and_removal(hub: Hub) -> None:
     hub.machines.remove(clone)
     hub.type(original, "systemctl stop nefia")
     for path in ("etc/nefia", "etc/wireguard", "var/lib/nefia"):
-        hub.switch.run("cp", "-aT", str(original.root / path), str(clone.root / path))
+        subprocess.run(["cp", "-aT", original.root / path, clone.root / path], check=True)
     hub.type(original, "systemctl start nefia")
     hub.type(clone, "sed -i '/bind_addr/s/10.99.0.[0-9]/0.0.0.0/' /etc/nefia/nefia.yaml")
     term = status_of(hub.settled())["term"]
