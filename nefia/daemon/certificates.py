@@ -39,6 +39,8 @@ TICK_SECONDS = 1.0
 ASK_SECONDS = 5.0
 RECHECK_SECONDS = 30.0
 """How often the CA key is looked for, and a failed renewal is retried."""
+UNANSWERED_SECONDS = 2.0
+"""How soon a connected member that has not answered is asked again. It may be starting."""
 RETRIES_PER_LIFETIME = 40
 """A short-lived certificate is retried sooner, this many times in its life."""
 PATIENCE_SECONDS = 10.0
@@ -77,6 +79,8 @@ class CertificateManager:
         self._issuer = authority.own_issuer(self._loaded.certificate, self._loaded.cas)
         self._holder = ""
         """The member that last had the key of this node's CA."""
+        self._was_held = False
+        """True once a member has had it. A CA key that never was on a member is not missed."""
         self._missed_since = math.inf
         """Since when no member has been found with that key."""
         self._next_search = -math.inf
@@ -192,11 +196,8 @@ class CertificateManager:
     # Renewal.
 
     async def _renew_if_due(self) -> None:
-        assert self._issuer is not None
         node, loaded = self._node(), self._loaded
         is_due = authority.is_due(loaded, datetime.now(UTC))
-        if not (is_due or authority.belongs_on_member(self._issuer)):
-            return
         members = self._configuration.ids if self._may_ask else {self._node_id}
         connected = sorted(each for each in members if node.certificate_of(each))
         if (connected, is_due) == self._searched and trio.current_time() < self._next_search:
@@ -221,18 +222,21 @@ class CertificateManager:
         await self._rotation.reload("the certificate was renewed")
 
     async def _find_holder(self, connected: list[str]) -> None:
-        for node_id in sorted(connected, key=lambda each: each != self._holder):
+        assert self._issuer is not None
+        previous, is_certain = self._holder, self._may_ask
+        for node_id in sorted(connected, key=lambda each: each != previous):
             try:
                 report = await self._report_of(node_id)
             except NefiaError:
-                self._searched = None  # It may be starting, so ask again at the next tick.
+                soon = trio.current_time() + UNANSWERED_SECONDS
+                self._next_search, is_certain = min(self._next_search, soon), False
                 continue
             if report.signs_for == self._own.issuer:
-                self._holder, self._missed_since = node_id, math.inf
+                self._holder, self._was_held, self._missed_since = node_id, True, math.inf
                 return
         self._holder = ""
-        since = min(self._missed_since, trio.current_time())
-        self._missed_since = since if self._may_ask else math.inf
+        if is_certain and (self._was_held or authority.belongs_on_member(self._issuer)):
+            self._missed_since = min(self._missed_since, trio.current_time())
 
     def _key_warning(self) -> str:
         if trio.current_time() < self._missed_since + PATIENCE_SECONDS:

@@ -35,6 +35,14 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
+def test_a_lifetime_may_be_minutes(place: Path) -> None:
+    issue = ("cert", "issue", "--node", "a", "--directory", str(place), "--lifetime")
+    assert run(*issue, "59s").exit_code == EXIT_USAGE
+    done(*issue, "2m")
+    own = load_credentials(TlsFiles(*(place / "a" / name for name in (CERT, KEY, CA)))).path[0]
+    assert (own.not_after - own.not_before).total_seconds() == 120
+
+
 def test_a_daemon_accepts_the_generated_files(place: Path) -> None:
     result = done("cert", "issue", "--node", "node-1", "--directory", str(place))
     node = place / "node-1"

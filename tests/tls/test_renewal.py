@@ -5,7 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from nefia.base.errors import NoLeader, NotMember, TLSFailed
+from nefia.base.errors import NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.node.node import Node
+from nefia.node.replication.replica import Replica
 from nefia.tls import authority
 from nefia.tls.authority import is_due, own_issuer, parse_certificate
 from nefia.tls.certificates import describe, make_ca, make_node
@@ -79,6 +81,29 @@ async def test_only_the_current_key_of_a_current_member_is_renewed():
         await leader.kill()
         assert isinstance(await error_of(renew(leader.files.cert.read_bytes())), NoLeader)
         assert [member.contents() for member in cluster.members] == before
+
+
+async def test_a_ca_key_that_belongs_elsewhere_is_missed_only_if_a_member_had_it():
+    async with tls_cluster(ca=new_ca("nefia"), age=DUE, holder=None) as cluster:
+        first = cluster.members[0]
+        await first.daemon._certificates._find_holder([each.id for each in cluster.members])
+        assert not first.warning
+        write_files(first.directory, {CA_KEY: cluster.ca.key})
+        await soon(lambda: is_fresh(first))
+        (first.directory / CA_KEY).unlink()
+        await soon(lambda: "has the CA key" in first.warning)
+
+
+async def test_no_member_is_asked_below_feature_level_3(monkeypatch):
+    asked = []
+    monkeypatch.setattr(Replica, "feature_level", 2)
+    monkeypatch.setattr(Node, "ask_member", lambda *request: asked.append(request))
+    async with tls_cluster(age=DUE) as cluster:
+        holder, other, _ = cluster.members
+        await soon(lambda: is_fresh(holder))
+        await other.daemon._certificates._tick()
+        assert isinstance(await error_of(holder.ask("certificates")), NewerFormat)
+        assert (asked, is_fresh(other), other.warning) == ([], False, "")
 
 
 def test_a_certificate_is_due_at_half_of_its_life_unless_its_ca_ends_with_it(tmp_path):

@@ -158,8 +158,9 @@ def _show_revocation(node_id: str, result: dict[str, Any]) -> None:
     if locked or not shared:
         note(f"Its key is revoked. To rejoin, {node_id} needs a new one.")
         note(
-            "If it was stolen, replace the services' keys and tokens, and also the CA if "
-            "cluster-ca-key.pem was on it."
+            "If it was stolen, replace the services' keys and tokens, and the operator key (nefia "
+            "cert operator-key --replace). If cluster-ca-key.pem was on it, also run nefia cert "
+            "rotate-ca."
         )
     if shared:
         note(

@@ -16,6 +16,9 @@ from nefia.state.commands import PutStatement
 from nefia.state.records import Outcome, Refusal, Statement, TimeOutcome
 from nefia.state.tables import Table
 
+MAX_VERSION_STEP = 1_000_000
+"""Without this limit, one forged statement could use up all versions for good."""
+
 
 class StatementTable(Table[str, Statement]):
     """The statements by kind."""
@@ -31,6 +34,8 @@ class StatementTable(Table[str, Statement]):
             return Refusal(
                 "conflict", f'The cluster has version {old.version} of "{old.kind}" already.'
             )
+        if new.version > (old.version if old else 0) + MAX_VERSION_STEP:
+            return Refusal("invalid_argument", f"Version {new.version} is too far ahead.")
         self.put(new.kind, new)
         return TimeOutcome()
 
