@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
 import pytest
+from pyrage.x25519 import Identity
 
 from nefia.admin.why import degradations
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
@@ -313,7 +314,8 @@ def members(reader: Reader, site: Site) -> None:
 @scenario
 def backup(reader: Reader, site: Site) -> None:
     leader = site.serving()
-    reader.follow(on=leader)
+    leader.install("/run/home/backup.pub", str(Identity.generate().to_public()), 0o644)
+    reader.follow(2, on=leader)
     task = leader.call("queue_push", payload="a mistake")["task"]
     reader.follow(on=leader)
     assert site.cluster.wait_healthy().ask("queue_get", id=task["id"]) is None
