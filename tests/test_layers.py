@@ -122,6 +122,7 @@ LATE_IMPORTS = (
     "nefia.cli.mcp.models",
     "nefia.cli.mcp.server",
     "nefia.cli.mcp.tools",
+    "nefia.cli.rotate_ca",
 )
 """Commands that do more than ask a daemon import these only when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
