@@ -305,10 +305,34 @@ def switchover(reader: Reader, site: Site) -> None:
 @scenario
 def members(reader: Reader, site: Site) -> None:
     site.lead_with(site.nodes[0])
-    reader.follow(3)
+    reader.follow(2)
     reader.follow(on=site.nodes[2])
     reader.follow()
     assert [member["voter"] for member in site.serving().call("members")["members"]] == [True] * 3
+
+
+@scenario
+def config_push(reader: Reader, site: Site) -> None:
+    pusher = site.nodes[1]
+    pusher.config.write_text(json.dumps(parse(pusher.config.read_text()) | IDLE))
+    reader.follow(on=pusher)
+    assert [parse(node.config.read_text())["services"] for node in site.nodes] == [
+        IDLE["services"]
+    ] * 3
+    assert [each["name"] for each in site.serving().call("service_list")["services"]] == ["idle"]
+
+
+@scenario
+def witness(reader: Reader, site: Site) -> None:
+    spare, clear = site.spare, "rm -rf /etc/nefia/* /var/lib/nefia/{cluster,members.json}"
+    holder = next(n for n in site.nodes if n.path("/etc/nefia/cluster-ca-key.pem").exists())
+    spare.type(clear)
+    spare.type(re.search("nefia cluster join .*", reader.type(reader.take(), holder))[0])
+    spare.type("systemctl start nefia")
+    at_leisure(lambda: not degradations(spare.status()), "the witness is healthy")
+    site.serving().type("nefia cluster remove-peer --id node-4")
+    spare.type("systemctl stop nefia")
+    spare.type(clear)
 
 
 @scenario
