@@ -60,7 +60,10 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
 
     config, salt = _load_for_push(setup), os.urandom(SALT_BYTES)
     digest = digest_of(pack(config, salt))
-    cluster_id = setup.ask("status", timeout=None)["cluster_id"]
+    status = setup.ask("status", timeout=None)
+    cluster_id, versions = status["cluster_id"], status.get("config_version")
+    if versions and versions["node"] != versions["cluster"]:
+        note(f"warning: this node lacks version {versions['cluster']}, which this push may undo.")
 
     def ask(action: str, audience: str, version: int) -> dict[str, Any]:
         statement = encode_statement(sign(directory_of(config), audience, KIND, version, digest))

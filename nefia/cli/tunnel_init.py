@@ -130,8 +130,8 @@ def init(
     line(f"Wrote {file} ({', '.join(map(str, addresses))}, UDP port {port}).")
     line(f"Added {names} to {path}.")
     note(
-        f"Next: open UDP port {port}, start or restart nefia, and run nefia tunnel add NAME. Nodes "
-        "that join later get both files. Copy the file and the services to members that exist."
+        f"Next: open UDP port {port}, start or reload nefia, and run nefia tunnel add NAME. Nodes "
+        "that join later get both files. For existing members, run nefia config push."
     )
 
 

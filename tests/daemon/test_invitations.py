@@ -399,3 +399,26 @@ async def test_a_disk_that_refuses_writes_does_no_harm(
 
     monkeypatch.setattr(invitations, "write_file", refuse)
     assert (await join(*await place.invite()))["node_id"] == "node-2"
+
+
+async def test_a_witness_gets_no_files_and_no_operator_key(place: Place) -> None:
+    script, path = place.directory / "job.sh", place.directory / "nefia.yaml"
+    script.write_text("#!/bin/sh\n")
+    script.chmod(0o700)
+    path.write_text(path.read_text().replace('["true"]', json.dumps([str(script)])))
+    answers = []
+    for node_id, witness in (("server", False), ("witness", True)):
+        invited = await place.inviter.invite(node_id, witness, "sealed")
+        answers.append(await join(invited["address"], Token.parse(invited["token"])))
+    server, witness = answers
+    assert [(each["path"], each["mode"]) for each in server["files"]] == [(str(script), 0o700)]
+    assert server["sealed_key"] == "sealed"
+    assert (witness["files"], witness["sealed_key"]) == ([], "")
+    assert "services" not in witness["shared"]
+
+
+async def test_the_invitations_of_an_earlier_version_are_kept(place: Place) -> None:
+    saved = {"node_id": "node-2", "secret": "00", "until": time.time() + 60, "key": ""}
+    (place.directory / invitations.FORMAT_1_NAME).write_text(json.dumps([saved]))
+    inviter = Inviter(place.inviter._config, lambda: cast(Node, place.member))
+    assert [each.node_id for each in inviter._unexpired()] == ["node-2"]

@@ -63,3 +63,27 @@ def test_a_plain_daemon_imports_only_what_it_needs() -> None:
         "trio_websocket",
     }
     assert loaded & off == set()
+
+
+def test_a_sighup_during_the_start_becomes_a_reload(tmp_path: Path) -> None:
+    """The signal comes right after nefia.yaml was read, with a change that must not be lost."""
+    program = """
+import os, signal, sys
+from nefia import cli, config
+load = config.load
+def load_then_change(path, **arguments):
+    config.load, loaded = load, load(path, **arguments)
+    path.write_text("priority: 7")
+    os.kill(os.getpid(), signal.SIGHUP)
+    return loaded
+config.load = load_then_change
+cli.main()
+"""
+    (tmp_path / "nefia.yaml").touch()
+    options = ["--config", tmp_path / "nefia.yaml", "--state-dir", tmp_path]
+    argv = [sys.executable, "-c", program, "daemon", *options]
+    with subprocess.Popen(argv, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("configuration_reloaded" in line for line in process.stderr)
+        finally:
+            process.kill()

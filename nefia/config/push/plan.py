@@ -58,7 +58,7 @@ class Plan:
         services = there.sub(lambda _: here, bundle.services)
         try:
             return cls(with_services_of(current_text(config), services), files)
-        except (YAMLError, TypeError, AttributeError):
+        except (YAMLError, ValueError, TypeError, AttributeError, RecursionError):
             # The parser's own message would quote a line, which may hold a secret.
             _load(config, config.path)
             raise InvalidConfiguration(

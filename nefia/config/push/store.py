@@ -90,8 +90,8 @@ class PushStore:
         self._put(JOURNAL, json.dumps(record | {"paths": [*map(str, files)]}).encode())
         self.finish()
         for each in self._directory.glob("*-*.bundle"):
-            if int(each.name.partition("-")[0]) < version.number:
-                with suppress(OSError):
+            with suppress(OSError, ValueError):
+                if int(each.name.partition("-")[0]) < version.number:
                     each.unlink()
 
     def finish(self) -> None:

@@ -76,10 +76,16 @@ class Receiver:
         self._disk = trio.CapacityLimiter(1)
 
     async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
-        """Run `function` in a thread. One runs at a time, even if its caller was cancelled."""
-        return await trio.to_thread.run_sync(
-            function, *arguments, abandon_on_cancel=True, limiter=self._disk
-        )
+        """Run `function` in a thread. One runs at a time, even if its caller was cancelled.
+
+        Raises Permission in place of an OSError, which must not end the daemon.
+        """
+        try:
+            return await trio.to_thread.run_sync(
+                function, *arguments, abandon_on_cancel=True, limiter=self._disk
+            )
+        except OSError as error:
+            raise Permission(str(error)) from None
 
     # This node's version.
 

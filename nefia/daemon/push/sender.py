@@ -39,6 +39,8 @@ from nefia.state.records import Statement
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
 """How long a member may take for one request, and the cluster to elect a leader for the commit."""
+LEADER_SECONDS = 5.0
+"""How long a push waits for the end of an election before it begins."""
 RETRY_SECONDS = 0.5
 RESUME_SECONDS = 600
 """For this long after its confirmation, an interrupted push continues by itself. Later it would
@@ -70,7 +72,7 @@ class Sender:
 
     async def check(self, statement: Statement, salt: bytes) -> dict[str, Any]:
         """Have all reachable members check this node's files. Raises NefiaError if any refuses."""
-        self._require_ready()
+        await self._require_ready()
         async with self._one_push:
             await self._receiver.verify(statement, is_check=True)
             data = await self._receiver.on_disk(_pack, self._config(), statement, salt)
@@ -98,7 +100,7 @@ class Sender:
 
     async def push(self, statement: Statement, salt: bytes) -> dict[str, Any]:
         """Store and commit this node's files, and wait for the members. Raises NefiaError."""
-        self._require_ready()
+        await self._require_ready()
         receiver, version = self._receiver, version_of(statement)
         async with self._one_push:
             await receiver.verify(statement, is_check=False)
@@ -183,7 +185,7 @@ class Sender:
                 _log.info("push_committed", version=statement.version)
                 return
 
-    def _require_ready(self) -> None:
+    async def _require_ready(self) -> None:
         node = self._node()
         node.replica.require_member()
         if not node.may_lead:
@@ -191,7 +193,7 @@ class Sender:
                 "this node is a witness, which has no services to push",
                 hint="run the command on a node that may lead",
             )
-        if node.replica.raft.leader_id is None:
+        if not await node.replica.until(lambda: bool(node.replica.raft.leader_id), LEADER_SECONDS):
             raise node.replica.not_leader()
         self._require_level()
 

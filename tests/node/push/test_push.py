@@ -148,6 +148,9 @@ async def test_a_push_that_one_node_refuses_changes_nothing(three):
 
     (three.directory("n2") / "nefia.yaml").write_text("priority: high\n")
     await refused(r"refused by n2:\n  n2: .*n2/etc/nefia.yaml:1: priority")
+    for broken in ("priority: 2026-13-45", "services: [5]", "services: 5", "a: [", "- list"):
+        (three.directory("n2") / "nefia.yaml").write_text(broken)
+        await refused("n2: .*nefia.yaml")
     three.edit("n2", "first")
     write_files(pin.parent, {OPERATOR_PIN: operator_key.new_files()[OPERATOR_PIN]}, replace=True)
     await refused("n3: the signature is not that of the operator key")

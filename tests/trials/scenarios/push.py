@@ -198,6 +198,28 @@ def killed(hub: Hub) -> None:
             until(lambda m=leader, w=word: reported(m) == w, "the leader runs that version")
 
 
+def history(hub: Hub) -> None:
+    """Neither an earlier snapshot nor a recovery changes the files or the trusted key."""
+    first, *others = form(hub)
+    hub.type(first, "nefia snapshot save /var/tmp/early.snapshot")
+    edit(hub, first, "", SECOND_IP)
+    hub.type(first, "nefia config push --yes")
+    before = files(hub)
+    hub.settled()
+    hub.type(first, "nefia snapshot restore /var/tmp/early.snapshot")
+    hub.settled()
+    assert (versions(hub), files(hub)) == ({1}, before)
+    for machine in others:
+        hub.switch_off(machine)
+    before = files(hub)
+    hub.type(first, "systemctl stop nefia")
+    hub.type(first, "nefia cluster recover --lost node-2 --lost node-3")
+    hub.type(first, "systemctl start nefia")
+    until(lambda: answers(hub, "10.99.0.20"), "the survivor runs the pushed services")
+    assert (versions(hub), files(hub)) == ({1}, before)
+    assert "Version 2 is in force" in hub.type(first, "nefia config push --yes")
+
+
 def witness(hub: Hub) -> None:
     """Two servers and a witness without WireGuard survive the loss of each."""
     first, _ = form(hub, 2)
@@ -229,4 +251,4 @@ def witness(hub: Hub) -> None:
                 hub.switch_on(machine)
 
 
-SCENARIOS = (change, refusals, killed, witness)
+SCENARIOS = (change, refusals, killed, history, witness)

@@ -1,0 +1,94 @@
+"""`nefia config push`, `invite` and `join` against real daemons with TLS, in one event loop."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from nefia.config import load
+from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
+from tests.cli.fake_daemon import run
+from tests.end_to_end.cluster import PATIENT
+from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
+from tests.processes import free_ports
+from tests.tls.cluster import soon, tls_cluster
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may push")
+TOKEN = "t" * 40
+
+
+async def nefia(config, *words):
+    return await trio.to_thread.run_sync(partial(run, "--config", str(config), *words))
+
+
+def add_reactor(member):
+    path, [port] = Path(member.setup.config), free_ports(1)
+    (member.directory / "token").write_text(TOKEN)
+    (member.directory / "token").chmod(0o600)
+    reactor = {"name": "r", "kind": "reactor", "listen": f"127.0.0.1:{port}", "token_file": "token"}
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"services": [reactor]}))
+
+
+async def joined(inviter, directory, *options):
+    """Invite a machine and join it. Return its files."""
+    invited = await nefia(inviter.setup.config, "cluster", "invite", directory.name, *options)
+    words = shlex.split(invited.stdout)[1:]
+    place = ("--state-dir", str(directory / "state"), "--addr", "127.0.0.1:7")
+    result = await nefia(directory / "nefia.yaml", *words, *place)
+    assert result.exit_code == 0, result.stderr
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+
+
+async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
+    async with tls_cluster(formed=False) as cluster:
+        for member in cluster.members:
+            member.configure(raft=PATIENT)
+        await cluster.form()
+        first, second, without_key = cluster.members
+        add_reactor(second)
+        before = [member.contents() for member in cluster.members]
+        push = partial(nefia, second.setup.config, "config", "push")
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "geteuid", lambda: 1000)
+            assert "only root may push" in (await push("--yes")).stderr
+        refused = await nefia(without_key.setup.config, "config", "push", "--yes")
+        assert "has no operator key" in refused.stderr
+        assert "Add --yes" in (await push()).stderr
+        shown = await push("--dry-run")
+        assert "node-1:\n  service r: added\n" in shown.stdout
+        assert TOKEN not in shown.output
+        assert [member.contents() for member in cluster.members] == before
+
+        pushed = await push("--yes")
+        assert "Version 1 is in force on node-1, node-2, node-3." in pushed.stdout
+        await soon(lambda: [each["state"] for each in first.node.services.status()] == ["running"])
+        assert without_key.node.status()["config_version"] == {"cluster": 1, "node": 1}
+
+        ours, trust = first.contents(), (OPERATOR_PIN, STATEMENTS)
+        server = await joined(first, cluster.directory / "server")
+        assert all(server[name] == ours[name] for name in (OPERATOR_KEY, *trust))
+        [saved] = (first.directory / "state").glob("invitations*")
+        assert ours[OPERATOR_KEY].split(b"\n")[1] not in saved.read_bytes()
+
+        witness = await joined(first, cluster.directory / "witness", "--witness")
+        assert all(witness[name] == ours[name] for name in trust)
+        assert OPERATOR_KEY not in witness
+        path = cluster.directory / "witness/nefia.yaml"
+        config = load(path, state_dir=None, environ={}, is_root=True)
+        assert (config.cluster.may_lead, config.services) == (False, ())
+
+        os.chown(first.directory / OPERATOR_KEY, 1000, 0)
+        assert OPERATOR_KEY not in await joined(first, cluster.directory / "without")
+
+
+async def test_a_push_needs_tls(tmp_path):
+    address = "127.0.0.1:7"
+    own = {"enabled": True, "node_id": "a", "bind_addr": address, "advertise_addr": address}
+    (tmp_path / "nefia.yaml").write_text(json.dumps({"cluster": own}))
+    assert "a push needs TLS" in (await nefia(tmp_path / "nefia.yaml", "config", "push")).stderr
