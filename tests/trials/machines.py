@@ -211,9 +211,10 @@ def all_scenarios() -> dict[str, Callable[[Hub], None]]:
 
 def run_scenarios(chosen: dict[str, Callable[[Hub], None]], release: str, directory: Path) -> None:
     image = image_of_checkout(release, directory)
-    for name, scenario in chosen.items():
+    for number, (name, scenario) in enumerate(chosen.items()):
         print(f"== {name}", flush=True)
-        with Hub(directory / name, image) as hub:
+        # The name would make the path of an admin socket longer than 107 bytes.
+        with Hub(directory / str(number), image) as hub:
             scenario(hub)
         print(f"== {name} passed", flush=True)
 
