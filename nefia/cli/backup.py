@@ -73,7 +73,13 @@ def backup(
     files = {path: _read(path) for path in _paths_of(config, manifest)}
     keys = [*map(encryption.parse_recipient, recipients)]
     secret = keys or passphrase(passphrase_file, is_new=True)
-    snapshot = b"".join(as_one_file(*current_snapshot(setup, config.data_dir, timeout)))
+    source, saved_ms = current_snapshot(setup, config.data_dir, timeout)
+    if not saved_ms and file.exists():
+        raise Conflict(
+            f"{file} may have a newer state than that snapshot",
+            hint="start the daemon, or choose another name",
+        )
+    snapshot = b"".join(as_one_file(source, saved_ms))
     summary = summarize(snapshot)
     packed = archive.pack(archive.Backup(manifest, snapshot, files), int(time.time()))
     sealed = encryption.encrypt(packed, secret)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import grp
 import os
+import pwd
 import shutil
 import socket
 import time
@@ -121,13 +123,10 @@ def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Ba
 
 
 def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
-    from nefia.state.records import PeerState
-
-    info, now_ms = summary.info, summary.cluster_ms_at(time.time_ns() // 1_000_000)
+    info, active = summary.info, {*summary.active_peers(time.time_ns() // 1_000_000)}
     counts = {each.kind: each.count for each in info.kinds}
-    active = [p for p in summary.peers if p.state(info.described.cluster_ms) is PeerState.ACTIVE]
-    kept = [peer.name for peer in active if peer.state(now_ms) is PeerState.ACTIVE]
-    expired = [peer.name for peer in active if peer.state(now_ms) is not PeerState.ACTIVE]
+    kept = [peer.name for peer in active]
+    expired = [peer.name for peer in summary.active_peers(summary.utc_ms) if peer not in active]
     line(f"{file} was made on {manifest.node_id}, and has the state of {dated(summary)}.")
     line(f"It has {counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks.")
     line(f"Tunnel peers, besides those in the tunnels' files: {named(sorted(kept))}.")
@@ -347,20 +346,26 @@ def _write(path: Path, file: File, undo: ExitStack) -> None:
                 directory.mkdir()
                 undo.callback(directory.rmdir)
                 directory.chmod(0o755)  # A service may run as another user.
-        if path.exists():
-            undo.callback(write_file, path, path.read_bytes(), path.stat().st_mode & 0o777)
-        else:
+        if not path.exists():
             undo.callback(path.unlink, missing_ok=True)
+        elif (before := path.read_bytes()) == file.content:
+            return
+        else:
+            undo.callback(write_file, path, before, path.stat().st_mode & 0o777)
         write_file(path, file.content, file.mode)
         if file.user or file.group:
-            shutil.chown(path, file.user or os.geteuid(), file.group or os.getegid())
+            user = pwd.getpwnam(file.user).pw_uid if file.user else -1
+            group = grp.getgrnam(file.group).gr_gid if file.group else -1
+            os.chown(path, user, group, follow_symlinks=False)
     except Permission as error:
         raise Permission(error.message, hint="run the command as root") from None
     except OSError as error:
         raise Permission(f"{path} cannot be written: {error.strerror}") from None
-    except LookupError as error:
-        hint = "create it, and run the command again"
-        raise Permission(f"{path} cannot be given to its owner: {error}", hint=hint) from None
+    except KeyError:
+        raise Permission(
+            f"{path} belonged to {file.user}:{file.group}, which this machine does not know",
+            hint="create that user or group, and run the command again",
+        ) from None
 
 
 def _empty(data_dir: Path) -> None:

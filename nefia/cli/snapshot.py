@@ -162,8 +162,8 @@ def restore(
 def _dropped_peers(
     setup: Setup, summary: Summary, status: dict[str, Any], timeout: float | None
 ) -> Iterator[str]:
-    """Yield a sentence for each tunnel with peers that the snapshot lacks."""
-    kept = {(peer.service, peer.public_key) for peer in summary.peers if not peer.is_undone}
+    """Yield a sentence for each tunnel with peers that are not active in the snapshot."""
+    kept = {(p.service, p.public_key) for p in summary.active_peers(time.time_ns() // 1_000_000)}
     for name in (s["name"] for s in status.get("services", ()) if s["kind"] == "wireguard"):
         params = {"service": name, "consistency": "local", "timeout": timeout}
         try:

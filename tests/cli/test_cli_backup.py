@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import socket
 import tarfile
@@ -154,13 +155,16 @@ def loaded():
     return trio.run(load)
 
 
-def test_a_lost_node_is_restored(machine: Machine) -> None:
-    lost = machine.lose()
+def test_a_lost_node_is_restored(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    then_ns = time.time_ns() - 3 * DAY_MS * 1_000_000
+    with monkeypatch.context() as patch:
+        patch.setattr("time.time_ns", lambda: then_ns)
+        lost = machine.lose()
     assert machine.file.stat().st_mode & 0o777 == 0o600
     assert b"PRIVATE KEY" not in machine.file.read_bytes()
     restored = machine.restore("--yes")
     assert restored.exit_code == 0, restored.stderr
-    assert f"has the state of {time.strftime('%Y-', time.gmtime())}" in restored.stdout
+    assert "Z (3 days ago).\n" in restored.stdout
     assert "tunnels' files: laptop.\n" in restored.stdout
     assert "expired since, and are dropped: visitor.\n" in restored.stdout
     assert "Members that are dropped: node-2.\n" in restored.stdout
@@ -285,6 +289,17 @@ def test_a_failure_at_the_end_is_undone(machine: Machine, monkeypatch: pytest.Mo
     assert machine.restore("--yes").exit_code == 0
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_file_keeps_its_group(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.chown(machine.etc / "bin/app.sh", group="daemon")
+    machine.lose()
+    with monkeypatch.context() as patch:
+        patch.setattr("grp.getgrnam", {}.__getitem__)
+        machine.refuses(lambda: machine.restore("--yes"), "app.sh belonged to :daemon")
+    assert machine.restore("--yes").exit_code == 0
+    assert (machine.etc / "bin/app.sh").group() == "daemon"
+
+
 def test_at_another_address(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     machine.lose()
     monkeypatch.setattr("nefia.cli.restore._is_local", lambda host: host == "127.0.0.2")
@@ -326,6 +341,16 @@ def test_certificates_of_another_ca_are_kept(machine: Machine, tmp_path: Path) -
     assert machine.restore("--yes").exit_code == 0
     found = machine.files()
     assert all(found[machine.etc / name] == lost[machine.etc / name] for name in (CA, CERT, KEY))
+
+
+def test_an_old_snapshot_replaces_no_backup(machine: Machine) -> None:
+    command = ("backup", str(machine.file), "--recipient", str(machine.identity.to_public()))
+    assert "No daemon is running here" in run(*command).stderr
+    first = machine.file.read_bytes()
+    assert "may have a newer state" in run(*command).stderr
+    assert machine.file.read_bytes() == first
+    assert machine.back_up().exit_code == 0
+    assert machine.file.read_bytes() != first
 
 
 def test_a_backup_is_refused(machine: Machine, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from nefia.base.errors import DataDamaged, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import format_second
 from nefia.state.consistency import checked
 from nefia.state.limits import MAX_UTC_MS
-from nefia.state.records import Counters, Event, TunnelPeer
+from nefia.state.records import Counters, Event, PeerState, TunnelPeer
 from nefia.storage import files
 from nefia.storage.snapshot.file_store import DATA_FILE, METADATA_FILE, SNAPSHOTS_DIRECTORY
 from nefia.storage.snapshot.format import (
@@ -50,6 +50,11 @@ class Summary:
         """Return the cluster time if the cluster had run until then, which extends no expiry."""
         passed_ms = max(utc_ms - self.changed_ms, 0) if self.changed_ms else 0
         return self.info.described.cluster_ms + passed_ms
+
+    def active_peers(self, utc_ms: int) -> list[TunnelPeer]:
+        """Return the peers that are neither removed nor expired at that time."""
+        now_ms = self.cluster_ms_at(utc_ms)
+        return [peer for peer in self.peers if peer.state(now_ms) is PeerState.ACTIVE]
 
 
 def newest_in(data_dir: Path) -> Path:
