@@ -19,7 +19,7 @@ def newest_segment(log: Path) -> Path:
 
 
 def corrupt_entry(log: Path) -> None:
-    """Flip a bit in the first record."""
+    """Flip a bit in the first frame."""
     with newest_segment(log).open("r+b") as file:
         file.seek(BLOCK_BYTES + 200)
         byte = file.read(1)[0]
