@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.end_to_end.cluster import PATIENT
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, new_pair
 from tests.trials import killing_daemon
@@ -165,7 +167,8 @@ def refusals(hub: Hub) -> None:
 
 def killed(hub: Hub) -> None:
     """The leader dies at each step, of its own push and of a follower's. All nodes converge."""
-    form(hub, config=CONFIG)
+    # Only the kills are to move the leadership, also on a busy host.
+    form(hub, config=CONFIG.replace("cluster:\n", f"cluster:\n  raft: {json.dumps(PATIENT)}\n"))
     for machine in hub.machines:
         killing_daemon.install(machine)
         hub.type(machine, "systemctl daemon-reload && systemctl restart nefia")
