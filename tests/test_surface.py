@@ -41,6 +41,13 @@ CORRECTED = {"action queue_stats defaults limit to 250"}
 """That default silently left queues out. A client that follows the cursor gets the same queues."""
 
 
+NEW_DEFAULTS = {
+    f'key services[kind: {kind}].on_failure defaults to "retry"'
+    for kind in ("address", "command", "hook", "reactor", "wireguard")
+}
+"""`auto` differs from `retry` only where a service would stay down beside healthy nodes."""
+
+
 def listing(release):
     return set((FIXTURES / release / "surface.txt").read_text().splitlines())
 
@@ -72,7 +79,7 @@ def today():
 
 @pytest.mark.end_to_end
 def test_nothing_of_any_release_is_lost(today):
-    promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED
+    promised = set().union(*map(listing, DIGESTS)) - REPLACED_BY_C22B662 - CORRECTED - NEW_DEFAULTS
     assert lost(promised, today) == []
 
 

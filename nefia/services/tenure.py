@@ -30,7 +30,7 @@ import trio
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError
 from nefia.config import EXTERNAL_KINDS, ServiceConfig
-from nefia.config.schema.services import YIELD
+from nefia.config.schema.services import AUTO, YIELD
 from nefia.guard.ipc import FencingSupport
 from nefia.node.history import SERVICE, SERVICE_FAILED, SERVICES_RUNNING
 from nefia.node.node import Node
@@ -46,6 +46,7 @@ from nefia.services.interface import (
     TenureTask,
 )
 from nefia.services.supervisor import Supervised, Supervisor
+from nefia.state.cluster.placement import AUTO_FAILURES
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
 
@@ -118,8 +119,9 @@ class TenureManager(LeaderServices):
         self._waits_for = ""
         """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
-        self._yield_wanted = trio.Event()
-        """Set when a service with `on_failure: yield` has failed."""
+        self._to_move: dict[str, str] = {}
+        """The services whose failures call for another node, each with its `on_failure`."""
+        self._move_wanted = trio.Event()
         self._stopped = trio.Event()
         """Set while there is no tenure."""
         self._stopped.set()
@@ -177,6 +179,10 @@ class TenureManager(LeaderServices):
     def all_work(self) -> bool:
         return self.supervisor.all_work
 
+    def running_seconds(self, name: str) -> float:
+        running = (each for each in self.supervisor.all if each.state is ServiceState.RUNNING)
+        return next((self._clock.now() - each.since for each in running if each.name == name), 0.0)
+
     def view(self, name: str) -> dict[str, Any]:
         self.supervisor.find(name)
         return next(each for each in self.status() if each["name"] == name)
@@ -222,7 +228,7 @@ class TenureManager(LeaderServices):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_history)
             nursery.start_soon(self._follow_stopped_services)
-            nursery.start_soon(self._yield_on_failure)
+            nursery.start_soon(self._move_on_failure)
             await self._await_previous_tenures()
             await self._await_better_leader()
             await self._tenures(term)
@@ -297,11 +303,16 @@ class TenureManager(LeaderServices):
             self.supervisor.want(member_health.placement.stopped)
             await changed.wait()
 
-    async def _yield_on_failure(self) -> None:
+    async def _move_on_failure(self) -> None:
+        placement, self._to_move = self._node.placement, {}
         while True:
-            self._yield_wanted = trio.Event()
-            await self._yield_wanted.wait()
-            await self._node.placement.service_failed()
+            self._move_wanted = trio.Event()
+            await self._move_wanted.wait()
+            while self._to_move:
+                name, on_failure = self._to_move.popitem()
+                await (
+                    placement.service_failed() if on_failure == YIELD else placement.give_up(name)
+                )
 
     async def _commit(self, command: Command) -> None:
         """Retry until the command is committed. Losing the leadership cancels this."""
@@ -338,6 +349,7 @@ class TenureManager(LeaderServices):
             end = _End.NO_GUARD
         finally:
             self._scope, self._begun = None, False
+            self._report_uptime()
             if end is not _End.RELEASED:
                 await self._stop_at_once(end.value)
             self._stopped.set()
@@ -374,6 +386,7 @@ class TenureManager(LeaderServices):
             if self._before_services is not None:
                 await nursery.start(self._before_services)
             nursery.start_soon(self.supervisor.run, tenure)
+            self._report_uptime()
             await self._stop_wanted.wait()
             nursery.cancel_scope.cancel()
         if lost:
@@ -425,6 +438,7 @@ class TenureManager(LeaderServices):
         event: dict[str, Any] = {"event": "service", "name": each.name, "state": each.state.value}
         event |= {"term": each.term, "error": each.error or None}
         self._node.watchers.publish("service", event)
+        self._report_uptime()
         if each.state is ServiceState.RUNNING:
             self._record(SERVICE, f"{each.name} runs")
             if self.supervisor.all_run:
@@ -433,12 +447,20 @@ class TenureManager(LeaderServices):
         elif each.state is ServiceState.STOPPED:
             self._record(SERVICE, f"{each.name} has stopped")
 
+    def _report_uptime(self) -> None:
+        if self._scope is not None and self._stop_reason is None and self.supervisor.all_run:
+            self._node.failovers.services_up()
+        else:
+            self._node.failovers.services_down(min(self._clock.now(), self._lease_end))
+
     def _on_failure(self, each: Supervised) -> None:
         """Record a failure. Further failed starts count as the same failure."""
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
-        if each.service.config.on_failure == YIELD:
-            self._yield_wanted.set()
+        on_failure = each.service.config.on_failure
+        if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
+            self._to_move[each.name] = on_failure
+            self._move_wanted.set()
 
     def _record(self, kind: str, detail: str) -> None:
         self._pending_events.append((kind, detail))

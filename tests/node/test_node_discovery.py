@@ -133,7 +133,11 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
         )
         nodes["n3"].drift_monitor.update(service | {"services[0].run": "b"})
         await trio.sleep(MAX_SECONDS_UNTIL_TOLD)
-    assert "warning" not in nodes["n1"].status()
+    assert (
+        nodes["n1"]
+        .status()["warning"]
+        .startswith("configuration of n3 differs from leader n1: services[0].run.")
+    )
     assert "warning" not in nodes["n2"].status()
     assert (
         nodes["n3"]

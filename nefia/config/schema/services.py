@@ -153,10 +153,11 @@ class ServiceBase:
         _STOP, "10s", "How long a planned stop may take before the remaining processes are killed."
     )
     on_failure: str = setting(
-        one_of(RETRY, YIELD),
-        RETRY,
+        one_of(AUTO, RETRY, YIELD),
+        AUTO,
         "What happens when the service fails. `retry` restarts it on this node, with backoff. "
-        "`yield` makes the leader switch over to another node.",
+        "`yield` makes the leader switch over to another node. `auto` switches over after three "
+        "failures in a row, to each node once for each configuration, and then acts like `retry`.",
     )
     env: tuple[tuple[str, str], ...] = field(
         default=(),

@@ -1,0 +1,122 @@
+"""`on_failure: auto` moves a service that keeps failing, to each node once."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.node.placement import leader_placement
+from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_placement import run_on
+
+
+@pytest.fixture
+async def services(nodes, nursery):
+    made = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3")
+    await run_on(made, "n1")
+    return made
+
+
+def stub(services, node, name):
+    return next(each for each in services.guards[node].services if each.config.name == name)
+
+
+def break_on(services, name, *nodes):
+    for node in nodes:
+        stub(services, node, name).broken = "iptables: command not found"
+        stub(services, node, name).fail()
+
+
+def repair(services, name):
+    for node in services.guards:
+        stub(services, node, name).broken = ""
+
+
+def leaders(services):
+    return [each.node_id for each in services.cluster.leaderships]
+
+
+async def test_a_node_that_cannot_start_a_service_makes_way(services):
+    break_on(services, "a", "n2")
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(5)
+    assert [life.node for life in services.lives.running()] == ["n1", "n1"]
+    assert len(stub(services, "n2", "a").tenures) == 3
+    members = (await services.cluster.ask("n3", "members"))["members"]
+    assert members[1]["unfit_because"] == "a has failed on it 3 times in a row"
+    assert not services.lives.overlaps()
+
+
+async def test_two_failures_move_nothing(services):
+    break_on(services, "b", "n1")
+    await trio.sleep(1)
+    assert services.cluster.up["n1"].node.services.view("b")["failures"] == 2
+    repair(services, "b")
+    await trio.sleep(5)
+    assert leaders(services) == ["n1"]
+
+
+async def test_a_common_fault_visits_each_node_once_for_each_configuration(services):
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(70)
+    assert leaders(services) == ["n1", "n2", "n3"]
+    assert [life.node for life in services.lives.lives if life.service == "a"] == ["n1", "n2", "n3"]
+    assert len(stub(services, "n3", "b").tenures) > 5
+    for process in services.cluster.up.values():
+        process.node.drift_monitor.update({"services[1].run": "other"})
+    await trio.sleep(45)
+    assert leaders(services) == ["n1", "n2", "n3", "n1", "n2"]
+
+
+@pytest.mark.parametrize("on_failure", ["auto", "yield"])
+async def test_a_common_fault_does_not_pin_another_service(services, on_failure):
+    stub(services, "n3", "a").config = evolve(
+        stub(services, "n3", "a").config, on_failure=on_failure
+    )
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(8)
+    break_on(services, "a", "n3")
+    await trio.sleep(8)
+    assert leaders(services) == ["n1", "n2", "n3", "n1"]
+
+
+async def test_two_nodes_with_different_faults_do_not_take_turns(services):
+    await services.cluster.ask("n1", "drain", id="n3")
+    break_on(services, "b", "n2")
+    break_on(services, "a", "n1")
+    await trio.sleep(20)
+    assert leaders(services) == ["n1", "n2"]
+
+
+async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(services):
+    services.prefer("n1", 90)
+    break_on(services, "a", "n1")
+    await trio.sleep(25)
+    assert leaders(services) == ["n1", "n2"]
+    repair(services, "a")
+    await services.cluster.ask("n2", "transfer_leader", to="n1")
+    await trio.sleep(3)
+    assert leaders(services) == ["n1", "n2", "n1"]
+    assert services.cluster.up["n1"].node.member_health.placement.attempts == {}
+
+
+async def test_a_node_that_comes_back_is_tried_too(services):
+    services.cluster.crash("n3")
+    break_on(services, "a", "n1", "n2")
+    await trio.sleep(10)
+    await services.cluster.restart("n3")
+    await run_on(services, "n3")
+    assert leaders(services) == ["n1", "n2", "n3"]
+
+
+@pytest.mark.parametrize("broken", [("n1", "n2"), ("n1", "n2", "n3")])
+async def test_a_failure_after_a_long_run_begins_a_new_round(services, monkeypatch, broken):
+    monkeypatch.setattr(leader_placement, "FAULT_EXPIRY_MS", 5000)
+    monkeypatch.setattr(leader_placement, "ATTEMPTS_CHECK_SECONDS", 1)
+    break_on(services, "a", *broken)
+    await trio.sleep(6)
+    repair(services, "a")
+    await trio.sleep(12)
+    break_on(services, "a", "n3")
+    await run_on(services, "n1")
+    assert leaders(services) == ["n1", "n2", "n3", "n1"]

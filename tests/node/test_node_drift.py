@@ -1,0 +1,117 @@
+"""A node whose configuration differs from the leader's shows, and gets the services last."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.admin.why import degradations
+from nefia.base.errors import CannotServe
+from nefia.node.placement.member_health import MemberHealth
+from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_placement import run_on
+
+OLD = {"cluster.raft.max_pool": "3", "services[0].address": "old"}
+NEW = OLD | {"services[0].address": "new"}
+
+
+async def configure(cluster, **settings):
+    for name, digests in settings.items():
+        cluster.up[name].node.drift_monitor.update(digests)
+    await trio.sleep(0.1)
+
+
+@pytest.fixture
+async def services(nodes, nursery):
+    """A virtual IP has been changed on all nodes but n2."""
+    made = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3")
+    await run_on(made, "n1")
+    await configure(nodes, n1=NEW, n2=OLD, n3=NEW)
+    return made
+
+
+async def test_the_leader_and_members_name_the_forgotten_node(services):
+    cluster = services.cluster
+    [problem] = degradations(await cluster.ask("n1", "status"))
+    assert problem.startswith("configuration of n2 differs from leader n1: services[0].address.")
+    answer = await cluster.ask("n3", "members")
+    assert [each["config_drift"] for each in answer["members"]] == [
+        None,
+        "services[0].address",
+        None,
+    ]
+    assert answer["warning"] == problem
+    await configure(cluster, n2=NEW)
+    assert degradations(await cluster.ask("n1", "status")) == []
+
+
+@pytest.mark.parametrize("cause", ["operator", "drain", "sigterm", "link", "failure", "crash"])
+async def test_the_services_pass_it_over(services, cause):
+    cluster = services.cluster
+    services.prefer("n2", 90)
+    await trio.sleep(0.1)
+    match cause:
+        case "operator":
+            await cluster.ask("n1", "transfer_leader")
+        case "drain":
+            await cluster.ask("n1", "drain", id="n1")
+        case "sigterm":
+            await cluster.leave("n1")
+        case "link":
+            services.links_down["n1"].set(True)
+        case "failure":
+            services.guards["n1"].services[0].broken = "it cannot"
+            services.guards["n1"].services[0].fail()
+        case "crash":
+            cluster.crash("n1")
+    await run_on(services, "n3")
+    assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
+
+
+async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_services(services):
+    cluster = services.cluster
+    services.prefer("n2", 90)
+    await trio.sleep(17)
+    for is_down in (True, False):
+        services.links_down["n3"].set(is_down)
+        await trio.sleep(0.5)
+    services.links_down["n1"].set(True)
+    await run_on(services, "n3")
+    assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
+
+
+async def test_it_is_refused_by_name_unless_no_other_node_is_eligible(services):
+    cluster = services.cluster
+    with pytest.raises(CannotServe, match=r"n2 differs from .* change: services\[0\].address"):
+        await cluster.ask("n1", "transfer_leader", to="n2")
+    assert len(services.lives.lives) == 2
+    await cluster.ask("n1", "drain", id="n3")
+    await cluster.ask("n1", "transfer_leader", to="n2")
+    await run_on(services, "n2")
+
+
+async def test_a_witness_differs_only_by_its_timeouts(nodes):
+    nodes.witnesses = {"n3"}
+    await nodes.form("n1", "n2", "n3")
+    await configure(nodes, n1=NEW, n2=NEW, n3={"cluster.raft.max_pool": "3"})
+    assert [each.node.drift_monitor.warning for each in nodes.up.values()] == ["", "", ""]
+    await configure(nodes, n3={"cluster.raft.max_pool": "4"})
+    assert "n3 differs from leader n1: cluster.raft" in nodes.up["n1"].node.drift_monitor.warning
+
+
+async def test_a_member_of_an_earlier_version_gets_only_the_report_that_it_knows(
+    nodes, monkeypatch
+):
+    exchanged, answer = set(), MemberHealth.answer
+
+    def noting(self, peer, request):
+        exchanged.add((self.node_id, request[0], (answered := answer(self, peer, request))[0]))
+        return answered
+
+    monkeypatch.setattr(MemberHealth, "answer", noting)
+    current, nodes.settings = nodes.settings, evolve(nodes.settings, features=2)
+    await nodes.form("n1", "n2", "n3")
+    nodes.settings = current
+    await nodes.restart("n3")
+    await trio.sleep(1)
+    assert {each for each in exchanged if each[0] != "n3"} == {("n1", 3, 3), ("n2", 3, 3)}

@@ -1,0 +1,152 @@
+"""Each failover has one record, whose downtime is what the services themselves have seen."""
+
+import time
+from itertools import count
+
+import pytest
+import trio
+from structlog import reset_defaults
+from structlog.testing import capture_logs
+
+from nefia.daemon.http.metrics import Meters
+from nefia.node import node
+from nefia.node.placement import failovers
+from nefia.services.reactor.cluster_events import event_of
+from tests.node.service_stubs import ServiceCluster
+from tests.node.test_node_placement import run_on
+
+HEARTBEAT_SECONDS = 0.1
+ROUNDING_SECONDS = 0.06
+
+
+@pytest.fixture
+async def services(nodes, nursery, monkeypatch):
+    """No two readings of a wall clock agree to within an hour."""
+    hours = count()
+    monkeypatch.setattr(node, "_utc_ms", lambda: round(time.time() + next(hours) % 7 * 3600) * 1000)
+    made = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3")
+    await run_on(made, "n1")
+    await trio.sleep(3)
+    return made
+
+
+async def records(services):
+    await services.cluster.until(lambda: len(services.lives.running()) == 2)
+    await trio.sleep(2)
+    events = services.cluster.up[services.cluster.leader].machine.history_after(0)
+    return [each for each in events if each.kind == "failover"]
+
+
+async def only_record(services, since, *, early=0.0):
+    """Check the downtime, which may begin that much before `since`, and return the rest."""
+    await services.cluster.until(
+        lambda: [life.begin > since for life in services.lives.running()] == [True, True]
+    )
+    [record] = await records(services)
+    down = max(life.begin for life in services.lives.running()) - since
+    error = failovers.facts_of(record)["downtime_ms"] / 1000 - down
+    assert -ROUNDING_SECONDS < error < early + ROUNDING_SECONDS
+    return record.detail.partition("; services down")[0]
+
+
+def power_off(services, name):
+    services.cluster.isolate(name)
+    services.cluster.crash(name)
+    services.guards[name].end_all()
+    return trio.current_time()
+
+
+async def test_the_first_start_is_no_failover(services):
+    assert await records(services) == []
+
+
+async def test_a_power_loss_shows_everywhere(services):
+    reset_defaults()
+    with capture_logs() as logs:
+        said = await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
+    leader, [record] = services.cluster.leader, await records(services)
+    assert said == f"n1 to {leader}: no heartbeat"
+    assert [each["summary"] for each in logs if each["event"] == "failover"] == [record.detail]
+    event = event_of(record, "cluster")
+    assert (event.type, event.data["from"], event.data["to"]) == ("nefia.failover", "n1", leader)
+    seconds = event.data["downtime_ms"] / 1000
+    assert record.detail.endswith(f"; services down {seconds} s")
+    status = await services.cluster.ask(services.cluster.follower(), "status")
+    assert status["last_failover"]["detail"] == record.detail
+    metrics = Meters().exposition(status, [], {}).decode()
+    assert f"\nnefia_last_failover_downtime_seconds {seconds}\n" in metrics
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_a_switchover_counts_from_the_first_stop(services, leaves):
+    services.guards["n1"].services[0].stop_seconds = 1.5
+    since = trio.current_time()
+    if leaves:
+        await services.cluster.leave("n1")
+    else:
+        await services.cluster.ask("n1", "transfer_leader", reason="a new kernel")
+    reason = "the daemon is stopping" if leaves else "a new kernel"
+    assert await only_record(services, since) == f"n1 to n2: switchover ({reason})"
+
+
+async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts(services):
+    for name in ("n1", "n2"):
+        services.guards[name].services[0].broken = "it cannot"
+    services.guards["n1"].services[0].fail()
+    said = await only_record(services, trio.current_time())
+    assert said == "n1 to n3: switchover (a has failed on it 3 times in a row)"
+
+
+async def test_a_successor_that_was_partitioned_asks_the_others(services):
+    await services.cluster.ask("n1", "drain", id="n3")
+    await trio.sleep(0.1)
+    services.cluster.cut("n1", "n2")
+    await trio.sleep(10)
+    await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
+    assert services.cluster.leader == "n2"
+
+
+async def test_a_heartbeat_that_a_frozen_member_reads_late_does_not_shorten_it(services):
+    services.cluster.pause("n3")
+    await trio.sleep(0.3)
+    services.cluster.pause("n1")
+    since = trio.current_time()
+    await trio.sleep(4)
+    # The frozen leader's last heartbeats are still on their way.
+    services.cluster.resume("n3")
+    services.cluster.net.heal()
+    await only_record(services, since, early=HEARTBEAT_SECONDS)
+
+
+async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(services):
+    services.cluster.crash("n2")
+    services.cluster.crash("n3")
+    await trio.sleep(20)
+    since = min(life.end for life in services.lives.lives)
+    await services.cluster.restart("n2")
+    assert (await only_record(services, since)).startswith("n1 to ")
+
+
+async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):
+    for name in ("n1", "n2", "n3"):
+        services.cluster.crash(name)
+    await trio.sleep(5)
+    for name in ("n2", "n3"):
+        await services.cluster.restart(name)
+    [record] = await records(services)
+    assert record.detail.endswith("; services down for an unknown time")
+    assert failovers.facts_of(record)["downtime_ms"] is None
+
+
+async def test_a_service_that_stays_down_does_not_suppress_the_record(services, monkeypatch):
+    monkeypatch.setattr(failovers, "PATIENCE_SECONDS", 5.0)
+    for name in ("n2", "n3"):
+        services.guards[name].services[1].broken = "it cannot"
+    power_off(services, "n1")
+    await trio.sleep(12)
+    services.guards[services.cluster.leader].services[1].broken = ""
+    [record] = await records(services)
+    assert record.detail.startswith("n1 to n")
+    assert ": no heartbeat; still down after " in record.detail
+    assert record.detail.endswith(" s: b")
