@@ -40,9 +40,7 @@ class DriftMonitor:
 
     _member_health: MemberHealth | None = None
 
-    def __init__(
-        self, clock: NodeClock, digests: Mapping[str, str], machine: str, **_: object
-    ) -> None:
+    def __init__(self, clock: NodeClock, digests: Mapping[str, str], machine: str) -> None:
         self._clock = clock
         self._machine = machine
         self._known: dict[str, tuple[str, Mapping[str, str]]] = {}
