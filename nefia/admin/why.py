@@ -253,7 +253,8 @@ def _restore_quorum(status: Status) -> str:
         )
     return (
         "Start the daemons that are down, or fix the network between the nodes. The cluster then "
-        "recovers by itself. If a majority is permanently lost, see nefia cluster recover."
+        "recovers by itself. If the nodes have new addresses, list them in cluster.peers on each "
+        "node, and restart it. If a majority is permanently lost, see nefia cluster recover."
     )
 
 

@@ -99,7 +99,8 @@ CASES: dict[str, tuple[dict[str, Any], list[str]]] = {
             "node-2 (10.99.0.2:9700) has been unreachable for 2m5s: nothing listens there.",
             "node-3 (10.99.0.3:9700) has been unreachable for 2m5s: its daemon was stopped.",
             "Start the daemons that are down, or fix the network between the nodes. The cluster "
-            "then recovers by itself. If a majority is permanently lost, see nefia cluster "
+            "then recovers by itself. If the nodes have new addresses, list them in cluster.peers "
+            "on each node, and restart it. If a majority is permanently lost, see nefia cluster "
             "recover.",
         ],
     ),
