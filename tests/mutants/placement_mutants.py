@@ -6,6 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 PREFERENCE = ("tests/raft/test_raft_preference.py",)
 PLACEMENT = ("tests/node/test_node_placement.py",)
+NODE = "tests/node/test_node_"
 NUMBER = 24
 
 PLACEMENT_MUTANTS = (
@@ -70,6 +71,69 @@ PLACEMENT_MUTANTS = (
         "        and progress.match_index >= enough\n",
         "",
         PLACEMENT,
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a removed service outlives the lease",
+        "nefia/services/supervisor.py",
+        "        for each in (*self._removed, *self.all):\n            if not each.is_external:\n",
+        "        for each in self.all:\n            if not each.is_external:\n",
+        (f"{NODE}reload.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a removed service outlives a switchover",
+        "nefia/services/supervisor.py",
+        "(*self._removed, *reversed(self.all))",
+        "reversed(self.all)",
+        (f"{NODE}reload.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a node that is held starts services",
+        "nefia/services/supervisor.py",
+        "each.is_wanted and (hold :=",
+        "False and (hold :=",
+        (f"{NODE}reload.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a node with drift gets the services",
+        "nefia/node/placement/leader_placement.py",
+        "            candidates = without_drift\n",
+        "            pass\n",
+        (f"{NODE}drift.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a failing service stays on its node",
+        "nefia/services/tenure.py",
+        "each.failures >= AUTO_FAILURES",
+        "False",
+        (f"{NODE}auto.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: two faults make two nodes take turns",
+        "nefia/node/placement/leader_placement.py",
+        "return there < here and not",
+        "return not",
+        (f"{NODE}auto.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
+        "services: a late heartbeat shortens the downtime",
+        "nefia/node/placement/failovers.py",
+        "(max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings))",
+        "min(e.now_ms - e.seen_ms for e in sightings)",
+        (f"{NODE}failover_record.py",),
         simulated=False,
     ),
 )

@@ -90,6 +90,20 @@ async def test_it_is_refused_by_name_unless_no_other_node_is_eligible(services):
     await run_on(services, "n2")
 
 
+async def test_a_witness_that_has_to_lead_passes_it_over_too(nodes, nursery):
+    nodes.witnesses = {"n4"}
+    services = ServiceCluster(nodes, nursery)
+    await nodes.form("n1", "n2", "n3", "n4")
+    await run_on(services, "n1")
+    await configure(nodes, n1=NEW, n2=OLD, n3=NEW)
+    services.prefer("n2", 90)
+    for name in ("n1", "n3"):  # The drifting node is the first to catch up with the witness.
+        nodes.disks[name].write_latency = lambda: 0.05
+    await nodes.up["n1"].node.transfers.transfer("n4", leaves=True)
+    await nodes.until(services.lives.running)
+    assert "n2" not in [each.node_id for each in nodes.leaderships]
+
+
 async def test_a_witness_differs_only_by_its_timeouts(nodes):
     nodes.witnesses = {"n3"}
     await nodes.form("n1", "n2", "n3")

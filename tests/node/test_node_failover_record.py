@@ -14,6 +14,7 @@ from nefia.node.placement import failovers
 from nefia.services.reactor.cluster_events import event_of
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
+from tests.node.test_node_reload import A, B
 
 HEARTBEAT_SECONDS = 0.1
 ROUNDING_SECONDS = 0.06
@@ -59,6 +60,20 @@ def power_off(services, name):
 
 async def test_the_first_start_is_no_failover(services):
     assert await records(services) == []
+
+
+async def test_a_time_without_services_is_no_downtime(nodes, nursery):
+    services = ServiceCluster(nodes, nursery, names=())
+    await nodes.form("n1", "n2", "n3")
+    for old, new in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
+        await nodes.ask(old, "transfer_leader", to=new)
+        await trio.sleep(1)
+    for name in ("n1", "n2", "n3"):
+        await services.reload(name, A, B)
+    assert await records(services) == []
+    since = trio.current_time()
+    await nodes.ask("n1", "transfer_leader", to="n2")
+    assert await only_record(services, since) == "n1 to n2: switchover"
 
 
 async def test_a_power_loss_shows_everywhere(services):

@@ -261,7 +261,8 @@ async def test_a_service_is_stopped_on_whichever_node_leads(services: ServiceClu
 async def test_a_failing_service_that_is_stopped_blocks_no_leader(
     services: ServiceCluster,
 ) -> None:
-    services.guards["n2"].services[0].broken = "it never starts"
+    stub = services.guards["n2"].services[0]
+    stub.config, stub.broken = evolve(stub.config, on_failure="retry"), "it never starts"
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     await trio.sleep(3)
     await services.cluster.ask("n2", "service_stop", name="a")

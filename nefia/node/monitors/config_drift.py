@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import structlog
 import trio
 
-from nefia.base.clock import NodeClock
+from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.text import printable
 from nefia.config.diff import differing, listed
@@ -38,15 +38,14 @@ class DriftMonitor:
     (`Welcome.machine`).
     """
 
-    _member_health: MemberHealth | None = None
+    _health: MemberHealth
 
     def __init__(self, clock: NodeClock, digests: Mapping[str, str], machine: str) -> None:
         self._clock = clock
         self._machine = machine
         self._known: dict[str, tuple[str, Mapping[str, str]]] = {}
         """For each other member, the digest that it last had, and the digests of its keys."""
-        self._logged: list[str] = []
-        self.update(digests)
+        self._set(digests)
 
     def attach(
         self,
@@ -55,26 +54,32 @@ class DriftMonitor:
         ask: Callable[[str, bytes, float], Awaitable[bytes]],
     ) -> None:
         """Take the parts that are built later, because the mesh needs `digest`."""
-        self._member_health, self._met, self._ask = member_health, met, ask
+        self._health, self._met, self._ask = member_health, met, ask
         member_health.drift_of = self._drift_of
         member_health.update(settings=self.digest)
 
     def update(self, digests: Mapping[str, str]) -> None:
-        """Set the digest of each key, at the start and after a reload."""
+        """Set the digest of each key after a reload."""
+        self._set(digests)
+        self._health.update(settings=self.digest)
+
+    def _set(self, digests: Mapping[str, str]) -> None:
         self.digests = dict(digests)
         own = f"/{self._machine}" if self._machine else ""
         self.digest = digest_of(sorted(self.digests.items())) + own
-        if self._member_health is not None:
-            self._member_health.update(settings=self.digest)
 
     def update_files(self, files: Mapping[str, str]) -> None:
         """Replace the digests of files, whose keys are absolute paths."""
         self.update({key: it for key, it in self.digests.items() if key[0] != "/"} | dict(files))
 
     async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_members)
+            nursery.start_soon(self._log_drift)
+
+    async def _follow_members(self) -> None:
         """Keep the members' settings known, until cancelled."""
-        if (health := self._member_health) is None:
-            return
+        health = self._health
         while True:
             changed = health.changed
             self._known = {peer: it for peer, it in self._known.items() if peer in health.members}
@@ -85,12 +90,20 @@ class DriftMonitor:
                     elif self._settings_of(peer) is None:
                         nursery.start_soon(self._fetch, peer, digest)
             health.refresh()
-            keys = self._keys_of(health.node_id) or []
-            if keys and keys != self._logged:
-                _log.warning("settings_differ", leader=health.leader_id, keys=keys)
-            self._logged = keys
             with self._clock.deadline_scope(self._clock.now() + CHECK_SECONDS):
                 await changed.wait()
+
+    async def _log_drift(self) -> None:
+        """Log this node's drift once it has lasted, since every change causes some at first."""
+        before = logged = None
+        while True:
+            await sleep(self._clock, CHECK_SECONDS)
+            keys = self._keys_of(self._health.node_id)
+            if keys == before != logged:
+                logged = keys
+                if keys:
+                    _log.warning("settings_differ", leader=self._health.leader_id, keys=keys)
+            before = keys
 
     async def _fetch(self, peer: str, digest: str) -> None:
         try:
@@ -98,11 +111,6 @@ class DriftMonitor:
             self._known[peer] = digest, part_of(result_of(answer), "settings", dict[str, str])
         except NefiaError as error:
             _log.debug("settings_not_compared", peer=peer, reason=error.message)
-
-    @property
-    def _health(self) -> MemberHealth:
-        assert self._member_health is not None
-        return self._member_health
 
     def _digest_of(self, node_id: str) -> str:
         """Return the member's latest digest, or "" if it has never been met."""
@@ -139,8 +147,7 @@ class DriftMonitor:
     @property
     def warning(self) -> str:
         """The warning for the status, or "" if no drift is known. A leader's names the members."""
-        if (health := self._member_health) is None:
-            return ""
+        health = self._health
         node_id, leader_id = health.node_id, health.leader_id
         if node_id == leader_id:
             found = [

@@ -7,6 +7,7 @@ downtime counts from the last heartbeat that any member received from it.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -30,14 +31,14 @@ from nefia.node.history import (
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.services import LeaderServices
 from nefia.state.codec import Codec, Malformed
+from nefia.state.limits import MAX_TIME_MS
 from nefia.state.records import Event
 
 FEATURE_LEVEL = 3
 ASK_SECONDS = 0.5
 PATIENCE_SECONDS = 60.0
-"""If the services do not all run this long after the election, the record is written anyway."""
+"""If the services do not all run this long after their start, the record is written anyway."""
 MAX_MESSAGE_BYTES = 256
-MAX_TIME_MS = 2**53
 
 _DETAIL = re.compile(r"(\S+) to \S+: .*?(?:; services down ([0-9]+\.[0-9]+) s)?", re.DOTALL)
 
@@ -64,7 +65,7 @@ class LastSeen:
     """The member ran the services itself."""
 
     def __attrs_post_init__(self) -> None:
-        if not (0 <= self.seen_ms <= self.now_ms < MAX_TIME_MS and self.node_id.isprintable()):
+        if not (0 <= self.seen_ms <= self.now_ms and self.node_id.isprintable()):
             raise ValueError("the times or the node of a sighting are invalid")
 
 
@@ -145,7 +146,7 @@ class FailoverRecorder:
                 last.is_open = False
             elif not serves:
                 self._see(term, last.node_id, self._clock.now()).is_open = False
-        if serves and raft.leader_id not in (None, raft.node_id):
+        if serves and raft.leader_id not in (None, raft.node_id) and math.isfinite(raft.heard_at):
             self._see(raft.term, raft.leader_id or "", raft.heard_at)
 
     @staticmethod
@@ -179,11 +180,14 @@ class FailoverRecorder:
 
     async def record(self, term: int) -> None:
         """Wait until the services run here, and record how this term's leader got them."""
-        if not await self._await_services(term) or self._replica.feature_level < FEATURE_LEVEL:
+        health = self._member_health
+        if health.own.may_lead and not (health.own.services or health.placement.services):
+            await self._lead_without_services()
+        await self._await_services(term)
+        if self._replica.feature_level < FEATURE_LEVEL:
             return
-        down = [
-            e["name"] for e in self._services().status() if e["wanted"] and e["state"] != "running"
-        ]
+        states = self._services().status()
+        down = [each["name"] for each in states if each["wanted"] and each["state"] != "running"]
         is_up = term in self._sightings
         sightings = await self._collect(term, self._sightings[term].at if is_up else None)
         node_id = self._replica.raft.node_id
@@ -196,20 +200,22 @@ class FailoverRecorder:
             if (last := _newest(self._events(), FAILOVER)) and last.term == term:
                 return  # It was committed after all.
 
-    async def _await_services(self, term: int) -> bool:
-        """Wait until all services have run, or have had their time. Return False without any."""
-        health, deadline = self._member_health, self._clock.now() + PATIENCE_SECONDS
-        if health.own.may_lead and not (health.own.services or health.placement.services):
-            self.services_up()  # The time without services is no downtime.
-            return False
-        with self._clock.deadline_scope(deadline):
+    async def _lead_without_services(self) -> None:
+        """Count the time without services as uptime, until cancelled. Some may be added later."""
+        self.services_up()
+        try:
+            await trio.sleep_forever()
+        finally:
+            self.services_down(self._clock.now())
+
+    async def _await_services(self, term: int) -> None:
+        """Wait until all services have run here, or the tenure has had its time."""
+        health = self._member_health
+        while not self._services().is_serving:
+            await health.changed.wait()
+        with self._clock.deadline_scope(self._clock.now() + PATIENCE_SECONDS):
             while term not in self._sightings:
                 await health.changed.wait()
-        while not self._services().is_serving:  # A drained leader starts nothing.
-            await health.changed.wait()
-            if self._services().is_serving:
-                return await self._await_services(term)
-        return True
 
     async def _collect(self, term: int, until: float | None) -> list[LastSeen]:
         """Ask all members. Each answer's `now_ms` is moved back to `until`, by default to now."""

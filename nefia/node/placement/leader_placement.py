@@ -142,7 +142,10 @@ class LeaderPlacement:
 
         A voter with configuration drift would undo a change, so it is the last resort.
         """
-        own, heard = self._own, followers.counting(self._replica.raft, self._clock.now())
+        own, raft, now = self._own, self._replica.raft, self._clock.now()
+        heard = followers.counting(raft, now)
+        if raft.leader and now < raft.leader.began_at + raft.options.leader_lease:
+            heard = frozenset(self._member_health.connected())  # Some have yet to answer.
         without_drift = [each for each in candidates if not each.eligibility.drift]
         may_stay = own.ability.is_eligible and not (self._given_up or self._has_yielded)
         if may_stay or any(

@@ -108,7 +108,7 @@ class MemberHealth:
         """Set, and replaced, whenever `placement` is reloaded."""
         self.node_id = replica.raft.node_id
         self.leader_id = ""
-        """The last known leader. Drift is measured against it, during an election too."""
+        """The last known leader other than a witness. Drift is measured against it."""
         self.drift_of: Callable[[str], str] = lambda node_id: ""
         """Returns `Eligibility.drift`. `node.monitors.config_drift` sets it."""
         self._replica = replica
@@ -146,8 +146,10 @@ class MemberHealth:
     def reload_state(self) -> None:
         """Reload `placement` if the replicated state or the configuration has changed."""
         if (leader_id := self._replica.raft.leader_id) and leader_id != self.leader_id:
-            self.leader_id = leader_id
-            self.refresh()
+            report = self.report_of(leader_id)
+            if report is None or report.may_lead:
+                self.leader_id = leader_id
+                self.refresh()
         succession = self._replica.applier.machine.service_lease
         seen = succession, succession.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):

@@ -75,7 +75,7 @@ class ExternalService:
         self._failed = trio.Event()
         try:
             await self._take_name()
-            self._scripts = await self._read(script_digests, self.config, STARTS)
+            self._scripts = await self._script_digests()
             start = Start(0, to_section(self.config), tenure.environment("leader"))
             start = replace(start, hub=await self._hub_facts(), account=await self._account())
             error = await self._start(start)
@@ -123,6 +123,11 @@ class ExternalService:
             return build_hook_script(self.config, await self._read(read_tunnel_file, path))
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(f"{path}: {error}") from None
+
+    async def _script_digests(self) -> dict[str, str]:
+        if not isinstance(self.config, ProgramBase | WireguardConfig):
+            return {}  # A virtual IP must start without a disk.
+        return await self._read(script_digests, self.config, STARTS)
 
     async def _account(self) -> Account | None:
         """Look up the account of a `command` or `hook`. Raises InvalidConfiguration."""
@@ -183,7 +188,7 @@ class ExternalService:
 
     async def refresh(self) -> bool:
         with trio.move_on_after(self.config.start_timeout):
-            return self._scripts == await self._read(script_digests, self.config, STARTS)
+            return self._scripts == await self._script_digests()
         raise ServiceFailed(f"the scripts of {self.config.name} are on a disk that does not answer")
 
     async def reload(self) -> str | None:
