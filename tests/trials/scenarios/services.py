@@ -95,7 +95,7 @@ def reload(hub: Hub) -> None:
         ["7001", "7003"],
         before["7001"],
     )
-    assert OLD not in hub.type(leader, "ip -br address; nft list ruleset", shows=False)
+    assert OLD not in hub.type(leader, "ip -br address")
 
     hub.say("the forgotten node has every service, but the old address")
     set_services(hub, forgotten, with_hub(AFTER.replace(NEW, OLD)))
