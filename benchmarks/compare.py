@@ -1,11 +1,15 @@
-"""Compare nefia's write throughput with etcd's and PySyncObj's, interleaved round by round.
+"""Compare write throughput with the last release, etcd and PySyncObj, interleaved round by round.
 
-python -m benchmarks.compare [--rounds 3] [--only nefia,etcd] [--directory DIRECTORY]
+    python -m benchmarks.compare [--rounds 3] [--only nefia,release] [--directory DIRECTORY]
+
+`nefia` is this checkout, and `release` is installed from git history. The last column compares each
+system with the first within each round, which cancels most of a machine's drift.
 """
 
 from __future__ import annotations
 
 import argparse
+import statistics
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable
@@ -21,6 +25,7 @@ from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.peers.etcd import EtcdCluster
 from benchmarks.peers.pysyncobj import PySyncObjCluster
 from nefia.cli.bench.load import LoadPlan
+from tests.releases import RELEASES
 
 PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=3.0)
@@ -45,6 +50,8 @@ class Peer:
 
 PEERS = {
     "nefia": Peer(NefiaCluster),
+    f"release {RELEASES[-1]}": Peer(partial(NefiaCluster, release=RELEASES[-1])),
+    "TLS: nefia": Peer(partial(NefiaCluster, tls=True)),
     "etcd": Peer(EtcdCluster, EtcdCluster.missing),
     "PySyncObj (no sync)": Peer(PySyncObjCluster, PySyncObjCluster.missing),
     "PySyncObj, short ticks (no sync)": Peer(
@@ -93,13 +100,14 @@ def main() -> None:
 
 def report(found: dict[str, list[Figures]]) -> str:
     """Format a table with one row for each system."""
-    rows = []
+    rows, first = [], next(iter(found.values()))
     for name, rounds in found.items():
         middle = median(rounds)
         rates = [each.changes_per_second for each in rounds]
         spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        rows.append([name, *middle.row(), spread])
-    return markdown(["", *HEADERS, "changes/s, all rounds"], rows)
+        ratios = (rate / each.changes_per_second for rate, each in zip(rates, first, strict=True))
+        rows.append([name, *middle.row(), spread, statistics.median(ratios)])
+    return markdown(["", *HEADERS, "changes/s, all rounds", "times the first"], rows)
 
 
 if __name__ == "__main__":

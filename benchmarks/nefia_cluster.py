@@ -17,6 +17,7 @@ from nefia.cli.bench.load import Exchange, Load, LoadPlan
 from nefia.state.records import TaskState
 from tests.end_to_end.cluster import Daemon, new_cluster
 from tests.opened import Opened
+from tests.releases.installed import ReleaseDaemon
 
 QUEUE = "benchmark"
 ENTRIES_IN_FLIGHT = 8
@@ -28,10 +29,23 @@ FILL_IN_FLIGHT = 4
 
 
 class NefiaCluster(Opened):
-    """A formed cluster. `raft` overrides the defaults of `cluster.raft` in nefia.yaml."""
+    """A formed cluster of this checkout, or of the commit `release`.
 
-    def __init__(self, directory: Path, nodes: int = 3, raft: dict[str, Any] | None = None) -> None:
-        self._cluster = new_cluster(directory, nodes, raft=raft)
+    `raft` overrides the defaults of `cluster.raft` in nefia.yaml.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        nodes: int = 3,
+        raft: dict[str, Any] | None = None,
+        *,
+        tls: bool = False,
+        release: str | None = None,
+    ) -> None:
+        self._cluster = new_cluster(directory, nodes, raft=raft, tls=tls, of=ReleaseDaemon)
+        for daemon in self._cluster.daemons:
+            daemon.release = release
 
     def open(self, stack: ExitStack) -> None:
         stack.enter_context(self._cluster).form()
