@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import ParamSpec, TypeVar, cast
 from weakref import WeakSet
@@ -197,7 +198,13 @@ class TlsStream(Stream):
         return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:
-        await self._stream.aclose()
+        try:
+            await self._stream.aclose()
+        finally:
+            # trio's stream refers to itself through its handshake. That cycle would keep OpenSSL's
+            # buffers until the next full collection, which the daemon runs seldom.
+            with suppress(AttributeError):
+                del self._stream._handshook._afn
 
 
 @frozen

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from pathlib import Path
 
@@ -55,6 +56,28 @@ async def test_messages_pass(make: Make, nursery: trio.Nursery) -> None:
     assert one.mesh.send(small("one", "two"))
     await eventually(lambda: two.events.messages)
     assert (await one.mesh.ask("two", b"x", 5.0)) == b"answer to x"
+    nursery.cancel_scope.cancel()
+
+
+async def test_a_closed_connection_is_freed_without_the_cycle_collector(
+    make: Make, nursery: trio.Nursery
+) -> None:
+    """The daemon seldom runs the collector, and probes each peer four times a minute."""
+
+    def streams() -> int:
+        return sum(type(each) is trio.SSLStream for each in gc.get_objects())
+
+    one, two = make("one"), make("two")
+    await connect(nursery, one, two)
+    gc.collect()
+    gc.disable()
+    try:
+        before = streams()
+        for _ in range(3):
+            await one.mesh.probe(two.address, "two", 5.0)
+        await eventually(lambda: streams() <= before, seconds=10)
+    finally:
+        gc.enable()
     nursery.cancel_scope.cancel()
 
 
