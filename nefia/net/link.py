@@ -290,13 +290,13 @@ class Link:
             self._have_tried()
 
     def lane_down(self, end: Disconnected | Malformed) -> None:
-        self._failed(self.reached_at, str(end), "peer_disconnected")
+        self._failed("peer_disconnected", str(end), self.reached_at)
         if not self.channels:
             self._since = self._context.clock.now()
         self._context.events.on_lane_down(self.peer)
 
     def attempt_failed(self, address: str, error: NefiaError) -> None:
-        self._failed(address, error.message, "peer_unreachable")
+        self._failed("peer_unreachable", error.message, address)
         if address == self.reached_at:  # Another address may be out of date, and proves nothing.
             self._refuses = not isinstance(error, PeerUnreachable)
             self._parted = isinstance(error, OtherLineage)
@@ -306,7 +306,7 @@ class Link:
             self._context.events.on_key_revoked(error.details["index"], error.details["term"])
         self._have_tried()
 
-    def _failed(self, address: str, error: str, event: str) -> None:
+    def _failed(self, event: str, error: str, address: str) -> None:
         """Log each error once in an outage. A dead host alternates between several."""
         if error not in self._logged and len(self._logged) < MAX_LOGGED_ERRORS:
             self._logged.add(error)
@@ -399,7 +399,7 @@ class _DialledLane:
 
     async def _until_renewal(self) -> None:
         await self.renewal.wait()
-        raise Disconnected("reconnecting, because certificates have changed")
+        raise Disconnected("reconnecting, because certificates or the address have changed")
 
     async def _read(self, channel: Channel) -> None:
         """Read pongs and the goodbye. Reading also detects the end of the connection."""
