@@ -399,7 +399,7 @@ class _DialledLane:
 
     async def _until_renewal(self) -> None:
         await self.renewal.wait()
-        raise Disconnected("reconnecting, because certificates or the address have changed")
+        raise Disconnected("reconnecting, because certificates have changed or the peer has moved")
 
     async def _read(self, channel: Channel) -> None:
         """Read pongs and the goodbye. Reading also detects the end of the connection."""
