@@ -75,7 +75,8 @@ async def test_a_closed_connection_is_freed_without_the_cycle_collector(
         before = streams()
         for _ in range(3):
             await one.mesh.probe(two.address, "two", 5.0)
-        await eventually(lambda: streams() <= before, seconds=10)
+        # The loop that accepts connections still holds the newest.
+        await eventually(lambda: streams() <= before + 1, seconds=10)
     finally:
         gc.enable()
     nursery.cancel_scope.cancel()
