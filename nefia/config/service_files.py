@@ -24,6 +24,8 @@ from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY
 WIREGUARD_DIRECTORY = Path("/etc/wireguard")
 PRIVATE_KEYS = (KEY, CA_KEY, OPERATOR_KEY)
 MAX_FILE_BYTES = 16 * 1024 * 1024
+MAX_SCRIPT_BYTES = 1024 * 1024
+_ELF = b"\x7fELF"
 COPIED_MODE = 0o755
 """The permissions that a copy may have: only its owner writes it, and it is never setuid."""
 
@@ -72,12 +74,23 @@ def files_of(config: Config) -> list[Path]:
     These are the files in keys such as `config` and `token_file`, wherever they are. Scripts, and
     the files that commands and hooks name, count only below the configuration directories.
     """
-    found: list[Path] = []
-    for service in config.services:
-        found += [value for _, value in values_of(service) if isinstance(value, Path)]
-        named = (Path(word) for word in _words_of(service) if os.path.isabs(word))
-        found += [path for path in named if os.path.isfile(path) and is_inside(config, path)]
+    words = (word for service in config.services for word in _words_of(service))
+    named = [Path(word) for word in words if os.path.isabs(word) and os.path.isfile(word)]
+    found = files_in_keys(config) + [p for p in named if is_inside(config, p) and _is_portable(p)]
     return [path for path in dict.fromkeys(found) if not is_own(config, path)]
+
+
+def files_in_keys(config: Config) -> list[Path]:
+    """Return the files that nefia itself reads for the services."""
+    values = (value for service in config.services for _, value in values_of(service))
+    return [value for value in values if isinstance(value, Path)]
+
+
+def _is_portable(path: Path) -> bool:
+    """A compiled program may not suit another machine, and a large file is no configuration."""
+    with suppress(OSError), path.open("rb") as file:
+        return file.read(len(_ELF)) != _ELF and path.stat().st_size <= MAX_SCRIPT_BYTES
+    return True  # Reading it reports the error.
 
 
 def _words_of(service: ServiceConfig) -> Iterator[str]:

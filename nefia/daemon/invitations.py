@@ -42,7 +42,14 @@ from nefia.base.text import format_address, format_second, parse_address, parse_
 from nefia.config import Config, load
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.top_level import tls_files
-from nefia.config.service_files import File, current_text, directory_of, files_of, read_files
+from nefia.config.service_files import (
+    File,
+    current_text,
+    directory_of,
+    files_in_keys,
+    files_of,
+    read_files,
+)
 from nefia.node.node import Node
 from nefia.tls.authority import load_ca
 from nefia.tls.certificates import (
@@ -379,7 +386,8 @@ class Inviter:
         text, directory = current_text(config), directory_of(config)
         shared = untrusted(lambda: shared_part(text, directory, for_witness=invitation.witness))
         copied = {} if invitation.witness else read_files(config, files_of(config))
-        files = [_packed(*each) for each in copied.items()]
+        needed = files_in_keys(config)
+        files = [_packed(p, file) | {"optional": p not in needed} for p, file in copied.items()]
         trust = [directory / name for name in (OPERATOR_PIN, STATEMENTS)]
         if sum(len(each["content"]) for each in files) > MAX_SENT_FILES_BYTES:
             raise Overloaded(f"the services' files are larger than {MAX_SENT_FILES_BYTES} bytes")

@@ -15,7 +15,7 @@ from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import Plan
 from nefia.config.push.store import PushStore, Version
-from nefia.config.service_files import File, files_of
+from nefia.config.service_files import MAX_SCRIPT_BYTES, File, files_of
 from nefia.daemon.startup import finish_push
 from nefia.tls.keystore import CA_KEY, KEY, MODES
 
@@ -49,6 +49,9 @@ def test_the_files_that_services_name_are_carried(tmp_path):
         etc / "nefia.yaml",
         etc / "../outside.sh",
     ]
+    (etc / "program").write_bytes(b"\x7fELF")
+    (etc / "data").write_bytes(bytes(MAX_SCRIPT_BYTES + 1))
+    words += [etc / "program", etc / "data"]
     job = command("sh", etc / "run.sh", *words, env={"FILE": f"{etc}/env.cfg"})
     config = node(etc, job, {"name": "r", "kind": "reactor", "token_file": "token"})
     assert {path.name for path in files_of(config)} == set(names[:4])

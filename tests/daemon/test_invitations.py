@@ -412,6 +412,7 @@ async def test_a_witness_gets_no_files_and_no_operator_key(place: Place) -> None
         answers.append(await join(invited["address"], Token.parse(invited["token"])))
     server, witness = answers
     assert [(each["path"], each["mode"]) for each in server["files"]] == [(str(script), 0o700)]
+    assert server["files"][0]["optional"], "a script of the new machine's own is no conflict"
     assert server["sealed_key"] == "sealed"
     assert (witness["files"], witness["sealed_key"]) == ([], "")
     assert "services" not in witness["shared"]

@@ -217,7 +217,9 @@ def _write_files(
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
     from nefia.config.parsing.writer import with_cluster
 
-    files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in answer["files"]}
+    # A script that this machine has already may differ from the member's on purpose.
+    sent = [e for e in answer["files"] if not (e.get("optional") and os.path.lexists(e["path"]))]
+    files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in sent}
     for name, content in _operator_files(answer, token).items():
         files[config.with_name(name)] = content, MODES[name]
     others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]

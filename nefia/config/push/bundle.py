@@ -82,7 +82,7 @@ def pack(config: Config, salt: bytes) -> bytes:
     if len(data) > MAX_BUNDLE_BYTES:
         raise TooLarge(
             f"the services' files are larger than {format_size(MAX_BUNDLE_BYTES)} together",
-            hint="keep large programs outside the configuration directory, and install them on "
+            hint="keep large files outside the configuration directories, and install them on "
             "each node",
         )
     return data

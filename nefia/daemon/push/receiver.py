@@ -15,6 +15,7 @@ from nefia.base.errors import (
     NefiaError,
     NotFound,
     Permission,
+    ShuttingDown,
 )
 from nefia.config import Config
 from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of
@@ -118,8 +119,13 @@ class Receiver:
 
     async def run(self) -> None:
         """Answer requests and catch up, until cancelled. It must run in the nursery of the node."""
-        node, pause = self._node(), FIRST_RETRY_SECONDS
-        node.responders |= {bytes([kind]): self._respond for kind in messages.REQUEST_TYPES}
+        with suppress(ShuttingDown):
+            node = self._node()
+            node.responders |= {bytes([kind]): self._respond for kind in messages.REQUEST_TYPES}
+            await self._follow(node)
+
+    async def _follow(self, node: Node) -> None:
+        pause = FIRST_RETRY_SECONDS
         while not node.cluster_id:  # The statements from `join` count once the node is added.
             await node.replica.changed.wait()
         while node.may_lead:
