@@ -387,7 +387,7 @@ class Inviter:
         shared = untrusted(lambda: shared_part(text, directory, for_witness=invitation.witness))
         copied = {} if invitation.witness else read_files(config, files_of(config))
         needed = files_in_keys(config)
-        files = [_packed(p, file) | {"optional": p not in needed} for p, file in copied.items()]
+        files = [_packed(p, file, is_optional=p not in needed) for p, file in copied.items()]
         trust = [directory / name for name in (OPERATOR_PIN, STATEMENTS)]
         if sum(len(each["content"]) for each in files) > MAX_SENT_FILES_BYTES:
             raise Overloaded(f"the services' files are larger than {MAX_SENT_FILES_BYTES} bytes")
@@ -475,12 +475,13 @@ def _read(path: Path) -> list[Invitation]:
         return []
 
 
-def _packed(path: Path, file: File) -> dict[str, Any]:
+def _packed(path: Path, file: File, *, is_optional: bool) -> dict[str, Any]:
     """Encode a file for the new machine."""
     return {
         "path": str(path),
         "content": b64encode(file.content).decode(),
         "mode": _remote_mode(file.mode),
+        "optional": is_optional,
     }
 
 

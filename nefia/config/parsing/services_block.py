@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from textwrap import indent
 from typing import Any
@@ -48,7 +49,11 @@ def with_services_of(text: str, block: str) -> str:
         return text
     before, old, after = _split(text)
     # Flow style and aliases cannot be edited service by service, so each result is verified.
-    for make in (lambda: _merged(old, block, wanted), lambda: block, lambda: _written(wanted)):
+    for make in (
+        partial(_merged, old, block, wanted),
+        partial(str, block),
+        partial(_written, wanted),
+    ):
         with suppress(YAMLError, LookupError):
             merged = before + make() + after
             if services_in(merged) == wanted and _others(merged) == _others(text):
