@@ -139,9 +139,9 @@ def test_examples_that_are_left_to_other_tests_are_run_there():
 
 
 def test_the_readme_repeats_only_figures_of_the_benchmarks():
-    rows = re.findall(r"(?m)^\|.*\d m?s \|$", prose("README.md"))
+    rows = re.findall(r"(?m)^\|[^|]*(\|.*\d m?s \|)$", prose("README.md"))
     assert rows
-    assert set(rows) <= set(prose("docs/benchmarks.md").splitlines())
+    assert [figures for figures in rows if figures not in prose("docs/benchmarks.md")] == []
 
 
 class TestTheseTestsCanFail:

@@ -34,7 +34,7 @@ FENCING_MUTANTS = (
         SERVICE,
         "self._netlink.request_gone(delete_address(address, exact=True))",
         "self._named_link() and self._netlink.request_gone(delete_address(address, exact=True))",
-        FENCING + "test_exactly_what_was_added_is_removed_from_a_renamed_interface[fence]",
+        FENCING + "test_exactly_what_was_added_is_removed_from_a_renamed_interface",
     ),
     _mutant(
         "an address is not announced periodically",
@@ -62,7 +62,7 @@ FENCING_MUTANTS = (
         "nefia/guard/kinds/virtual_ip/announcements.py",
         "(_ROUTER if is_router else 0)",
         "0",
-        FENCING + "test_advertisements_have_the_router_flag_of_a_node_that_forwards[1]",
+        FENCING + "test_advertisements_have_the_router_flag_of_a_node_that_forwards",
     ),
     _mutant(
         "deleted routes are not put back",
