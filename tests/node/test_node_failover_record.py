@@ -140,7 +140,8 @@ async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(service
     await trio.sleep(20)
     since = min(life.end for life in services.lives.lives)
     await services.cluster.restart("n2")
-    assert (await only_record(services, since)).startswith("n1 to ")
+    said = await only_record(services, since)
+    assert said == f"n1 to {services.cluster.leader}: leadership was lost"
 
 
 async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):

@@ -162,6 +162,6 @@ class DriftMonitor:
         if not found:
             return ""
         return (
-            f"{'; '.join(found)}. Make it equal on all nodes, then run systemctl reload nefia, or "
-            "restart nefia for keys below cluster.raft"
+            f"{'; '.join(found)}. Run nefia config push, or make it equal on all nodes and run "
+            "systemctl reload nefia. Keys below cluster.raft need a restart"
         )

@@ -40,6 +40,8 @@ PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
 MAX_MESSAGE_BYTES = 256
 
+_CAUSES = {"nothing heard": "no heartbeat", "no leader is known": "leadership was lost"}
+"""Replaces the reasons for an election (`Election.reason`) that begin with these words."""
 _DETAIL = re.compile(r"(\S+) to \S+: .*?(?:; services down ([0-9]+\.[0-9]+) s)?", re.DOTALL)
 
 _log = structlog.get_logger("nefia.node")
@@ -277,7 +279,8 @@ def _cause(events: Sequence[Event], old_term: int) -> str:
         if event.kind == TRANSFER and event.term == old_term:
             return f"switchover ({event.reason})" if event.reason else "switchover"
         if event.kind == ELECTED and event.term > old_term:
-            return "no heartbeat" if event.detail.startswith("nothing heard") else event.detail
+            known = (cause for start, cause in _CAUSES.items() if event.detail.startswith(start))
+            return next(known, event.detail)
     return "no heartbeat"
 
 
