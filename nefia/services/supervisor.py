@@ -29,6 +29,8 @@ OBSTACLE_SECONDS = 0.2
 """The pause between checks of an obstacle that keeps a service from starting."""
 HOLD_SECONDS = 0.05
 """The pause between checks of a hold on all services, which usually ends within moments."""
+REFRESH_SECONDS = 10.0
+"""How long a reload waits for the files of one service, since a disk may hang."""
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 
@@ -220,7 +222,7 @@ class Supervisor:
     async def _refresh(self, each: Supervised) -> None:
         each.is_stale, restart = False, each.restart
         try:
-            if await each.service.refresh():
+            if await self._refresh_in_time(each.service):
                 _log.info("service_reloaded", service=each.name)
             else:
                 each.failures = 0
@@ -228,6 +230,11 @@ class Supervisor:
         except ServiceFailed as error:
             why = {"error": error.message, "hint": error.hint}
             _log.error("service_not_reloaded", service=each.name, **why)
+
+    async def _refresh_in_time(self, service: Service) -> bool:
+        with self._clock.deadline_scope(self._clock.now() + REFRESH_SECONDS):
+            return await service.refresh()
+        raise ServiceFailed(f"its files were not read within {REFRESH_SECONDS:g} s")
 
     # Running.
 

@@ -187,9 +187,7 @@ class ExternalService:
         return config == self.config
 
     async def refresh(self) -> bool:
-        with trio.move_on_after(self.config.start_timeout):
-            return self._scripts == await self._script_digests()
-        raise ServiceFailed(f"the scripts of {self.config.name} are on a disk that does not answer")
+        return self._scripts == await self._script_digests()
 
     async def reload(self) -> str | None:
         return f"a service of kind {self.config.kind} has nothing to reload"

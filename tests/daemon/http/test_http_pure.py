@@ -165,6 +165,7 @@ def test_metrics_named_elsewhere_exist(file: str) -> None:
         "certificate_expires_at": "2026-01-02T00:00:00Z",
         "services": [VPN, TUNNEL],
         "last_contact_ms": 1,
+        "last_failover": {"at": "2026-01-01T00:00:00Z", "downtime_ms": 1500},
     }
     exposed = samples(Meters().exposition(known, MEMBERS, {"mail": QUEUE}))
     names = {name for name, _ in exposed} | {
