@@ -15,6 +15,7 @@ from nefia.cli.cluster.join import _read_token
 from nefia.config import load
 from nefia.config.parsing.reactor_files import read_tokens, server_context
 from nefia.config.parsing.reader import yaml_text
+from nefia.config.parsing.services_block import services_block, with_services_of
 from nefia.config.parsing.writer import shared_part
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.tunnel.wg_quick import read_tunnel_file
@@ -72,8 +73,10 @@ def loaded(directory, content):
 def test_nefia_yaml_is_read_and_handed_on(tmp_path, content):
     clean = loaded(tmp_path, CLEAN)
     assert loaded(tmp_path, content) == clean
-    shared, _ = shared_part(yaml_text(content), tmp_path)
+    shared = shared_part(yaml_text(content), tmp_path)
     assert loaded(tmp_path, shared).services == clean.services
+    emptied = with_services_of(yaml_text(content), "")
+    assert loaded(tmp_path, with_services_of(emptied, services_block(yaml_text(content)))) == clean
 
 
 @pytest.mark.parametrize(
