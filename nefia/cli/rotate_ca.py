@@ -25,6 +25,7 @@ from nefia.base.errors import (
     NefiaError,
     NoLeader,
     NoQuorum,
+    NotFound,
     NotLeader,
     NotMember,
     OutcomeUnknown,
@@ -39,13 +40,13 @@ from nefia.config import require_config
 from nefia.config.schema.top_level import tls_files
 from nefia.raft.quorum import majority
 from nefia.state.cluster.statements import encode_statement
-from nefia.tls import authority, operator_key
-from nefia.tls.authority import key_of
+from nefia.tls import operator_key, own_ca
 from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, Plan, Progress
 from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY, MODES, TlsFiles, write_file
 from nefia.tls.openssl import x509
+from nefia.tls.own_ca import key_of
 
 SUBMIT_SECONDS = 30.0
 WAIT_SECONDS = 60.0
@@ -69,6 +70,8 @@ def rotate_ca(
 ) -> None:
     """Run the command. Any error before the plan is sent leaves everything as it was."""
     directory = require_config(setup.config, os.environ).absolute().parent
+    with suppress(NotFound):  # Tell another user than root so, before the configuration fails them.
+        operator_key.require_key(directory)
     cluster = setup.load_cluster().cluster
     if not cluster.tls_enabled:
         raise TLSFailed("there is no CA to replace, since TLS is not enabled on this node")
@@ -97,7 +100,7 @@ def rotate_ca(
     for member in absent:
         note(
             f"Run `nefia cluster remove-peer --id {member['id']} --forward`. To bring that node "
-            "back, move its nefia.yaml and cluster-*.pem away, and invite it again."
+            "back, move its nefia.yaml and *.pem files away, and invite it again."
         )
 
 
@@ -126,8 +129,8 @@ def _present(survey: dict[str, Any], without: Sequence[str], own_id: str) -> lis
 def _candidate(member: dict[str, Any], cas: tuple[x509.Certificate, ...], pin: str) -> Candidate:
     """Check that the member can take part. Raises NefiaError."""
     node_id, report = member["id"], member["report"]
-    certificate = authority.parse_certificate(report["certificate"].encode())
-    if (issuer := authority.own_issuer(certificate, cas)) is None:
+    certificate = own_ca.parse_certificate(report["certificate"].encode())
+    if (issuer := own_ca.own_issuer(certificate, cas)) is None:
         raise TLSFailed(
             f"the certificate of {node_id} is not from nefia's own CA, and nefia never replaces "
             "such a certificate",
@@ -179,17 +182,17 @@ def _make_plan(
 ) -> Plan:
     """Create the CA and the certificates, and save the CA's key."""
     now = datetime.now(UTC)
-    ca = make_ca(f"{authority.CLUSTER_CA_PREFIX}CA {survey['next_version'] + 1}", CA_LIFETIME, now)
+    ca = make_ca(f"{own_ca.CLUSTER_CA_PREFIX}CA {survey['next_version'] + 1}", CA_LIFETIME, now)
     certificates = {}
     for each in candidates:
         start = max(now, datetime.fromtimestamp(each.not_before, UTC))
-        pem = authority.certify(ca, each.certificate, each.id, NODE_LIFETIME, start)
+        pem = own_ca.certify(ca, each.certificate, each.id, NODE_LIFETIME, start)
         certificates[each.id] = pem.decode()
     # An earlier rotation may be unfinished, so its CAs are replaced too.
     replaces = dict.fromkeys(survey["earlier_cas"][-MAX_REPLACED_CAS:])
     plan = Plan(
         ca=ca.certificate.decode(),
-        ca_key=key_of(authority.parse_certificate(ca.certificate)),
+        ca_key=key_of(own_ca.parse_certificate(ca.certificate)),
         replaces=[*(replaces | dict.fromkeys(each.issuer for each in candidates))],
         certificates=certificates,
         left_out={member["id"]: member["key"] for member in absent},

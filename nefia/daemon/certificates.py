@@ -27,7 +27,7 @@ from nefia.node.node import Node
 from nefia.node.replication.forwarding import part_of
 from nefia.raft.configuration import Configuration
 from nefia.state.commands import PutStatement
-from nefia.tls import authority, ca_rotation
+from nefia.tls import ca_rotation, own_ca
 from nefia.tls.ca_rotation import Plan, Progress, Step
 from nefia.tls.certificates import Description, describe
 from nefia.tls.keystore import CA_KEY
@@ -76,7 +76,7 @@ class CertificateManager:
         self._files, self._node_id = rotation.files, rotation.node_id
         self._loaded = rotation.credentials
         self._own = Progress.of(self._loaded)
-        self._issuer = authority.own_issuer(self._loaded.certificate, self._loaded.cas)
+        self._issuer = own_ca.own_issuer(self._loaded.certificate, self._loaded.cas)
         self._holder = ""
         """The member that last had the key of this node's CA."""
         self._was_held = False
@@ -122,7 +122,7 @@ class CertificateManager:
     def _refresh(self) -> None:
         if (loaded := self._rotation.credentials) is not self._loaded:
             self._loaded, self._own = loaded, Progress.of(loaded)
-            self._issuer = authority.own_issuer(loaded.certificate, loaded.cas)
+            self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
             self._problem, self._searched = "", None
 
     def annotate(self, status: dict[str, Any]) -> None:
@@ -175,8 +175,8 @@ class CertificateManager:
     def _read_report(self) -> Report:
         credentials, signs_for, pin = self._rotation.in_use, "", ""
         with suppress(TLSFailed):
-            ca = authority.parse_certificate(authority.load_ca(self._files).certificate)
-            signs_for = authority.key_of(ca)
+            ca = own_ca.parse_certificate(own_ca.load_ca(self._files).certificate)
+            signs_for = own_ca.key_of(ca)
         directories = {
             os.path.dirname(os.path.realpath(p)) for p in (self._files.cert, self._files.ca)
         }
@@ -190,34 +190,34 @@ class CertificateManager:
             pin = format_public_key(require_pin(self._statements.directory))
         except NefiaError as error:
             obstacles.append(error.message)
-        certificate = authority.pem_of(credentials.certificate).decode()
+        certificate = own_ca.pem_of(credentials.certificate).decode()
         return Report(certificate, Progress.of(credentials), signs_for, pin, "; ".join(obstacles))
 
     # Renewal.
 
     async def _renew_if_due(self) -> None:
         node, loaded = self._node(), self._loaded
-        is_due = authority.is_due(loaded, datetime.now(UTC))
+        is_due = own_ca.is_due(loaded, datetime.now(UTC))
         members = self._configuration.ids if self._may_ask else {self._node_id}
         connected = sorted(each for each in members if node.certificate_of(each))
         if (connected, is_due) == self._searched and trio.current_time() < self._next_search:
             return
-        lifetime_seconds = authority.lifetime_of(loaded.path[0]).total_seconds()
+        lifetime_seconds = own_ca.lifetime_of(loaded.path[0]).total_seconds()
         pause = min(RECHECK_SECONDS, lifetime_seconds / RETRIES_PER_LIFETIME)
         self._searched, self._next_search = (connected, is_due), trio.current_time() + pause
         await self._find_holder(connected)
         if not (is_due and self._holder):
             return
-        pem = authority.pem_of(loaded.certificate).decode()
+        pem = own_ca.pem_of(loaded.certificate).decode()
         if self._holder == self._node_id:
             answer = await self.renew(pem)
         else:
             request = {"action": "renew_certificate", "certificate": pem}
             answer = await node.ask_member(self._holder, request, ASK_SECONDS)
-        new = authority.parse_certificate(part_of(answer, "certificate", str).encode())
+        new = own_ca.parse_certificate(part_of(answer, "certificate", str).encode())
         if describe(new).not_after <= loaded.path[0].not_after:
             raise TLSFailed(f"the certificate from {self._holder} does not last longer")
-        install = partial(authority.install, self._files, self._node_id)
+        install = partial(own_ca.install, self._files, self._node_id)
         await _in_thread(install, loaded.certificate, new, datetime.now(UTC))
         await self._rotation.reload("the certificate was renewed")
 
@@ -235,7 +235,7 @@ class CertificateManager:
                 self._holder, self._was_held, self._missed_since = node_id, True, math.inf
                 return
         self._holder = ""
-        if is_certain and (self._was_held or authority.belongs_on_member(self._issuer)):
+        if is_certain and (self._was_held or own_ca.belongs_on_member(self._issuer)):
             self._missed_since = min(self._missed_since, trio.current_time())
 
     def _key_warning(self) -> str:
@@ -251,11 +251,11 @@ class CertificateManager:
 
         It does not matter who asks, because the result is of use only with the member's key.
         """
-        old = authority.parse_certificate(pem.encode())
+        old = own_ca.parse_certificate(pem.encode())
         node_id = await self._require_current(describe(old))
-        ca = await _in_thread(authority.load_ca, self._files)
-        new = authority.renew(ca, old, node_id, datetime.now(UTC))
-        expires_at = format_second(describe(authority.parse_certificate(new)).not_after.timestamp())
+        ca = await _in_thread(own_ca.load_ca, self._files)
+        new = own_ca.renew(ca, old, node_id, datetime.now(UTC))
+        expires_at = format_second(describe(own_ca.parse_certificate(new)).not_after.timestamp())
         _log.info("certificate_renewed", node_id=node_id, expires_at=expires_at)
         return {"certificate": new.decode()}
 

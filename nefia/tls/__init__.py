@@ -2,7 +2,7 @@
 
 * `certificates` creates and inspects certificates, and `keystore` reads and writes their files.
 * `credentials` loads and validates a node's files, and `rotation` reloads them when they change.
-* `authority` renews certificates with nefia's own CA, and `ca_rotation` replaces that CA.
+* `own_ca` renews certificates with nefia's own CA, and `ca_rotation` replaces that CA.
 * `network` wraps connections in TLS.
 * `invitation` is the protocol by which a new machine gets its certificate.
 * `operator_key` signs and verifies pushes and CA rotations.

@@ -20,12 +20,12 @@ from pathlib import Path
 import msgspec
 
 from nefia.base.errors import NewerFormat, Permission, TLSFailed
-from nefia.tls import authority
-from nefia.tls.authority import key_of, own_issuer, parse_certificate, pem_of
+from nefia.tls import own_ca
 from nefia.tls.certificates import parse_certificates, private_key
 from nefia.tls.credentials import Credentials, load_credentials
 from nefia.tls.invitation import fingerprint_of
 from nefia.tls.keystore import CA_KEY, TlsFiles, read_file, read_secret, replace_file
+from nefia.tls.own_ca import key_of, own_issuer, parse_certificate, pem_of
 
 KIND = "ca"
 """The kind of the signed statement whose body is a `Plan`."""
@@ -43,7 +43,7 @@ class Step(Enum):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """What a member has loaded, as it tells the others. CAs are named by `authority.key_of`."""
+    """What a member has loaded, as it tells the others. CAs are named by `own_ca.key_of`."""
 
     trusted: list[str]
     issuer: str
@@ -109,7 +109,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             return
         if step is Step.SWITCH:
             new = parse_certificate(self.certificates[node_id].encode())
-            authority.install(files, node_id, found.certificate, new, now)
+            own_ca.install(files, node_id, found.certificate, new, now)
             return
         if read_file(files.ca).count(b"-----BEGIN") != len(found.cas):
             raise TLSFailed(f"{files.ca} holds more than certificates, so nefia leaves it alone")

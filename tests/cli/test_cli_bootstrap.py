@@ -33,7 +33,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
 
 
-def test_the_first_node_gets_an_authority_and_a_certificate(setup: Setup, tmp_path: Path) -> None:
+def test_the_first_node_gets_a_ca_and_a_certificate(setup: Setup, tmp_path: Path) -> None:
     assert initialize_with_tls(setup, force=False)
     assert contents(tmp_path).keys() == {
         "nefia.yaml",
@@ -44,8 +44,8 @@ def test_the_first_node_gets_an_authority_and_a_certificate(setup: Setup, tmp_pa
         OPERATOR_KEY,
         OPERATOR_PIN,
     }
-    for name, mode in MODES.items():
-        assert (tmp_path / name).stat().st_mode & 0o777 == mode
+    for name in contents(tmp_path).keys() - {"nefia.yaml"}:
+        assert (tmp_path / name).stat().st_mode & 0o777 == MODES[name]
     cluster = setup.load().cluster
     assert cluster.tls_enabled
     assert cluster.tls_cert_file == tmp_path / CERT

@@ -20,7 +20,6 @@ from nefia.daemon import daemon as daemon_module
 from nefia.net import link
 from nefia.node.replication.forwarding import result_of
 from nefia.tls import operator_key
-from nefia.tls.authority import key_of
 from nefia.tls.certificates import CA_LIFETIME, make_ca, make_node
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import (
@@ -33,6 +32,7 @@ from nefia.tls.keystore import (
     tls_paths,
     write_files,
 )
+from nefia.tls.own_ca import key_of
 from tests.processes import free_ports
 from tests.waiting import LIMIT_SECONDS
 

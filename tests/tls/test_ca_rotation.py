@@ -8,11 +8,11 @@ import trio
 
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
 from nefia.cli import rotate_ca
-from nefia.tls import authority, operator_key
-from nefia.tls.authority import key_of, parse_certificate
+from nefia.tls import operator_key, own_ca
 from nefia.tls.ca_rotation import RETIRED_CA_KEY, Plan, Progress, Step
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA, CA_KEY, KEY, OPERATOR_PIN, write_files
+from nefia.tls.own_ca import key_of, parse_certificate
 from tests.tls.certificates import bake, signer, write
 from tests.tls.cluster import LIFETIME, ago, error_of, new_ca, soon, tls_cluster, write_credentials
 
@@ -79,7 +79,7 @@ def test_the_steps_leave_other_cas_alone_and_may_be_repeated(tmp_path):
     files = write_credentials(tmp_path, old, "a")
     files.ca.write_bytes(foreign + old.certificate)
     write_files(tmp_path, {CA_KEY: old.key})
-    pem = authority.certify(new, load_credentials(files).certificate, "a", LIFETIME, ago(NOW))
+    pem = own_ca.certify(new, load_credentials(files).certificate, "a", LIFETIME, ago(NOW))
     plan = plan_for(old, new, {"a": pem.decode()})
     plan.pending_key(files).write_bytes(new.key)
     for step in Step:
@@ -97,7 +97,7 @@ def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
     plan = plan_for(new_ca(), new_ca(), {"a": ""})
     plan.replaces.extend(map(key_of, loaded.cas))
     assert plan.next_step("a", Progress.of(loaded)) is None
-    report = {"certificate": authority.pem_of(loaded.certificate).decode()}
+    report = {"certificate": own_ca.pem_of(loaded.certificate).decode()}
     with pytest.raises(Exception, match="not from nefia's own CA"):
         rotate_ca._candidate({"id": "a", "report": report}, loaded.cas, "")
 

@@ -8,11 +8,11 @@ import pytest
 from nefia.base.errors import NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.node.node import Node
 from nefia.node.replication.replica import Replica
-from nefia.tls import authority
-from nefia.tls.authority import is_due, own_issuer, parse_certificate
+from nefia.tls import own_ca
 from nefia.tls.certificates import describe, make_ca, make_node
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY, KEY, write_files
+from nefia.tls.own_ca import is_due, own_issuer, parse_certificate
 from tests.tls.certificates import bake, write
 from tests.tls.cluster import (
     DUE,
@@ -42,7 +42,7 @@ async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
         await soon(lambda: all(is_fresh(each) and not each.warning for each in cluster.members))
         for member, key in zip(cluster.members, keys, strict=True):
             assert member.contents()[KEY] == key
-            assert authority.lifetime_of(member.credentials.path[0]) == LIFETIME
+            assert own_ca.lifetime_of(member.credentials.path[0]) == LIFETIME
             assert (CA_KEY in member.contents()) == (member is holder)
             assert member.node.status()["ca_key_on"] == holder.id
         await cluster.require_connected()
@@ -65,7 +65,7 @@ async def test_only_the_current_key_of_a_current_member_is_renewed():
 
         current = third.files.cert.read_bytes()
         renewed = parse_certificate((await renew(current))["certificate"].encode())
-        assert authority.key_of(renewed) == third.key
+        assert own_ca.key_of(renewed) == third.key
         stray = make_node(cluster.ca, third.id, LIFETIME, ago(DUE)).certificate
         assert "another key" in (await error_of(renew(stray))).message
         stranger = make_node(cluster.ca, "node-9", LIFETIME, ago(DUE)).certificate
@@ -119,11 +119,11 @@ def test_the_ca_renews_neither_early_nor_another_cas_certificate():
     ca, other = new_ca(), new_ca()
     young = parse_certificate(make_node(ca, "a", LIFETIME, ago(NOW)).certificate)
     with pytest.raises(TLSFailed, match="not due"):
-        authority.renew(ca, young, "a", ago(NOW))
+        own_ca.renew(ca, young, "a", ago(NOW))
     with pytest.raises(TLSFailed, match="not issued by nefia with this member's CA key"):
-        authority.renew(other, young, "a", ago(-DUE))
+        own_ca.renew(other, young, "a", ago(-DUE))
     with pytest.raises(TLSFailed, match="issued to b"):
-        authority.renew(ca, young, "b", ago(-DUE))
+        own_ca.renew(ca, young, "b", ago(-DUE))
 
 
 def test_a_certificate_of_another_program_is_not_nefias_own(tmp_path):
@@ -142,7 +142,7 @@ def due(tmp_path):
 def test_a_node_keeps_its_file_rather_than_install_a_bad_renewal(due, fault):
     ca, files, old = due
     start = {"future": ago(-DUE), "past": ago(2 * LIFETIME)}.get(fault, ago(NOW))
-    pem = authority.certify(new_ca() if fault == "ca" else ca, old, "a", LIFETIME, start)
+    pem = own_ca.certify(new_ca() if fault == "ca" else ca, old, "a", LIFETIME, start)
     if fault == "key":
         pem = make_node(ca, "a", LIFETIME, start).certificate
     elif fault == "combined":
@@ -151,7 +151,7 @@ def test_a_node_keeps_its_file_rather_than_install_a_bad_renewal(due, fault):
         write_credentials(files.cert.parent, ca, "a")
     before = files.cert.read_bytes()
     with pytest.raises(TLSFailed):
-        authority.install(files, "a", old, parse_certificate(pem), ago(NOW))
+        own_ca.install(files, "a", old, parse_certificate(pem), ago(NOW))
     assert files.cert.read_bytes() == before
 
 
@@ -162,8 +162,8 @@ def test_a_renewal_keeps_a_symlink_and_the_files_mode_and_group(due):
     target.chmod(0o640)
     group = 4711 if os.geteuid() == 0 else os.getegid()
     os.chown(target, -1, group)
-    new = parse_certificate(authority.renew(ca, old, "a", ago(NOW)))
-    authority.install(files, "a", old, new, ago(NOW))
+    new = parse_certificate(own_ca.renew(ca, old, "a", ago(NOW)))
+    own_ca.install(files, "a", old, new, ago(NOW))
     assert files.cert.is_symlink()
     assert (target.stat().st_mode & 0o777, target.stat().st_gid) == (0o640, group)
     assert load_credentials(files).path[0] == describe(new)

@@ -145,7 +145,6 @@ def certify(directory: Path, node_id: str) -> list[Path]:
     Return the new files.
     """
     from nefia.tls import operator_key
-    from nefia.tls.authority import CLUSTER_CA_PREFIX
     from nefia.tls.certificates import (
         CA_LIFETIME,
         MAX_NAME_CHARACTERS,
@@ -154,6 +153,7 @@ def certify(directory: Path, node_id: str) -> list[Path]:
         make_ca,
         make_node,
     )
+    from nefia.tls.own_ca import CLUSTER_CA_PREFIX
 
     now, new = datetime.now(UTC), dict[str, bytes]()
     if (directory / CA_KEY).exists():

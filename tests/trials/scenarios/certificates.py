@@ -89,7 +89,8 @@ def first_node_destroyed(hub):
     hub.type(hub.leader(), f"nefia cluster remove-peer --id {first.name} --revoke")
     line = rotate_line(hub)
     hub.type(second, "nefia cert rotate-ca </dev/null", fails=True)
-    hub.type(second, f"setpriv --reuid nobody --clear-groups {line}", fails=True)
+    as_nobody = f"setpriv --reuid nobody --clear-groups {line}"
+    assert "only root may use" in hub.type(second, as_nobody, fails=True)
     term = status_of(hub.leader())["term"]
     at_leisure(hub.answers, "the hub answers through the tunnel")
     with changes_go_on(hub), listening(hub, "a CA rotation") as silence:
@@ -110,7 +111,7 @@ def first_node_destroyed(hub):
     hub.switch_on(third)
     hub.type(leader, "nefia cluster status")
     hub.type(fourth, f"nefia cluster remove-peer --id {third.name} --forward")
-    away = "mkdir /root/old && mv /etc/nefia/nefia.yaml /etc/nefia/cluster-*.pem /root/old"
+    away = "mkdir /root/old && mv /etc/nefia/nefia.yaml /etc/nefia/*.pem /root/old"
     hub.type(third, f"systemctl stop nefia && {away}")
     join(hub, fourth, third)
     require_one_new_ca(hub, old_ca)

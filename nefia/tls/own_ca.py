@@ -1,0 +1,152 @@
+"""nefia's own CA: how it is recognized, where its key is, and how it renews a certificate.
+
+A renewal keeps the node's key. So no private key travels, a revoked key stays revoked, and one
+atomic write installs the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from functools import partial
+
+from nefia.base.errors import Permission, TLSFailed
+from nefia.tls.certificates import (
+    CERTIFICATE_CLOCK_SKEW,
+    Description,
+    KeyPair,
+    describe,
+    parse_certificates,
+    private_key,
+    sign_node,
+    untrusted,
+)
+from nefia.tls.credentials import Credentials, load_credentials
+from nefia.tls.keystore import CA_KEY, TlsFiles, read_file, read_secret, replace_file
+from nefia.tls.openssl import ec, serialization, x509
+
+CLUSTER_CA_PREFIX = "nefia "
+"""The start of the common name of a CA whose key belongs on a member, as `init --tls` and
+`rotate-ca` create it. The key of a CA from `nefia cert ca` is meant to be kept elsewhere."""
+
+_CA_EXTENSIONS = [x509.SubjectKeyIdentifier, x509.BasicConstraints, x509.KeyUsage]
+_NODE_EXTENSIONS = [
+    *_CA_EXTENSIONS,
+    x509.ExtendedKeyUsage,
+    x509.SubjectAlternativeName,
+    x509.AuthorityKeyIdentifier,
+]
+"""The extensions that every release of nefia writes, in its order. They tell its certificates from
+those of other programs."""
+
+
+def pem_of(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def key_of(certificate: x509.Certificate) -> str:
+    """Return the fingerprint of the certificate's key, by which a CA is identified."""
+    return describe(certificate).key_fingerprint
+
+
+def parse_certificate(pem: bytes) -> x509.Certificate:
+    """Parse one certificate from another node. Raises TLSFailed."""
+    try:
+        [certificate] = parse_certificates(pem)
+        untrusted(partial(describe, certificate))
+    except ValueError as error:
+        raise TLSFailed(f"this is not one certificate in PEM: {error}") from None
+    return certificate
+
+
+def own_issuer(
+    certificate: x509.Certificate, cas: tuple[x509.Certificate, ...]
+) -> x509.Certificate | None:
+    """Return the CA that signed a node's certificate, or None unless nefia has created both."""
+    if not _has_extensions(certificate, _NODE_EXTENSIONS):
+        return None
+    own = (ca for ca in cas if _has_extensions(ca, _CA_EXTENSIONS) and _has_signed(ca, ca))
+    return next((ca for ca in own if _has_signed(ca, certificate)), None)
+
+
+def _has_extensions(certificate: x509.Certificate, kinds: Sequence[type]) -> bool:
+    return [type(each.value) for each in certificate.extensions] == kinds
+
+
+def _has_signed(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        untrusted(partial(certificate.verify_directly_issued_by, ca))
+    except ValueError:
+        return False
+    return True
+
+
+def belongs_on_member(ca: x509.Certificate) -> bool:
+    return describe(ca).subject.startswith(f"CN={CLUSTER_CA_PREFIX}")
+
+
+def load_ca(files: TlsFiles) -> KeyPair:
+    """Load the CA whose key is beside `tls_ca_file`. Raises TLSFailed."""
+    path = files.ca.with_name(CA_KEY)
+    try:
+        key = read_secret(path)
+        public = private_key(key).public_key()
+        cas = parse_certificates(read_file(files.ca))
+    except (Permission, ValueError) as error:
+        raise TLSFailed(f"this member cannot use the CA key: {error}") from None
+    for ca in cas:
+        if ca.public_key() == public:
+            return KeyPair(pem_of(ca), key)
+    raise TLSFailed(f"{path} is not the key of a CA in {files.ca}")
+
+
+def lifetime_of(certificate: Description) -> timedelta:
+    return certificate.not_after - certificate.not_before
+
+
+def is_due(credentials: Credentials, now: datetime) -> bool:
+    """Return whether half of the certificate's life is over, and its CA lives longer."""
+    own, ca = credentials.path[0], credentials.path[-1]
+    return own.not_after < ca.not_after and now >= own.not_before + lifetime_of(own) / 2
+
+
+def certify(
+    ca: KeyPair, old: x509.Certificate, node_id: str, lifetime: timedelta, now: datetime
+) -> bytes:
+    """Return a certificate for the key of `old`. Raises TLSFailed unless that is `node_id`'s."""
+    key = old.public_key()
+    if describe(old).node_ids != {node_id} or not isinstance(key, ec.EllipticCurvePublicKey):
+        raise TLSFailed(f"the certificate is not one that nefia has issued to {node_id}")
+    return sign_node(ca, node_id, key, lifetime, now)
+
+
+def renew(ca: KeyPair, old: x509.Certificate, node_id: str, now: datetime) -> bytes:
+    """Return a successor of `old` with the same key and lifetime. Raises TLSFailed."""
+    described = describe(old)
+    if own_issuer(old, parse_certificates(ca.certificate)) is None:
+        raise TLSFailed("the certificate was not issued by nefia with this member's CA key")
+    lifetime = lifetime_of(described)
+    # A third instead of a half allows for clocks that differ.
+    if now < described.not_before + lifetime / 3:
+        raise TLSFailed("the certificate is not due; are the clocks of both machines right?")
+    return certify(ca, old, node_id, lifetime, now)
+
+
+def install(
+    files: TlsFiles, node_id: str, old: x509.Certificate, new: x509.Certificate, now: datetime
+) -> None:
+    """Replace the certificate `old` in the node's file. Raises TLSFailed and Permission.
+
+    `new` comes from another node, so it must be valid now, trusted here and for the same key.
+    """
+    found, described = load_credentials(files, node_id), describe(new)
+    if found.certificate != old:
+        raise TLSFailed(f"{files.cert} has changed, and is not loaded yet")
+    if read_file(files.cert).count(b"-----BEGIN") != 1:
+        raise TLSFailed(f"{files.cert} holds more than the certificate, so nefia leaves it alone")
+    is_ours = described.node_ids == {node_id} and new.public_key() == old.public_key()
+    if not is_ours or own_issuer(new, found.cas) is None:
+        raise TLSFailed("the new certificate is for another node, key or CA")
+    if not described.not_before - CERTIFICATE_CLOCK_SKEW <= now < described.not_after:
+        raise TLSFailed("the new certificate is not valid now; are all clocks right?")
+    replace_file(files.cert, pem_of(new))
