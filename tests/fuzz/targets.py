@@ -19,6 +19,7 @@ from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.daemon.invitations import Question
+from nefia.daemon.push import messages as push
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
 from nefia.net.handshake import ASK, PROBE, RAFT, ClusterView, Hello, Welcome
@@ -36,6 +37,7 @@ from nefia.state.commands import (
     validate,
 )
 from nefia.state.machine import Machine
+from nefia.state.records import Statement
 from nefia.state.restore import Step, decode_step, encode_step, steps
 from nefia.storage.snapshot.format import INFOS, Encoder, Sealer
 from nefia.tls.certificates import describe, untrusted
@@ -78,6 +80,12 @@ def decoding(decode: Callable[[bytes], object]) -> Callable[[bytes], None]:
             decode(data)
 
     return run
+
+
+def push_requests() -> list[bytes]:
+    statement = Statement("config", 3, 1_700_000_000, bytes(32), bytes(64))
+    requests = push.Check(statement), push.Store(statement), push.Fetch(3, bytes(32), 0)
+    return [push.REQUESTS.encode(each) for each in (*requests, push.Await(3))]
 
 
 # Frames and handshakes.
@@ -310,6 +318,7 @@ TARGETS = (
         5,
     ),
     Target("batches", lambda: recorded("batches.txt"), decoding(codec.decode_batch), 15),
+    Target("push requests", push_requests, decoding(push.REQUESTS.decode), 2),
     Target("snapshot offers", offers, decoding(INFOS.decode), 5),
     Target("restore steps", lambda: [b64decode(encode_step(s)) for s in restoring()], read_step, 3),
     Target("restored records", parts, restore_records, 3),
