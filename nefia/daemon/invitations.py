@@ -51,7 +51,6 @@ from nefia.config.service_files import (
     read_files,
 )
 from nefia.node.node import Node
-from nefia.tls.authority import load_ca
 from nefia.tls.certificates import (
     NODE_LIFETIME,
     KeyPair,
@@ -82,6 +81,7 @@ from nefia.tls.keystore import (
     write_file,
 )
 from nefia.tls.openssl import ec, serialization
+from nefia.tls.own_ca import load_ca
 
 FILE_NAME, FORMAT_1_NAME = "invitations.2.json", "invitations.json"
 """The name is the format's version. Format 1 lacks `witness` and `sealed_key`."""

@@ -222,6 +222,8 @@ def _write_files(
     files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in sent}
     for name, content in _operator_files(answer, token).items():
         files[config.with_name(name)] = content, MODES[name]
+    # A returning node has older statements. They are the daemon's, so they are no conflict.
+    statements = files.pop(config.with_name(STATEMENTS), None)
     others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]
     _require_free(others + _foreign_data(answer["cluster_id"], state_dir))
     _require_safe(files)
@@ -235,6 +237,8 @@ def _write_files(
     directory = config.parent
     certificate, ca = answer["certificate"].encode(), answer["authority"].encode()
     write_files(directory, {CA: ca, CERT: certificate}, replace=True)
+    if statements:
+        write_file(directory / STATEMENTS, *statements)
     (directory / PENDING_KEY).rename(directory / KEY)
     bind_host, port = answer["bind_host"], parse_address(address)[1]
     values = {
