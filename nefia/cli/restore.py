@@ -177,27 +177,27 @@ def _issue(
 ) -> dict[Path, File]:
     """Return a new certificate and key, or nothing if another CA issues them. Raises ValueError."""
     from nefia.storage.backup.archive import File
-    from nefia.tls import authority, certificates
+    from nefia.tls import certificates, own_ca
 
     cas = certificates.parse_certificates(files[tls.ca].content)
     old = certificates.parse_certificates(files[tls.cert].content)[0]
-    if (issuer := authority.own_issuer(old, cas)) is None:
+    if (issuer := own_ca.own_issuer(old, cas)) is None:
         return {}
     new, key_path = {}, tls.ca.with_name(CA_KEY)
     key = files[key_path].content if key_path in files else b""
     public = certificates.private_key(key).public_key() if key else None
     if signer := next((ca for ca in cas if ca.public_key() == public), None):
-        pair = certificates.KeyPair(authority.pem_of(signer), key)
-    elif authority.belongs_on_member(issuer):
+        pair = certificates.KeyPair(own_ca.pem_of(signer), key)
+    elif own_ca.belongs_on_member(issuer):
         line("The backup has no CA key, so the new cluster gets a new CA.")
-        name = f"{authority.CLUSTER_CA_PREFIX}{node_id}"[: certificates.MAX_NAME_CHARACTERS]
+        name = f"{own_ca.CLUSTER_CA_PREFIX}{node_id}"[: certificates.MAX_NAME_CHARACTERS]
         pair = certificates.make_ca(name, certificates.CA_LIFETIME, now)
         new |= {tls.ca: File(pair.certificate, 0o644), key_path: File(pair.key, 0o600)}
     else:
         return {}
-    if sum(map(authority.belongs_on_member, cas)) > 1:  # A rotation was under way.
+    if sum(map(own_ca.belongs_on_member, cas)) > 1:  # A rotation was under way.
         new[tls.ca] = File(pair.certificate, 0o644)
-    lifetime = authority.lifetime_of(certificates.describe(old))
+    lifetime = own_ca.lifetime_of(certificates.describe(old))
     own = certificates.make_node(pair, node_id, lifetime, now)
     if tls.cert == tls.key:
         return new | {tls.key: File(own.certificate + own.key, 0o600)}
