@@ -183,7 +183,7 @@ def _issue(
     old = certificates.parse_certificates(files[tls.cert].content)[0]
     if (issuer := own_ca.own_issuer(old, cas)) is None:
         return {}
-    new, key_path = {}, tls.ca.with_name(CA_KEY)
+    new, key_path = dict[Path, File](), tls.ca.with_name(CA_KEY)
     key = files[key_path].content if key_path in files else b""
     public = certificates.private_key(key).public_key() if key else None
     if signer := next((ca for ca in cas if ca.public_key() == public), None):
