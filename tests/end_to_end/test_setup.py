@@ -158,10 +158,12 @@ def test_a_node_with_other_settings_is_warned_of(place: Path) -> None:
         changed["cluster"]["raft"] = {"trailing_logs": 77}
         second.config.write_text(json.dumps(changed))
         cluster.form()
-        until(lambda: "settings_differ" in second.log_text, "the difference is told", 30)
+        until(lambda: all("warning" in each.call("status") for each in cluster.daemons), "drift")
         shown = second.cli("cluster", "status")
         assert "differs from leader node-1: cluster.raft.trailing_logs" in shown.stderr
-        assert first.cli("cluster", "status").stderr == ""
+        checked = first.cli("cluster", "status", "--check")
+        assert checked.returncode == 3
+        assert "of node-2 differs from leader node-1: cluster.raft.trailing_logs" in checked.stderr
 
 
 def test_a_node_that_was_reloaded_alone_is_warned_of(place: Path) -> None:
