@@ -94,7 +94,7 @@ async def test_one_that_stands_still_before_its_hello_is_killed(
 
     async def of_a_stopped_one(connection: GuardConnection, clock: NodeClock) -> GuardHello:
         await connection._receive()
-        stopped.append(guard_of(tmp_path))
+        stopped.append(connection.pid)
         os.kill(stopped[0], signal.SIGSTOP)
         monkeypatch.setenv(UNIT_ONLY, "unit")  # no other is needed
         return await hello(connection, clock)
