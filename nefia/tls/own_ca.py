@@ -29,6 +29,9 @@ CLUSTER_CA_PREFIX = "nefia "
 """The start of the common name of a CA whose key belongs on a member, as `init --tls` and
 `rotate-ca` create it. The key of a CA from `nefia cert ca` is meant to be kept elsewhere."""
 
+RENEWAL_SPREAD = 0.05
+"""The share of a certificate's life by which its renewal may be delayed."""
+
 _CA_EXTENSIONS = [x509.SubjectKeyIdentifier, x509.BasicConstraints, x509.KeyUsage]
 _NODE_EXTENSIONS = [
     *_CA_EXTENSIONS,
@@ -105,9 +108,13 @@ def lifetime_of(certificate: Description) -> timedelta:
 
 
 def is_due(credentials: Credentials, now: datetime) -> bool:
-    """Return whether half of the certificate's life is over, and its CA lives longer."""
+    """Return whether half of the certificate's life is over, and its CA lives longer.
+
+    The random serial number adds a little, so that the members do not all reconnect at once.
+    """
     own, ca = credentials.path[0], credentials.path[-1]
-    return own.not_after < ca.not_after and now >= own.not_before + lifetime_of(own) / 2
+    share = 0.5 + RENEWAL_SPREAD * (int(own.serial, 16) % 1000) / 1000
+    return own.not_after < ca.not_after and now >= own.not_before + lifetime_of(own) * share
 
 
 def certify(

@@ -39,6 +39,8 @@ from tests.waiting import LIMIT_SECONDS
 LIFETIME = timedelta(days=100)
 DUE = timedelta(days=60)
 """The age of a certificate that is due for renewal."""
+LONG_LEASE = {"heartbeat_timeout": "10s", "election_timeout": "10s", "leader_lease": "5s"}
+"""All daemons share one event loop, in which a busy machine must not cost the lease."""
 
 
 def ago(age):
@@ -60,7 +62,7 @@ async def soon(condition):
     """Wait for `condition`, asking less often than `eventually` because it reads files."""
     with trio.fail_after(LIMIT_SECONDS):
         while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.03)
+            await trio.sleep(0.05)
 
 
 class Member:
@@ -77,6 +79,7 @@ class Member:
     def configure(self, **more):
         cluster = {"enabled": True, "node_id": self.id, "tls_enabled": True, **more}
         cluster |= {"bind_addr": self.address, "advertise_addr": self.address}
+        cluster["raft"] = LONG_LEASE
         config = {"state_dir": str(self.directory / "state")}
         config["cluster"] = cluster | tls_paths(self.directory)
         Path(self.setup.config).write_text(json.dumps(config))
@@ -176,11 +179,10 @@ async def tls_cluster(*, ca=None, age=timedelta(), holder=0, formed=True):
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))  # A socket's path must be short.
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(certificates, "TICK_SECONDS", 0.05)
-            patch.setattr(certificates, "RECHECK_SECONDS", 0.3)
+            patch.setattr(certificates, "TICK_SECONDS", 0.1)
+            patch.setattr(certificates, "RECHECK_SECONDS", 1.0)
             patch.setattr(certificates, "PATIENCE_SECONDS", 0.0)
             patch.setattr(statements, "RETRY_SECONDS", 0.1)
-            patch.setattr(rotate_ca, "POLL_SECONDS", 0.2)
             patch.setattr(link, "RENEWAL_SECONDS", 0.02)
             patch.setattr(daemon_module, "freeze_objects", lambda: None)
             async with trio.open_nursery() as nursery:

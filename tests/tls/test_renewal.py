@@ -110,7 +110,7 @@ def test_a_certificate_is_due_at_half_of_its_life_unless_its_ca_ends_with_it(tmp
     ca = new_ca()
     loaded = load_credentials(write_credentials(tmp_path, ca, "a"))
     assert not is_due(loaded, ago(-LIFETIME * 0.49))
-    assert is_due(loaded, ago(-LIFETIME * 0.51))
+    assert is_due(loaded, ago(-LIFETIME * 0.56))
     ending = make_ca("nefia a", LIFETIME / 2, ago(NOW))
     assert not is_due(load_credentials(write_credentials(tmp_path, ending, "a")), ago(-LIFETIME))
 

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from nefia.tls.ca_rotation import RETIRED_CA_KEY
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, STATEMENTS
+from nefia.tls.own_ca import RENEWAL_SPREAD
 from tests.trials.hub import changes_go_on, form, join, listening, status_of
 from tests.waiting import as_soon_as, at_leisure
 
@@ -62,7 +63,7 @@ def renewals(hub):
     seen = {machine.name: {content(machine, CERT)} for machine in machines}
     term = status_of(hub.settled())["term"]
     with listening(hub, f"{RENEWALS} renewals") as silence:
-        deadline = time.monotonic() + (RENEWALS + 1) * LIFETIME_SECONDS / 2
+        deadline = time.monotonic() + (RENEWALS + 1) * LIFETIME_SECONDS * (0.5 + RENEWAL_SPREAD)
         while min(map(len, seen.values())) <= RENEWALS:
             assert time.monotonic() < deadline, {name: len(each) for name, each in seen.items()}
             time.sleep(1.0)
