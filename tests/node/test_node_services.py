@@ -7,6 +7,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import NefiaError, PeerUnreachable, ServiceFailed
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services import tenure as leadership_module
 from nefia.state.commands import BeginRestore, EndRestore
@@ -80,6 +81,32 @@ async def test_a_stopped_daemon_hands_its_services_over(services: ServiceCluster
     await services.cluster.leave("n1")
     assert await moved(services, asked) < 0.4
     assert not services.lives.overlaps()
+
+
+@pytest.mark.parametrize("seconds", [0.5, 2.5], ids=["while they stop", "afterwards"])
+@pytest.mark.parametrize("request_", [{"to": "n2"}, {"id": "n1"}], ids=["transfer", "removal"])
+async def test_a_cancelled_request_leaves_no_leader_without_services(
+    services: ServiceCluster, request_: dict[str, str], seconds: float, monkeypatch
+) -> None:
+    """A request is cancelled when its client has gone, as after Ctrl-C."""
+
+    async def hang(*_) -> None:
+        await trio.sleep_forever()
+
+    node, asked = services.cluster.up["n1"].node, trio.current_time()
+    for service in services.guards["n1"].services:
+        service.stop_seconds = 1.0
+    monkeypatch.setattr(LeadershipTransfer, "_run_transfer", hang)
+    monkeypatch.setattr(type(node.membership), "_change", hang)
+    with trio.move_on_after(seconds):
+        if "to" in request_:
+            await node.placement.transfer(request_["to"], "")
+        else:
+            await node.membership.remove(request_["id"])
+    assert await moved(services, asked) < 4
+    assert not services.lives.overlaps()
+    stopped = [life.end - asked for life in services.lives.lives if life.begin < asked]
+    assert sorted(stopped) == pytest.approx([1, 2], abs=0.2), "each had its graceful stop"
 
 
 async def test_a_removed_leader_stops_them_first(services: ServiceCluster) -> None:

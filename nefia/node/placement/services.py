@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import trio
+
 from nefia.base.errors import NefiaError, NotFound
 from nefia.node.replication.replica import Replica
 
@@ -72,14 +74,21 @@ def _none_configured() -> NotFound:
 async def services_stopped(
     replica: Replica, services: LeaderServices, reason: str
 ) -> AsyncIterator[None]:
-    """Stop the services gracefully for the block, and resign if the block fails.
+    """Stop the services gracefully for the block, and resign if it fails or is cancelled.
 
     Services start only once a term, so that a guard never confuses two tenures. They therefore
     need an election to start again.
     """
-    were_stopped = await services.stand_down(reason)
+    term = replica.raft.term
+    # A client that goes away must not cut a graceful stop short. The stop has its own time limits.
+    with trio.CancelScope(shield=True):
+        were_stopped = await services.stand_down(reason)
     try:
         yield
+    except trio.Cancelled:
+        if were_stopped and replica.raft.term == term:
+            replica.resign("the services have stopped, and the request was cancelled")
+        raise
     except NefiaError as error:
         if were_stopped:
             replica.resign("the services have stopped, and the leadership transfer failed")
