@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from nefia.base.errors import Conflict, InvalidArgument, Permission, TLSFailed
+from nefia.base.errors import Conflict, InvalidArgument, OutcomeUnknown, Permission, TLSFailed
 from nefia.base.text import without_controls
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import line, note
@@ -69,7 +69,12 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
         statement = encode_statement(sign(directory_of(config), audience, KIND, version, digest))
         return setup.ask(action, statement=statement, salt=salt.hex(), timeout=PUSH_SECONDS)
 
-    checked = ask("config_check", check_audience(cluster_id), 1)
+    try:
+        checked = ask("config_check", check_audience(cluster_id), 1)
+    except OutcomeUnknown:
+        raise OutcomeUnknown(
+            "the daemon did not finish the check", changed=False, hint="run the command again"
+        ) from None
     _show_changes(config, checked)
     if dry_run:
         note("This was a dry run, so nothing was changed.")
@@ -78,6 +83,12 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
         _confirm()
     try:
         pushed = ask("config_push", cluster_id, checked["version"])
+    except OutcomeUnknown as error:
+        error.hint = (
+            "this node's daemon tries to finish the push for ten minutes, also after a restart; "
+            "config_version in nefia cluster status -o json shows the result"
+        )
+        raise
     except KeyboardInterrupt:
         note("\nInterrupted. The daemon goes on with the push if it has received it.")
         raise

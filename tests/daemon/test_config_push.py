@@ -5,19 +5,21 @@ from __future__ import annotations
 import json
 import os
 import shlex
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
+from nefia.base.errors import OutcomeUnknown
 from nefia.config import load
 from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
-from tests.cli.fake_daemon import run
+from tests.cli.fake_daemon import FakeDaemon, run
 from tests.end_to_end.cluster import PATIENT
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
 from tests.processes import free_ports
-from tests.tls.cluster import soon, tls_cluster
+from tests.tls.cluster import Cluster, new_ca, soon, tls_cluster
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root may push")
 TOKEN = "t" * 40
@@ -92,3 +94,16 @@ async def test_a_push_needs_tls(tmp_path):
     own = {"enabled": True, "node_id": "a", "bind_addr": address, "advertise_addr": address}
     (tmp_path / "nefia.yaml").write_text(json.dumps({"cluster": own}))
     assert "a push needs TLS" in (await nefia(tmp_path / "nefia.yaml", "config", "push")).stderr
+
+
+@pytest.mark.parametrize(
+    ("action", "told"),
+    [("config_check", "Nothing was changed"), ("config_push", "tries to finish the push")],
+)
+def test_a_lost_answer_says_what_became_of_the_push(tmp_path_factory, action, told):
+    member = Cluster(tmp_path_factory.mktemp("p"), None, new_ca(), timedelta(), 0).members[0]
+    (state_dir := member.directory / "state").mkdir(mode=0o700)
+    answers = {"status": {"cluster_id": "c"}, action: OutcomeUnknown("the daemon broke off")}
+    checked = {"version": 1, "changes": {}, "unreachable": []}
+    with FakeDaemon(state_dir, **{"config_check": checked} | answers):
+        assert told in run("--config", member.setup.config, "config", "push", "--yes").stderr

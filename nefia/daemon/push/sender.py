@@ -177,8 +177,6 @@ class Sender:
                 if trio.current_time() >= deadline:
                     raise OutcomeUnknown(
                         f"version {statement.version} is not committed yet: {error.message}",
-                        hint=f"this node keeps trying for {RESUME_SECONDS // 60} minutes; "
-                        "nefia cluster status -o json shows config_version",
                     ) from None
                 await trio.sleep(RETRY_SECONDS)
             else:

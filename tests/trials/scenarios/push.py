@@ -26,6 +26,7 @@ from tests.trials.hub import (
 from tests.waiting import until
 
 YAML = "etc/nefia/nefia.yaml"
+SCRIPT = "etc/nefia/scripts/report.sh"
 SECOND_IP = """\
   - name: second
     kind: address
@@ -49,7 +50,7 @@ def edit(hub: Hub, machine: Machine, old: str, new: str, path: str = YAML) -> No
 
 
 def write_script(machine: Machine, word: str) -> None:
-    script = machine.root / "etc/nefia/scripts/report.sh"
+    script = machine.root / SCRIPT
     script.parent.mkdir(exist_ok=True)
     script.write_text(f"#!/bin/sh\necho {word} > /run/report\nexec sleep infinity\n")
     script.chmod(0o755)
@@ -195,7 +196,7 @@ def killed(hub: Hub) -> None:
             else:
                 version, word = version + 1, f"word-{number}"
             until(lambda v=version: versions(hub) == {v}, f"all nodes have version {version}")
-            scripts = {content for path, content in files(hub).items() if path.name == "report.sh"}
+            scripts = {(each.root / SCRIPT).read_bytes() for each in hub.machines}
             assert [word.encode() in each for each in scripts] == [True]
             leader = hub.settled()
             until(lambda m=leader, w=word: reported(m) == w, "the leader runs that version")
