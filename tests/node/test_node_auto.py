@@ -58,13 +58,13 @@ async def test_two_failures_move_nothing(services):
 
 async def test_a_common_fault_visits_each_node_once_for_each_configuration(services):
     break_on(services, "b", "n1", "n2", "n3")
-    await trio.sleep(70)
+    await trio.sleep(22)
     assert leaders(services) == ["n1", "n2", "n3"]
     assert [life.node for life in services.lives.lives if life.service == "a"] == ["n1", "n2", "n3"]
     assert len(stub(services, "n3", "b").tenures) > 5
     for process in services.cluster.up.values():
         process.node.drift_monitor.update({"services[1].run": "other"})
-    await trio.sleep(45)
+    await trio.sleep(18)
     assert leaders(services) == ["n1", "n2", "n3", "n1", "n2"]
 
 
@@ -74,9 +74,9 @@ async def test_a_common_fault_does_not_pin_another_service(services, on_failure)
         stub(services, "n3", "a").config, on_failure=on_failure
     )
     break_on(services, "b", "n1", "n2", "n3")
-    await trio.sleep(8)
+    await trio.sleep(6)
     break_on(services, "a", "n3")
-    await trio.sleep(8)
+    await trio.sleep(4)
     assert leaders(services) == ["n1", "n2", "n3", "n1"]
 
 
@@ -84,14 +84,14 @@ async def test_two_nodes_with_different_faults_do_not_take_turns(services):
     await services.cluster.ask("n1", "drain", id="n3")
     break_on(services, "b", "n2")
     break_on(services, "a", "n1")
-    await trio.sleep(20)
+    await trio.sleep(8)
     assert leaders(services) == ["n1", "n2"]
 
 
 async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(services):
     services.prefer("n1", 90)
     break_on(services, "a", "n1")
-    await trio.sleep(25)
+    await trio.sleep(19)
     assert leaders(services) == ["n1", "n2"]
     repair(services, "a")
     await services.cluster.ask("n2", "transfer_leader", to="n1")
@@ -103,7 +103,7 @@ async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(
 async def test_a_node_that_comes_back_is_tried_too(services):
     services.cluster.crash("n3")
     break_on(services, "a", "n1", "n2")
-    await trio.sleep(10)
+    await trio.sleep(5)
     await services.cluster.restart("n3")
     await run_on(services, "n3")
     assert leaders(services) == ["n1", "n2", "n3"]

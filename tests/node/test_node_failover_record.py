@@ -28,13 +28,13 @@ async def services(nodes, nursery, monkeypatch):
     made = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
     await run_on(made, "n1")
-    await trio.sleep(3)
+    await trio.sleep(1.5)
     return made
 
 
 async def records(services):
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
-    await trio.sleep(2)
+    await trio.sleep(1)
     events = services.cluster.up[services.cluster.leader].machine.history_after(0)
     return [each for each in events if each.kind == "failover"]
 
@@ -117,7 +117,7 @@ async def test_a_successor_that_was_partitioned_asks_the_others(services):
     await services.cluster.ask("n1", "drain", id="n3")
     await trio.sleep(0.1)
     services.cluster.cut("n1", "n2")
-    await trio.sleep(10)
+    await trio.sleep(3)
     await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
     assert services.cluster.leader == "n2"
 
@@ -137,7 +137,7 @@ async def test_a_heartbeat_that_a_frozen_member_reads_late_does_not_shorten_it(s
 async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(services):
     services.cluster.crash("n2")
     services.cluster.crash("n3")
-    await trio.sleep(20)
+    await trio.sleep(4)
     since = min(life.end for life in services.lives.lives)
     await services.cluster.restart("n2")
     said = await only_record(services, since)

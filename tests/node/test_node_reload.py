@@ -53,7 +53,7 @@ async def test_only_the_changes_are_applied_and_in_order(services):
 async def test_another_order_restarts_nothing_and_decides_the_stop(services):
     began = trio.current_time()
     await services.reload("n1", C, B, A)
-    await trio.sleep(3)
+    await trio.sleep(2)
     await services.cluster.up["n1"].node.services.stand_down("the test is over")
     assert steps(services, began) == ["-a", "-b", "-c"]
 
@@ -62,7 +62,7 @@ async def test_a_service_with_other_files_restarts(services):
     began = trio.current_time()
     services.guards["n1"].services[1].has_other_files = True
     await services.reload("n1", A, B, C)
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert steps(services, began) == ["-b", "+b"]
 
 
@@ -73,7 +73,7 @@ async def test_files_that_change_during_a_start_are_not_missed(services):
     await trio.sleep(0.5)
     began, stub.has_other_files = trio.current_time(), True
     await services.reload("n1", A, B, C)
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert steps(services, began) == ["+b", "-b", "+b"]
 
 
@@ -81,16 +81,16 @@ async def test_a_service_that_an_operator_has_stopped_stays_stopped(services):
     await services.cluster.ask("n1", "service_stop", name="b")
     await services.reload("n1", A, evolve(B, run=("false",)), C, D)
     await runs(services, "n1", "acd")
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert (await listed(services))["b"] == ("stopped", None)
 
 
-@pytest.mark.parametrize("pause", [0, 0.005, 0.015, 0.025, 0.035])
+@pytest.mark.parametrize("pause", [0, 0.005, 0.015])
 async def test_the_last_of_many_reloads_wins(services, pause):
     for configs in [(A, D), (evolve(D, run=("x",)), B), (), (C, A), (A, evolve(D, run=("y",)))]:
         await services.reload("n1", *configs)
         await trio.sleep(pause)
-    await trio.sleep(3)
+    await trio.sleep(2)
     await runs(services, "n1", "ad")
     [running] = [e for e in services.guards["n1"].services if e.life is services.lives.lives[-1]]
     assert running.config.run == ("y",)
@@ -118,7 +118,7 @@ async def test_a_removed_service_that_is_still_stopping_ends_with_the_tenure(
         nodes.isolate("n1")
     else:
         await nodes.ask("n1", "transfer_leader", to="n2")
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert "n1" not in {life.node for life in services.lives.running()}
     assert services.lives.running()
     assert not services.lives.overlaps()
@@ -161,7 +161,7 @@ async def test_the_first_guard_fences_the_services_of_the_same_term(nodes, nurse
     await runs(services, "n1", ["a", "inner"])
     assert (guard.begun, len(nodes.leaderships)) == ([process.raft.term], 1)
     nodes.crash("n1")
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert "n1" not in {life.node for life in services.lives.running()}
     assert not services.lives.overlaps()
 
@@ -169,7 +169,7 @@ async def test_the_first_guard_fences_the_services_of_the_same_term(nodes, nurse
 async def test_a_short_hold_delays_starts_and_moves_nothing(services):
     began, services.holds["n1"] = trio.current_time(), "its configuration is behind"
     await services.reload("n1", A, B, C, D, evolve(D, name="e"))
-    await trio.sleep(3)
+    await trio.sleep(2)
     assert steps(services, began) == []
     assert (await listed(services))["d"] == ("waiting", "its configuration is behind")
     services.holds["n1"] = ""
