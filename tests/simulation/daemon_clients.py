@@ -170,7 +170,10 @@ class Operator:
             return False
         name = self._random.choice(world.leaders() or sorted(world.up))
         outcome = "no answer"
-        with trio.move_on_after(2 * CALL_TIMEOUT_SECONDS):
+        # Some requests are cancelled midway, as after Ctrl-C.
+        is_impatient = self._random.random() < 0.25
+        seconds = self._random.uniform(0, 0.6) if is_impatient else 2 * CALL_TIMEOUT_SECONDS
+        with trio.move_on_after(seconds):
             try:
                 await world.order(name, action, forward=True, **params)
                 outcome = "done"
