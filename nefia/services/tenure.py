@@ -58,6 +58,7 @@ NO_GUARD = "the guard is missing or still cleaning up; see nefia cluster why"
 BETTER_LEADER_SECONDS = 1.0
 """A leader that is about to transfer leadership to a better voter starts nothing for this long."""
 DRAINED = "this node is drained; run nefia cluster resume to use it again"
+CANCELLED = "the services have stopped for a request that was cancelled"
 GONE_AT = 0.75
 """The fraction of the stop budget after which the kernel kills a process whose embedded service
 still runs. The daemon fences at half of the budget, which can log the reason."""
@@ -116,6 +117,8 @@ class TenureManager(LeaderServices):
         """The guard has accepted the current tenure, and so needs its renewals."""
         self._stop_reason: str | None = None
         """Set by a planned stop. Nothing is started any more in this term."""
+        self._resigns_when_stopped = False
+        """True if the request for that stop was cancelled, so that nobody else will move on."""
         self._waits_for = ""
         """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
@@ -157,6 +160,11 @@ class TenureManager(LeaderServices):
         self._stop_wanted.set()
         await self._stopped.wait()
         return was_serving or bool(self.supervisor.all)
+
+    def resign_when_stopped(self) -> None:
+        self._resigns_when_stopped = self._stop_reason is not None and bool(self.supervisor.all)
+        if self._resigns_when_stopped and not self.is_serving:
+            self._replica.resign(CANCELLED)
 
     def status(self) -> list[dict[str, Any]]:
         shown = self.supervisor.status()
@@ -221,7 +229,7 @@ class TenureManager(LeaderServices):
 
     async def lead(self, term: int) -> None:
         self._pending_events.clear()  # They would be recorded with the wrong term and time.
-        self._stop_reason = None
+        self._stop_reason, self._resigns_when_stopped = None, False
         self._stop_wanted = trio.Event()
         while not self.supervisor.all:
             await self._reconfigured.wait()
@@ -353,6 +361,8 @@ class TenureManager(LeaderServices):
             if end is not _End.RELEASED:
                 await self._stop_at_once(end.value)
             self._stopped.set()
+            if self._resigns_when_stopped:
+                self._replica.resign(CANCELLED)
         return end
 
     async def _begin(self, tenure: Tenure) -> bool:

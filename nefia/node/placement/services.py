@@ -32,6 +32,9 @@ class LeaderServices:
         """
         return False
 
+    def resign_when_stopped(self) -> None:
+        """Give up the leadership once this term's `stand_down` has finished, if there was one."""
+
     @property
     def is_serving(self) -> bool:
         """True if any service may be running now."""
@@ -79,15 +82,12 @@ async def services_stopped(
     Services start only once a term, so that a guard never confuses two tenures. They therefore
     need an election to start again.
     """
-    term = replica.raft.term
-    # A client that goes away must not cut a graceful stop short. The stop has its own time limits.
-    with trio.CancelScope(shield=True):
-        were_stopped = await services.stand_down(reason)
+    were_stopped = False
     try:
+        were_stopped = await services.stand_down(reason)
         yield
-    except trio.Cancelled:
-        if were_stopped and replica.raft.term == term:
-            replica.resign("the services have stopped, and the request was cancelled")
+    except trio.Cancelled:  # For example, the client has gone.
+        services.resign_when_stopped()
         raise
     except NefiaError as error:
         if were_stopped:
