@@ -114,7 +114,7 @@ class PeerProber:
         """
         me = self.me()
         if found := clustered_peers(answers):
-            belongs = f"{found[0].id} belongs to the cluster {found[0].cluster_id}"
+            belongs = f"its peer {found[0].id} belongs to the cluster {found[0].cluster_id}"
             if view := found[0].view:
                 members = ", ".join(each.id for each in view.members)
                 leads = f"{_leader(view)} leads" if view.leader_id else "no leader at the moment"
@@ -127,7 +127,9 @@ class PeerProber:
             return f"{belongs} and does not accept this node ({why}): {way}"
         for answer in answers:
             if isinstance(answer.result, TLSFailed):
-                return f"{answer.peer.id} does not accept this node: {answer.result.message}"
+                return (
+                    f"its peer {answer.peer.id} does not accept this node: {answer.result.message}"
+                )
         waits = (
             f"this node waits for a cluster: {UNLESS_JOINED}, on the leader, run {add_command(me)}"
         )
