@@ -458,7 +458,7 @@ class Leader:
         for node_id in sorted(others):
             if self._departures.pop(node_id, None):
                 del self.progress[node_id]  # It may return with an empty log.
-            self.progress.setdefault(node_id, Progress(next_index=index))
+            self.progress.setdefault(node_id, Progress(index, tracked_since=self.raft.now))
         for node_id in sorted(self.progress.keys() - others):
             self._departures.setdefault(node_id, _Departure(index))
 

@@ -37,6 +37,8 @@ class Progress:
     mode: Mode = Mode.PROBE
     acked_round: int = 0
     """The newest round that the follower has answered. It never decreases."""
+    tracked_since: float = 0.0
+    """When the term began or the follower was added, on the leader's clock."""
     heard_at: float | None = None
     """When the follower last answered, on the leader's clock. None if it has not in this term."""
     answer_seconds: deque[float] = field(factory=lambda: deque(maxlen=MEASURED_ANSWERS))

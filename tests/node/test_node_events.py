@@ -199,3 +199,11 @@ async def test_a_corrupt_log(own: Reacting, seen: bool, monkeypatch: pytest.Monk
     own.cluster.disks["n3"].spoil(8, 9)
     await own.cluster.start("n3")
     assert await own.hosts("log_damaged", 10) == ["n3"]
+
+
+async def test_a_new_member_is_silent_only_from_when_it_was_added(own: Reacting) -> None:
+    """The same measure removes members under `dead_peer_cleanup`."""
+    await trio.sleep(10)
+    await own.cluster.ask("n1", "add_peer", id="n4", addr="n4:9700", wait=False, preflight=False)
+    assert await own.hosts("member_unreachable", 3) == []
+    assert await own.hosts("member_unreachable", 5) == ["n4"]

@@ -31,8 +31,9 @@ def silent(raft: Raft, now: float, seconds: float) -> Iterator[str]:
     if leader is None or not leader.may_change:
         return
     for node_id in sorted(raft.log.configuration.ids & leader.progress.keys()):
-        heard_at = leader.progress[node_id].heard_at
-        if now - (leader.began_at if heard_at is None else heard_at) > seconds:
+        progress = leader.progress[node_id]
+        since = progress.tracked_since if progress.heard_at is None else progress.heard_at
+        if now - since > seconds:
             yield node_id
 
 
