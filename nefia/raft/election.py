@@ -14,7 +14,7 @@ from attrs import define, evolve, field
 
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Role
-from nefia.raft.leader_preference import best_first, should_defer
+from nefia.raft.leader_preference import best_first, is_second_choice, should_defer
 from nefia.raft.messages import PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
 from nefia.raft.quorum import VoteResult, vote_result
 from nefia.raft.timing import (
@@ -65,7 +65,10 @@ class Election:
     def reset_timer(self) -> None:
         """Wait a whole randomized timeout for a leader."""
         spread = self._random.uniform(0, ELECTION_SPREAD)
-        timeout = self._raft.options.heartbeat_timeout * (1 + spread)
+        raft = self._raft
+        if is_second_choice(raft.node_id, self._voters - {raft.leader_id}, raft.eligibility):
+            spread += 1.5 * ELECTION_SPREAD  # The better voters' timeouts all end earlier.
+        timeout = raft.options.heartbeat_timeout * (1 + spread)
         self.due = self._raft.now + timeout + self._deferral_seconds
 
     def retry_soon(self) -> None:

@@ -90,6 +90,14 @@ def should_defer(node_id: str, voters: Collection[str], eligibility: Eligibility
     return not own.is_eligible and max(others, default=own) > own
 
 
+def is_second_choice(node_id: str, others: Collection[str], eligibility: EligibilityMap) -> bool:
+    """Return whether this voter is suspect or has drift, and one of `others` is better for that."""
+    own = eligibility.get(node_id, UNKNOWN)
+    if own.ability is not Ability.SUSPECT and not own.drift:
+        return False
+    return any(rank(each, eligibility)[:-1] > rank(node_id, eligibility)[:-1] for each in others)
+
+
 def choose_successor(
     leader: Eligibility, others: Iterable[TransferCandidate]
 ) -> TransferCandidate | None:
