@@ -68,6 +68,22 @@ async def test_the_services_pass_it_over(services, cause):
     assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
 
 
+@pytest.mark.parametrize("flaw", ["drift", "suspicion"])
+async def test_its_timeout_ends_last_when_the_leader_falls_silent(services, flaw):
+    cluster = services.cluster
+    if flaw == "suspicion":
+        await configure(cluster, n2=NEW)
+        for is_down in (True, False):
+            services.links_down["n2"].set(is_down)
+            await trio.sleep(0.1)
+    for _ in range(10):  # Each heartbeat draws new timeouts.
+        await trio.sleep(0.1)
+        assert cluster.up["n2"].raft.election.due > cluster.up["n3"].raft.election.due
+    cluster.isolate("n1")
+    await run_on(services, "n3")
+    assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
+
+
 async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_services(services):
     cluster = services.cluster
     services.prefer("n2", 90)

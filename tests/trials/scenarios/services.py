@@ -152,7 +152,7 @@ def cannot_start(hub: Hub) -> None:
     for machine in hub.machines:
         (machine.root / "etc/wireguard/up.sh").write_text("firewall /run/firewall-is-up\n")
     set_post_up(hub, "firewall /run/firewall-is-up")
-    at_leisure((leader.root / "run/firewall-is-up").exists, "the tunnel has restarted")
+    at_leisure(lambda: "firewall-is-up" in leader.run("ls", "/run").stdout, "the tunnel restarts")
     said = "firewall, which PostUp of wg0 needs, cannot be run"
     assert said in hub.type(leader, "nefia cluster members -o wide")
     assert said in hub.type(
@@ -187,7 +187,8 @@ def check_record(hub: Hub, count: int, silent_seconds: float) -> str:
     assert abs(seconds - silent_seconds) < TOLERANCE_SECONDS
     assert found[-1] in leader.run("journalctl", "-u", "nefia").stdout
     get = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:9780/metrics').read())"
-    assert f"downtime_seconds {seconds}" in leader.run("python3", "-c", get).stdout
+    [first] = [each for each in hub.machines if each.name == "node-1"]  # Only it has `http:`.
+    assert f"downtime_seconds {seconds}" in first.run("python3", "-c", get).stdout
     return found[-1]
 
 
