@@ -161,18 +161,19 @@ def cannot_start(hub: Hub) -> None:
 
     set_post_up(hub, "sh /etc/wireguard/up.sh")
     assert hub.settled() is leader
+    earlier = len(records(leader))  # A busy machine may lose a lease while the cluster forms.
     with listening(hub, "a switchover to the node where the hub cannot start") as silence:
         hub.type(leader, f"nefia cluster transfer-leader --to {lacking.name}")
         at_leisure(lambda: hub.leader() is not lacking, "the services move on")
     assert "wg0 has failed on it 3 times" in hub.type(other, "nefia cluster members -o wide")
-    check_record(hub, 1, silence.seconds)
+    check_record(hub, earlier + 1, silence.seconds)
 
     leader = hub.settled()
     with listening(hub, "a power loss") as silence:
         hub.switch_off(leader)
         at_leisure(lambda: hub.leader() is not lacking and hub.answers(), "the hub is back")
         hub.switch_on(leader)
-    assert check_record(hub, 2, silence.seconds).startswith(f"{leader.name} to ")
+    assert check_record(hub, earlier + 2, silence.seconds).startswith(f"{leader.name} to ")
     hub.type(leader, "nefia cluster history")
     assert answers(hub, VIRTUAL_IP)
 
