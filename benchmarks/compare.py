@@ -88,8 +88,9 @@ def main() -> None:
     sync = sync_seconds(options.directory)
     print(f"{machine()}; append and sync of 4 KiB: {sync * 1e6:.0f} us\n", flush=True)
     found: defaultdict[tuple[str, int], list[Figures]] = defaultdict(list)
-    for _ in range(options.rounds):
-        for name, peer in peers.items():
+    for number in range(options.rounds):
+        # The order alternates, since a system inherits its predecessor's unwritten pages.
+        for name, peer in list(peers.items())[:: -1 if number % 2 else 1]:
             figures = one_round(peer, options.directory, options.seconds)
             for plan, each in zip(PLANS, figures, strict=True):
                 found[name, plan.in_flight].append(each)
