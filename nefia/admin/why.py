@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
+from nefia.base.status_warnings import warnings_of
 from nefia.base.text import format_duration
 
 Status: TypeAlias = Mapping[str, Any]
@@ -44,9 +45,7 @@ def explain(status: Status, leader_services: LeaderServices = None) -> list[str]
             sentences += _leaderless(status)
         case _:
             sentences += _following(status, leader_services)
-    if status.get("warning"):
-        sentences.append(_sentence(f"Warning: {status['warning']}"))
-    return sentences
+    return sentences + [_sentence(f"Warning: {each}") for each in warnings_of(status)]
 
 
 def degradations(status: Status, leader_services: LeaderServices = None) -> list[str]:
@@ -69,8 +68,7 @@ def degradations(status: Status, leader_services: LeaderServices = None) -> list
         found.append(_hung_disk(status))
     if _fitness(status)["fitness"] == "unfit":
         found.append(_not_eligible(status))
-    if status.get("warning"):
-        found.append(str(status["warning"]))
+    found += warnings_of(status)
     return services_down(status, leader_services, ignore_moving=True) + found
 
 

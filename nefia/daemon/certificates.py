@@ -20,6 +20,7 @@ import structlog
 import trio
 
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
+from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
 from nefia.daemon.statements import Statements
 from nefia.net.trust import Trust
@@ -129,11 +130,9 @@ class CertificateManager:
         """Add where the CA key is, and any warnings, to the `status` response."""
         if self._holder:
             status["ca_key_on"] = self._holder
-        warnings = [status.get("warning"), self._problem, self._key_warning()]
+        add_warnings(status, self._problem, self._key_warning())
         with suppress(NefiaError):
-            warnings.append(self._left_out_warning())
-        if warning := "; ".join(filter(None, warnings)):
-            status["warning"] = warning
+            add_warnings(status, self._left_out_warning())
 
     # Asking the members.
 

@@ -48,6 +48,7 @@ from nefia.base.errors import (
     unwrapped,
 )
 from nefia.base.errors import Permission as PermissionRefused
+from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import parse_address
 from nefia.config import EXTERNAL_KINDS, ClusterConfig, Config
@@ -607,7 +608,7 @@ class Daemon:
             self._rotation.annotate(status)
         if self._certificates is not None:
             self._certificates.annotate(status)
-        warnings = [status.get("warning"), self._reloader.warning]
+        warnings = [self._reloader.warning]
         if self._statements is not None:
             warnings.append(self._statements.warning)
         if self._receiver is not None and (versions := self._receiver.versions()):
@@ -618,8 +619,7 @@ class Daemon:
             warnings.append(self._service_factory.flows.warning)
         if self._service_factory is not None:
             warnings.append(self._service_factory.addresses.warning)
-        if known := "; ".join(filter(None, warnings)):
-            status["warning"] = known
+        add_warnings(status, *warnings)
 
     async def stop(self, everything: trio.CancelScope, reason: str) -> None:
         """Stop the services, transfer leadership, say goodbye, and then cancel `everything`."""

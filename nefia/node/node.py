@@ -19,6 +19,7 @@ from nefia.base.build import build_id
 from nefia.base.caller import set_caller
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
+from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network, PeerCertificate
 from nefia.net.handshake import (
     FIRST_RELEASE_FEATURES,
@@ -422,8 +423,7 @@ class Node:
         shown["state_size"] = self.limiter.status()
         shown["failed_index"] = applier.machine.failed_index
         shown["garbage"] = asdict(self._mesh.garbage)
-        if warning := self._warning(now):
-            shown["warning"] = warning
+        add_warnings(shown, *self._warnings(now))
         if services := self.services.status():
             shown["services"] = services
             report.copy_service_remarks(services, shown)
@@ -438,10 +438,10 @@ class Node:
         self.annotate(shown)
         return shown
 
-    def _warning(self, now: float) -> str:
-        """Join the warnings of all parts."""
+    def _warnings(self, now: float) -> tuple[str | None, ...]:
+        """Return the warnings of all parts. Most are empty."""
         room = self._store.space
-        clauses = (
+        return (
             *report.slow_voters_warning(self._raft),
             self.replica.lease_monitor.warning(now),
             self.drift_monitor.warning,
@@ -453,7 +453,6 @@ class Node:
             self.fence_proofs.warning,
             self._digest_checker.warning,
         )
-        return "; ".join(filter(None, clauses))
 
     async def members(self) -> dict[str, Any]:
         """Return the leader's view of the members, or this node's if the leader does not answer.

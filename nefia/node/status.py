@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any
 
+from nefia.base.status_warnings import add_warnings
 from nefia.net.link import PeerStatus
 from nefia.raft.configuration import Member
 from nefia.raft.core import Raft
@@ -222,7 +223,8 @@ def _state(raft: Raft, member: Member, reachable: bool) -> str:
 
 def copy_service_remarks(services: list[dict[str, Any]], status: dict[str, Any]) -> None:
     """Add the notes and warnings in the services' `detail` to those of the status."""
-    for kind in ("note", "warning"):
-        remarks = [status.get(kind), *(each.get("detail", {}).get(kind) for each in services)]
-        if said := "; ".join(dict.fromkeys(filter(None, remarks))):
-            status[kind] = said
+    details = [each.get("detail", {}) for each in services]
+    add_warnings(status, *(detail.get("warning") for detail in details))
+    notes = [status.get("note"), *(detail.get("note") for detail in details)]
+    if note := "; ".join(dict.fromkeys(filter(None, notes))):
+        status["note"] = note

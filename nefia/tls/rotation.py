@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from nefia.base.errors import TLSFailed
+from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network
 from nefia.base.text import format_second
 from nefia.tls.credentials import load_credentials
@@ -154,12 +155,9 @@ class Rotation:
     def annotate(self, status: dict[str, Any]) -> None:
         """Add the certificate's expiry time and any warnings to the `status` response."""
         status["certificate_expires_at"] = self._expires_at()
-        warnings = [status["warning"]] if "warning" in status else []
-        warnings += [due] if (due := self.due()) else []
+        add_warnings(status, self.due())
         if self._refused:
-            warnings.append(f"{self._refused}; the previous certificates are still in use")
-        if warnings:
-            status["warning"] = "; ".join(warnings)
+            add_warnings(status, f"{self._refused}; the previous certificates are still in use")
 
     def due(self) -> str | None:
         """Return a warning if a certificate in use is not valid now or expires soon."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Any
 
 import click
@@ -16,6 +16,7 @@ from nefia.base.errors import (
     DataInUse,
     DiskFailed,
 )
+from nefia.base.status_warnings import warnings_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
 from nefia.cli.output import (
@@ -37,7 +38,7 @@ MEMBER_WIDTHS = (8, 17, 10)
 EVENT_COLUMNS = ("at", "kind", "node_id", "term", "asked_by")
 REMARKS = ("note", "warning", "hint")
 """Fields that comment on a result. Table output prints them to stderr."""
-FOR_PROGRAMS = ("evidence",)
+FOR_PROGRAMS = ("evidence", "warnings")
 """Fields that only JSON and YAML show. `nefia cluster why` puts them into words."""
 
 
@@ -71,7 +72,7 @@ def status(setup: Setup, form: str, timeout: float | None, check: bool) -> int:
         flat = _flattened({key: shown.get(key) for key in keys})
         fields = {label_of(key): value for key, value in flat}
         show_fields(fields, STATUS_LABEL_WIDTH)
-        _remark(result | {"warning": None} if result.get("warning") in found else result)
+        _remark(result, said=found)
     return EXIT_DEGRADED if found else 0
 
 
@@ -126,10 +127,11 @@ def _with_others(keys: tuple[str, ...], objects: Iterable[dict[str, Any]]) -> tu
     return (*keys, *(key for key in others if key not in (*keys, *REMARKS, *FOR_PROGRAMS)))
 
 
-def _remark(result: dict[str, Any]) -> None:
+def _remark(result: dict[str, Any], said: Container[str] = ()) -> None:
     for key in REMARKS:
-        if result.get(key):
-            note(f"{key}: {result[key]}")
+        for text in warnings_of(result) if key == "warning" else [result.get(key)]:
+            if text and text not in said:
+                note(f"{key}: {text}")
 
 
 @click.command(cls=NefiaCommand)

@@ -1,0 +1,23 @@
+from nefia.admin.why import degradations
+from nefia.base.status_warnings import add_warnings, warnings_of
+from tests.admin.statuses import peer, status
+
+
+def test_each_warning_is_listed_once_and_all_are_joined():
+    shown = {}
+    add_warnings(shown, "", None)
+    assert shown == {}
+    add_warnings(shown, "disk full; free some", "clock")
+    add_warnings(shown, "clock", "drift")
+    assert warnings_of(shown) == ["disk full; free some", "clock", "drift"]
+    assert shown["warning"] == "disk full; free some; clock; drift"
+
+
+def test_an_older_node_sends_one_line():
+    assert warnings_of({"warning": "a; b"}) == ["a; b"]
+
+
+def test_each_warning_is_a_reason_of_its_own():
+    shown = status([peer("node-2"), peer("node-3")])
+    add_warnings(shown, "one", "two")
+    assert degradations(shown, [])[-2:] == ["one", "two"]
