@@ -47,7 +47,7 @@ class ServiceFactory:
         network: Network,
         nursery: trio.Nursery,
         own: Sequence[EmbeddedService] = (),
-        hold: Callable[[], str] = str,
+        hold: Callable[[], str] = lambda: "",
     ) -> None:
         self._node = node
         self._guard = guard
@@ -90,10 +90,16 @@ class ServiceFactory:
         for each in self._own:
             each.must_be_gone_by(gone_by)
 
-    async def reload(self, services: Sequence[ServiceConfig], guard: Guard | None = None) -> None:
+    async def reload(
+        self,
+        services: Sequence[ServiceConfig],
+        guard: Guard | None = None,
+        on_replaced: Callable[[], None] = lambda: None,
+    ) -> None:
         """Apply a new list of services, in a daemon. It does not wait for their stops and starts.
 
-        `guard` must be given once there is a service of an external kind.
+        `guard` must be given once there is a service of an external kind. `on_replaced` is called
+        as soon as only the new list can start, before the kept services reread their files.
         """
         assert not self._own
         if guard is not None and self._guard is None:
@@ -103,13 +109,14 @@ class ServiceFactory:
         self.addresses.configure(services)
         if self._guard is not None:
             self._guard.configure(services)
-        if not self._node.may_lead:
-            return
-        self._configs = services
-        self._publish_service_names()
-        self._eligibility.configure(services, self._guard)
-        self.flows.take(services)
-        await self._tenures.reconfigure(services, self._make)
+        if self._node.may_lead:
+            self._configs = services
+            self._publish_service_names()
+            self._eligibility.configure(services, self._guard)
+            self.flows.take(services)
+            self._tenures.reconfigure(services, self._make)
+        on_replaced()
+        await self._tenures.supervisor.refresh()
 
     def _make(self, config: ServiceConfig) -> Service:
         if isinstance(config, ReactorConfig):

@@ -91,10 +91,10 @@ class Service(Protocol):
         """End the service by force, without waiting. It is safe to call at any time."""
 
     def adopt(self, config: ServiceConfig) -> bool:
-        """Take over a configuration of the same name if that needs no restart, or return False."""
+        """Use a configuration of the same name if that needs no restart, or return False."""
 
     async def refresh(self) -> bool:
-        """Apply what `adopt` took over, and the changed files, to the running service.
+        """Apply the adopted configuration, and the changed files, to the running service.
 
         Returns False if a change needs a restart. Raises ServiceFailed.
         """

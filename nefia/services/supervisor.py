@@ -61,7 +61,7 @@ class Supervised:
     """Set once the later services need not wait for it any more in this tenure."""
     scope: trio.CancelScope | None = None
     """The scope of the task that keeps it running, once it has one in this tenure."""
-    has_task: trio.Lock = field(factory=trio.Lock)
+    task_lock: trio.Lock = field(factory=trio.Lock)
     """Held by that task."""
     is_stale: bool = False
     """The configuration was reloaded after its current start had begun."""
@@ -131,7 +131,7 @@ class Supervisor:
         return all(each.is_as_wanted for each in self.all)
 
     @property
-    def all_work(self) -> bool:
+    def has_no_failure(self) -> bool:
         """Like `all_run`, but a service that was added or restarted counts until it fails."""
         return all(e.is_as_wanted or (self._all_have_run and not e.failures) for e in self.all)
 
@@ -264,7 +264,7 @@ class Supervisor:
 
     async def _stop_removed(self) -> None:
         while self._removed:
-            async with (each := self._removed[0]).has_task:
+            async with (each := self._removed[0]).task_lock:
                 await self._stop(each, "the configuration has changed")
             del self._removed[0]
 
@@ -273,7 +273,7 @@ class Supervisor:
 
         async def supervise(each: Supervised, scope: trio.CancelScope) -> None:
             with scope:
-                async with each.has_task:
+                async with each.task_lock:
                     await self._keep_running(each, tenure)
 
         for each in self.all:

@@ -46,7 +46,7 @@ from nefia.services.interface import (
     TenureTask,
 )
 from nefia.services.supervisor import Supervised, Supervisor
-from nefia.state.cluster.placement import AUTO_FAILURES
+from nefia.state.cluster.placement import ATTEMPTS_LEVEL, AUTO_FAILURES
 from nefia.state.commands import AcquireTenure, Command, PledgeTenure, ReleaseTenure
 from nefia.state.records import Refusal
 
@@ -119,6 +119,8 @@ class TenureManager(LeaderServices):
         """Set by a planned stop. Nothing is started any more in this term."""
         self._resigns_when_stopped = False
         """True if the request for that stop was cancelled, so that nobody else will move on."""
+        self._idle_stop_term = 0
+        """The last term in which a planned stop found no services, and so nobody resigned."""
         self._waits_for = ""
         """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
@@ -159,7 +161,10 @@ class TenureManager(LeaderServices):
         self._stop_reason, was_serving = reason, self.is_serving
         self._stop_wanted.set()
         await self._stopped.wait()
-        return was_serving or bool(self.supervisor.all)
+        if not (was_serving or self.supervisor.all):
+            self._idle_stop_term = self._replica.raft.term
+            return False
+        return True
 
     def resign_when_stopped(self) -> None:
         self._resigns_when_stopped = self._stop_reason is not None and bool(self.supervisor.all)
@@ -184,8 +189,8 @@ class TenureManager(LeaderServices):
         return not self._stopped.is_set()
 
     @property
-    def all_work(self) -> bool:
-        return self.supervisor.all_work
+    def has_no_failure(self) -> bool:
+        return self.supervisor.has_no_failure
 
     def running_seconds(self, name: str) -> float:
         running = (each for each in self.supervisor.all if each.state is ServiceState.RUNNING)
@@ -208,17 +213,20 @@ class TenureManager(LeaderServices):
     async def reload(self, name: str) -> str | None:
         return await self.supervisor.reload(name)
 
-    async def reconfigure(
+    def reconfigure(
         self, configs: Sequence[ServiceConfig], make: Callable[[ServiceConfig], Service]
     ) -> None:
         """Apply a new list of services, without waiting for their stops and starts.
 
-        The tenure goes on, so the lease fences old and new services alike.
+        The tenure goes on, so the lease fences old and new services alike. `Supervisor.refresh`
+        must follow.
         """
         self.supervisor.replace(configs, make, self._node.member_health.placement.stopped)
         self._reconfigured.set()
         self._reconfigured = trio.Event()
-        await self.supervisor.refresh()
+        raft = self._replica.raft
+        if configs and raft.leader is not None and raft.term == self._idle_stop_term:
+            self._replica.resign("services were added after a planned stop, and need a new term")
 
     def add_guard(self, guard: Guard) -> None:
         """Take the daemon's first guard. A tenure without one ends, and the next begins with it."""
@@ -468,6 +476,8 @@ class TenureManager(LeaderServices):
         is_new = each.state is ServiceState.RUNNING or each.failures == 1
         self._record(SERVICE_FAILED if is_new else SERVICE, f"{each.name} failed: {each.error}")
         on_failure = each.service.config.on_failure
+        if on_failure == AUTO and self._replica.feature_level < ATTEMPTS_LEVEL:
+            return  # A leader of an earlier version would transfer the services back.
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = on_failure
             self._move_wanted.set()

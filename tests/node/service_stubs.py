@@ -410,7 +410,8 @@ class ServiceCluster:
         """Give a node these services, as a reload of its nefia.yaml does."""
         node = self.cluster.up[name].node
         node.member_health.update(services=tuple(each.name for each in configs))
-        await node.services.reconfigure(configs, self.guards[name].service)
+        node.services.reconfigure(configs, self.guards[name].service)
+        await node.services.supervisor.refresh()
 
     def _started(self, process: Process) -> None:
         guard = self.guards.get(process.name)

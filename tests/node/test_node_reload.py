@@ -4,7 +4,9 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.base.errors import PeerUnreachable
 from nefia.config.schema.services import CommandConfig
+from nefia.node.placement.services import services_stopped
 from nefia.services.tenure import TenureManager
 from tests.node.service_stubs import InnerService, ServiceCluster, StubGuard
 
@@ -133,6 +135,19 @@ async def test_the_first_services_of_a_leader_start_at_once(nodes, nursery):
     assert len(nodes.leaderships) == 1
     await nodes.ask("n1", "transfer_leader", to="n2")
     await runs(services, "n2", "a")
+
+
+async def test_the_first_services_start_after_a_switchover_that_failed(nodes, nursery):
+    services = ServiceCluster(nodes, nursery, names=())
+    await nodes.form("n1", "n2", "n3")
+    node = nodes.up["n1"].node
+    with pytest.raises(PeerUnreachable):
+        async with services_stopped(node.replica, node.services, "a switchover"):
+            raise PeerUnreachable("n2 did not catch up in time")
+    assert node.leads
+    for name in ("n1", "n2", "n3"):
+        await services.reload(name, A)
+    await nodes.until(services.lives.running)
 
 
 async def test_a_leader_without_services_releases_its_tenure(services):

@@ -42,7 +42,9 @@ MAX_MESSAGE_BYTES = 256
 
 _CAUSES = {"nothing heard": "no heartbeat", "no leader is known": "leadership was lost"}
 """Replaces the reasons for an election (`Election.reason`) that begin with these words."""
-_DETAIL = re.compile(r"(\S+) to \S+: .*?(?:; services down ([0-9]+\.[0-9]+) s)?", re.DOTALL)
+_DOWN = "services down"
+_DETAIL = re.compile(rf"(\S+) to \S+: .*?(?:; {_DOWN} ([0-9]+\.[0-9]+) s)?", re.DOTALL)
+"""The sentence is also the stored format, from which `facts_of` reads. It must not be reworded."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -259,7 +261,7 @@ def describe(
     if old == to and not sightings:
         return None  # The daemon has only restarted.
     downtime = _downtime(sightings) if sightings else "for an unknown time"
-    outcome = f"services down {downtime}"
+    outcome = f"{_DOWN} {downtime}"
     if down:
         outcome = f"still down{f' after {downtime}' if sightings else ''}: {', '.join(down)}"
     return f"{old} to {to}: {_cause(events, old_term)}; {outcome}"

@@ -87,12 +87,12 @@ class FenceProofs:
     @property
     def warning(self) -> str:
         """Why the current leader's proof could not reach this node, or ""."""
-        raft, succession = self._replica.raft, self._replica.applier.machine.service_lease
+        raft, service_lease = self._replica.raft, self._replica.applier.machine.service_lease
         may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
-        if not (may_succeed and succession.pledge and succession.term == raft.term):
+        if not (may_succeed and service_lease.pledge and service_lease.term == raft.term):
             return ""
         now = self._clock.now()
-        tenure_seconds = (self._replica.cluster_ms(now) - succession.acquired_ms) / 1000
+        tenure_seconds = (self._replica.cluster_ms(now) - service_lease.acquired_ms) / 1000
         if self._problem:
             why = self._problem
         elif min(now - self._greeted_at, tenure_seconds) > SILENCE_SECONDS:

@@ -126,7 +126,7 @@ class LeaderPlacement:
         lacks_services = own.ability is Ability.UNFIT and not self._member_health.own.reason
         if lacks_services and self._could_serve.get(node_id, False):
             return Eligibility(Ability.FIT, own.priority)
-        if own.ability is Ability.SUSPECT and self._services().all_work:
+        if own.ability is Ability.SUSPECT and self._services().has_no_failure:
             return Eligibility(Ability.FIT, own.priority)
         return own
 
@@ -299,7 +299,7 @@ class LeaderPlacement:
     async def _record_recoveries(self) -> None:
         """End the attempts of each service that has run here for long, or is gone."""
         services, health = self._services(), self._member_health
-        if services.all_work:
+        if services.has_no_failure:
             self._given_up, self._has_yielded = set(), False
         for name, attempts in health.placement.attempts.items():
             has_worked = services.running_seconds(name) * 1000 >= FAULT_EXPIRY_MS

@@ -150,13 +150,13 @@ class MemberHealth:
             if report is None or report.may_lead:
                 self.leader_id = leader_id
                 self.refresh()
-        succession = self._replica.applier.machine.service_lease
-        seen = succession, succession.own_changes, self._replica.raft.log.configuration
+        service_lease = self._replica.applier.machine.service_lease
+        seen = service_lease, service_lease.own_changes, self._replica.raft.log.configuration
         if self._seen is None or any(a is not b for a, b in zip(self._seen, seen, strict=True)):
             if self._seen and self._seen[-1] is not seen[-1]:
                 self.notify()  # A promotion changes no eligibility, but matters to the waiters.
             self._seen = seen
-            self.placement = PlacementState.of(succession)
+            self.placement = PlacementState.of(service_lease)
             self.placement_changed.set()
             self.placement_changed = trio.Event()
             self.refresh()

@@ -41,7 +41,7 @@ class LeaderServices:
         return False
 
     @property
-    def all_work(self) -> bool:
+    def has_no_failure(self) -> bool:
         """True if every service runs, except those that an operator stops, restarts or adds."""
         return True
 

@@ -95,7 +95,7 @@ class EligibilityCheck:
         yield "links", self._watch_links
         yield "hold", partial(self._repeat, "hold", self._lasting_hold, HOLD_CHECK_SECONDS)
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
-        if files_of(self._configs) or any(commands):
+        if _files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
         if units := [each.unit for each in self._configs if isinstance(each, SystemdConfig)]:
             ask_systemd = partial(why_cannot_run, units)
@@ -169,7 +169,7 @@ class EligibilityCheck:
         return "the files of its services are on a disk that does not answer"
 
 
-def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
+def _files_in_keys(configs: Sequence[ServiceConfig]) -> list[Path]:
     """Return the files that the services name, other than programs."""
     values = (value for config in configs for _, value in values_of(config))
     return [value for value in values if isinstance(value, Path)]
@@ -177,5 +177,7 @@ def files_of(configs: Sequence[ServiceConfig]) -> list[Path]:
 
 def why_unreadable(configs: Sequence[ServiceConfig]) -> str:
     """Return the problem with the first missing file or program, or ""."""
-    found = [f"{path} cannot be read" for path in files_of(configs) if not os.access(path, os.R_OK)]
+    found = [
+        f"{path} cannot be read" for path in _files_in_keys(configs) if not os.access(path, os.R_OK)
+    ]
     return next(iter(found or missing_programs(configs)), "")

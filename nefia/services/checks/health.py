@@ -32,7 +32,9 @@ NEW_LINK_SECONDS = 1.0
 class Health(HealthSource):
     """The health of this node's services. Start `run` in a nursery."""
 
-    def __init__(self, node_id: str, clock: NodeClock, hold: Callable[[], str] = str) -> None:
+    def __init__(
+        self, node_id: str, clock: NodeClock, hold: Callable[[], str] = lambda: ""
+    ) -> None:
         self._hold = hold
         self.links = Links(clock)
         self.addresses = AddressMonitor(clock, self.links)

@@ -191,9 +191,9 @@ class ConntrackSync:
         copy.
         """
         replica, now = self._node.replica, self._clock.now()
-        succession = replica.applier.machine.service_lease
+        service_lease = replica.applier.machine.service_lease
         follows = replica.raft.leader_id not in (None, replica.raft.node_id)
-        if not (follows and succession.held and succession.term == replica.raft.term):
+        if not (follows and service_lease.held and service_lease.term == replica.raft.term):
             self._needed_at = now
         elif HAS_SERVED.exists():
             # Flush this cache at once. Otherwise conntrackd would send its stale flows to the

@@ -39,7 +39,7 @@ POLL_SECONDS = 3.0
 MAX_READS = 2
 """The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
 STARTS = ("run", "on_promote", "config")
-"""The keys whose scripts make up a running service. Those of checks are read anew each time."""
+"""The keys whose scripts make up a running service. Those of checks are read at each check."""
 
 
 class GuardLink(Protocol):

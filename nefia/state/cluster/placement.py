@@ -25,6 +25,8 @@ FAULTS = f"{OWN_PREFIX}faults"
 """Maps each node to its `Faults`."""
 ATTEMPTS = f"{OWN_PREFIX}attempts"
 """Maps each service with `on_failure: auto` that a node has given up on to its `Attempts`."""
+ATTEMPTS_LEVEL = 3
+"""The feature level from which every member heeds `ATTEMPTS`."""
 PASSED_OVER = f"{OWN_PREFIX}passed over"
 """The keys are the nodes from which an operator has transferred leadership. Their priority is
 ignored until the next failure."""
@@ -117,13 +119,13 @@ class PlacementState:
     """The services that the last eligible leader ran."""
 
     @classmethod
-    def of(cls, succession: ServiceLease) -> PlacementState:
-        served = succession.remembered(SERVED)
-        faults, attempts = succession.remembered(FAULTS), succession.remembered(ATTEMPTS)
+    def of(cls, service_lease: ServiceLease) -> PlacementState:
+        served = service_lease.remembered(SERVED)
+        faults, attempts = service_lease.remembered(FAULTS), service_lease.remembered(ATTEMPTS)
         return cls(
-            drained=frozenset(succession.remembered(DRAINED)),
-            stopped=frozenset(succession.remembered(STOPPED)),
-            passed_over=frozenset(succession.remembered(PASSED_OVER)),
+            drained=frozenset(service_lease.remembered(DRAINED)),
+            stopped=frozenset(service_lease.remembered(STOPPED)),
+            passed_over=frozenset(service_lease.remembered(PASSED_OVER)),
             faults={node_id: _read(text, Faults, Faults()) for node_id, text in faults.items()},
             attempts={name: _read(text, Attempts, Attempts()) for name, text in attempts.items()},
             served=served.get(NODE, ""),
