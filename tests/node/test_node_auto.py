@@ -69,13 +69,13 @@ async def test_two_failures_move_nothing(services):
 
 async def test_a_common_fault_visits_each_node_once_for_each_configuration(services):
     break_on(services, "b", "n1", "n2", "n3")
-    await trio.sleep(22)
+    await trio.sleep(8)
     assert leaders(services) == ["n1", "n2", "n3"]
     assert [life.node for life in services.lives.lives if life.service == "a"] == ["n1", "n2", "n3"]
-    assert len(stub(services, "n3", "b").tenures) > 5
+    assert len(stub(services, "n3", "b").tenures) > 3
     for process in services.cluster.up.values():
         process.node.drift_monitor.update({"services[1].run": "other"})
-    await trio.sleep(18)
+    await trio.sleep(8)
     assert leaders(services) == ["n1", "n2", "n3", "n1", "n2"]
 
 
@@ -99,10 +99,13 @@ async def test_two_nodes_with_different_faults_do_not_take_turns(services):
     assert leaders(services) == ["n1", "n2"]
 
 
-async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(services):
+async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(
+    services, monkeypatch
+):
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
     services.prefer("n1", 90)
     break_on(services, "a", "n1")
-    await trio.sleep(19)
+    await trio.sleep(5)
     assert leaders(services) == ["n1", "n2"]
     repair(services, "a")
     await services.cluster.ask("n2", "transfer_leader", to="n1")

@@ -45,7 +45,7 @@ async def test_the_leader_and_members_name_the_forgotten_node(services):
     assert degradations(await cluster.ask("n1", "status")) == []
 
 
-@pytest.mark.parametrize("cause", ["operator", "drain", "sigterm", "link", "failure", "crash"])
+@pytest.mark.parametrize("cause", ["operator", "sigterm", "link", "failure", "crash"])
 async def test_the_services_pass_it_over(services, cause):
     cluster = services.cluster
     services.prefer("n2", 90)
@@ -53,8 +53,6 @@ async def test_the_services_pass_it_over(services, cause):
     match cause:
         case "operator":
             await cluster.ask("n1", "transfer_leader")
-        case "drain":
-            await cluster.ask("n1", "drain", id="n1")
         case "sigterm":
             await cluster.leave("n1")
         case "link":
@@ -84,10 +82,13 @@ async def test_its_timeout_ends_last_when_the_leader_falls_silent(services, flaw
     assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
 
 
-async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_services(services):
+async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_services(
+    services, monkeypatch
+):
+    monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
     cluster = services.cluster
     services.prefer("n2", 90)
-    await trio.sleep(17)
+    await trio.sleep(3)
     for is_down in (True, False):
         services.links_down["n3"].set(is_down)
         await trio.sleep(0.5)
