@@ -18,7 +18,7 @@ SENTENCES = {
     "moved": "{node} changed its address ({detail})",
     "met": "{node} reported a new data directory or version ({detail})",
     "removed": "{node} was removed ({detail})",
-    "recovered": "the cluster was recovered on {node} after it lost its quorum ({detail})",
+    "recovered": "the cluster was recovered on {node} ({detail})",
     "services_running": "all services are running on {node}: {detail}",
     "unreachable": "{node} is unreachable ({detail})",
     "unfit": "{node} is not eligible to lead: {detail}",

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import time
 
+import pytest
+import trio
+
+from nefia.admin.history import describe
 from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.timing import epoch_of
 from nefia.state.cluster import placement
@@ -11,7 +15,23 @@ from nefia.state.commands import PutStatement, Remember
 from nefia.state.records import Statement
 from nefia.storage.snapshot.backup import Summary
 from tests.node.cluster import Cluster, PausableClock
+from tests.node.service_stubs import ServiceCluster
 from tests.storage.memory_store import Disk, open_memory
+
+
+async def restore_n1(cluster: Cluster) -> None:
+    """Stop all nodes, and restore n1 from its snapshot on a new disk."""
+    old = cluster.up["n1"]
+    info = await old.node.snapshotter.take()
+    records = await old.node.snapshotter.snapshots.restore(info, list)
+    now_ms = int(time.time() * 1000)
+    summary = Summary(info, now_ms, now_ms, old.machine.last_token, ())
+    for name in ("n1", "n2", "n3"):
+        cluster.crash(name)
+    cluster.disks["n1"] = Disk()
+    store = await open_memory(cluster.disks["n1"], "n1", PausableClock(), "restored")
+    await restore_cluster(store, summary, records, "n1:9700", now_ms)
+    await store.close()
 
 
 async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -> None:
@@ -22,17 +42,7 @@ async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -
     await old.node.replica.change(PutStatement.of(Statement("config", 1, 1, b"", b"")))
     await old.node.replica.change(Remember(placement.STOPPED, "web", placement.YES))
     await old.node.replica.change(Remember(placement.DRAINED, "n1", placement.YES))
-    info = await old.node.snapshotter.take()
-    records = await old.node.snapshotter.snapshots.restore(info, list)
-    now_ms = int(time.time() * 1000)
-    summary = Summary(info, now_ms, now_ms, old.machine.last_token, ())
-    for name in ("n1", "n2", "n3"):
-        cluster.crash(name)
-    cluster.disks = {"n1": Disk()}
-
-    store = await open_memory(cluster.disks["n1"], "n1", PausableClock(), "restored")
-    await restore_cluster(store, summary, records, "n1:9700", now_ms)
-    await store.close()
+    await restore_n1(cluster)
     new = await cluster.start("n1")
     await cluster.new_leader()
     assert not new.machine.statements.records
@@ -40,12 +50,36 @@ async def test_it_leads_in_a_new_epoch_and_takes_the_old_ids(cluster: Cluster) -
     assert not new.machine.service_lease.remembered(placement.DRAINED)
     claimed = (await cluster.ask("n1", "queue_claim", worker="w"))["task"]
     assert (claimed["payload"], epoch_of(claimed["token"])) == (1, epoch_of(token) + 1)
-    assert "recovered" in [event.kind for event in new.machine.history(10)]
+    events = (await cluster.ask("n1", "history"))["events"]
+    [told] = [describe(event) for event in events if event["kind"] == "recovered"]
+    assert "from a backup of the cluster" in told
+    assert "quorum" not in told
 
     for name in ("n2", "n3"):
+        cluster.disks[name] = Disk()
         await cluster.start(name)
         await cluster.ask("n1", "add_peer", id=name, addr=f"{name}:9700")
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
     cluster.crash("n1")
     await cluster.push(await cluster.new_leader("n1"), "after a failover")
+
+
+@pytest.mark.parametrize("returning", [("n2",), ("n2", "n3")])
+async def test_it_does_not_yield_to_the_cluster_that_it_replaced(
+    cluster: Cluster, nursery: trio.Nursery, returning: tuple[str, ...]
+) -> None:
+    await restore_n1(cluster)
+    services = ServiceCluster(cluster, nursery)
+    new = await cluster.start("n1")
+    await cluster.until(lambda: len(services.lives.running()) == 2)
+    running = services.lives.running()
+    for name in returning:
+        await cluster.start(name)
+    await trio.sleep(20)
+    assert [life for life in services.lives.running() if life.node == "n1"] == running
+    assert "belongs to the cluster that nefia restore has replaced" in new.node.status()["warning"]
+    for name in returning:
+        cluster.crash(name)
+    await trio.sleep(10)
+    assert "warning" not in new.node.status()

@@ -9,6 +9,9 @@ other. So each tells its claim to anybody in plaintext, and an attacker at a pee
 forge one. The harm is bounded. Only a cluster that has never had a second member yields to an
 unverified claim, an operator can overrule that permanently, and an unverified claim never undoes a
 verified decision.
+
+A cluster from `nefia restore` never yields to the cluster that it replaced, since the operator has
+declared that one lost. Otherwise one old node, without a quorum, would stop the services.
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ CLUSTERS = "nefia.clusters"
 AHEAD, SETTLED = "ahead", "settled"
 """AHEAD: this cluster yields to that one. SETTLED: this cluster keeps running, because that one has
 yielded or an operator has said so."""
+REPLACED = "replaced"
+"""The verdict on a cluster from whose backup this one was restored."""
 UNVERIFIED = "hearsay"
 """The one key for all unverified clusters, since an attacker could invent any number of ids."""
 
@@ -55,6 +60,14 @@ def _uncertainty(answer: PeerAnswer) -> str:
     if answer.claim is None:
         return f"cannot ask {peer} whether it has a cluster of its own: {why}"
     return f"{peer} says that it has a cluster of its own, and cannot prove it: {why}"
+
+
+def _returned(peers: Sequence[str]) -> str:
+    return (
+        f"a running peer ({', '.join(peers)}) belongs to the cluster that nefia restore has "
+        "replaced, so the services may run twice. Stop its daemon, and keep it off until its data "
+        "directory is emptied"
+    )
 
 
 def _name(other: ClusteredPeer) -> str:
@@ -82,6 +95,8 @@ class DuplicateClusterResolver:
         self._join_instructions = ""
         self._uncertainty: str | None = None
         """A warning about a peer that may have a cluster of its own."""
+        self._replaced_peers: list[str] = []
+        """The peers that have last answered as members of a replaced cluster."""
         self._changed = trio.Event()
 
     @property
@@ -91,8 +106,10 @@ class DuplicateClusterResolver:
     @property
     def warning(self) -> str | None:
         """The warning for the status if this cluster yields to another, or may have to."""
+        if not self._is_alone:
+            return None
         if not self.gives_way:
-            return self._uncertainty if self._is_alone else None
+            return _returned(self._replaced_peers) if self._replaced_peers else self._uncertainty
         own, other = self._prober.me().cluster_id, self._ahead[0]
         how = self._join_instructions or "none of its nodes answers now"
         reset = "stop this daemon, empty its data directory and start it again"
@@ -137,6 +154,8 @@ class DuplicateClusterResolver:
             (_uncertainty(each) for each in answers if self._is_uncertain(each)), None
         )
         others = [each for each in clustered_peers(answers) if each.cluster_id != own]
+        self._replaced_peers = [p.id for p in others if known.get(p.cluster_id) == REPLACED]
+        others = [each for each in others if each.id not in self._replaced_peers]
         # Unverified claims share one key, so the greatest must come last to decide its verdict.
         others.sort(key=lambda each: each.claim)
         verdicts = {_name(each): self._verdict(each) for each in others}

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from attrs import evolve
 
 import nefia
 from nefia.node.cluster.bootstrap import assign_cluster_id, first_configuration
-from nefia.node.cluster.duplicate_cluster import CLUSTERS
+from nefia.node.cluster.duplicate_cluster import CLUSTERS, REPLACED
 from nefia.raft.configuration import RECOVERED, Configuration, Note
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
@@ -43,7 +44,8 @@ async def restore_cluster(
     configuration = evolve(old.configuration, members=members, note=Note())
     place = SnapshotMeta(old.index, term, configuration, old.index)
     time_ms = summary.cluster_ms_at(utc_ms)
-    encoder = Encoder(_carried_over(records, time_ms))
+    replaced = Memory(CLUSTERS, summary.info.described.cluster_id, REPLACED, time_ms)
+    encoder = Encoder(chain(_carried_over(records, time_ms), [("memory", replaced)]))
     cluster_id = await assign_cluster_id(store)
     writer = await store.snapshots.create(
         SnapshotOrigin(place, cluster_id, time_ms, nefia.__version__)
@@ -71,6 +73,8 @@ def _carried_over(records: Records, time_ms: int) -> Iterator[tuple[str, Record]
                 pass  # A client that retries a request did so with another cluster.
             case Statement():
                 pass  # Its signature is valid only for the old cluster's id.
+            case Memory() if (record.service, record.value) == (CLUSTERS, REPLACED):
+                yield kind, record  # The cluster in the backup was itself restored.
             case Memory() if record.service in _OF_OLD_MEMBERS:
                 pass
             case _:
