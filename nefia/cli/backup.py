@@ -70,15 +70,16 @@ def backup(
     config = setup.load()
     _require_replaceable(file)
     manifest = _manifest_of(config)
-    files = {path: _read(path) for path in _paths_of(config, manifest)}
     keys = [*map(encryption.parse_recipient, recipients)]
     secret = keys or passphrase(passphrase_file, is_new=True)
     source, saved_ms = current_snapshot(setup, config.data_dir, timeout)
-    if not saved_ms and file.exists():
+    if not (saved_ms and _has_pushed_files(setup, timeout)) and file.exists():
         raise Conflict(
-            f"{file} may have a newer state than that snapshot",
-            hint="start the daemon, or choose another name",
+            f"{file} may be newer than this backup would be",
+            hint="run the command on a running node that has caught up, or choose another name",
         )
+    # The files are read last, since a push may have replaced them while this node caught up.
+    files = {path: _read(path) for path in _paths_of(setup.load(), manifest)}
     snapshot = b"".join(as_one_file(source, saved_ms))
     summary = summarize(snapshot)
     packed = archive.pack(archive.Backup(manifest, snapshot, files), int(time.time()))
@@ -94,8 +95,25 @@ def backup(
     line(f"{file} has the state of {summary.date}, and these files:")
     for path in files:
         line(f"  {path}")
+    show_digest(sealed)
     if manifest.tls_files and all(path.name != CA_KEY for path in files):
         note("This node has no CA key. To keep the CA, run nefia backup on a node that has it.")
+
+
+def show_digest(sealed: bytes) -> None:
+    """Show a backup's digest, by which an operator can tell it from one that another has made."""
+    import hashlib
+
+    line(f"SHA-256: {hashlib.sha256(sealed).hexdigest()}")
+
+
+def _has_pushed_files(setup: Setup, timeout: float | None) -> bool:
+    """Return False, and say so, if this node has not installed the newest pushed configuration."""
+    versions = setup.ask("status", timeout=timeout).get("config_version")
+    if not versions or versions["node"] >= versions["cluster"]:
+        return True
+    note("This node has version {node} of the configuration, not {cluster}.".format(**versions))
+    return False
 
 
 def _require_replaceable(file: Path) -> None:

@@ -9,8 +9,8 @@ import pwd
 import shutil
 import socket
 import time
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Container, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -27,7 +27,13 @@ from nefia.base.errors import (
     RecoveryRefused,
 )
 from nefia.base.text import format_address, parse_address
-from nefia.cli.backup import MAX_SECRET_BYTES, passphrase, passphrase_option, read_limited
+from nefia.cli.backup import (
+    MAX_SECRET_BYTES,
+    passphrase,
+    passphrase_option,
+    read_limited,
+    show_digest,
+)
 from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note
@@ -40,6 +46,9 @@ if TYPE_CHECKING:
     from nefia.storage.snapshot.backup import Summary
 
 WILDCARDS = ("0.0.0.0", "::")
+JOURNAL = ".restore-digests"
+"""While a restore runs, this file beside nefia.yaml has the SHA-256 of each file that it writes.
+If it is killed, the next restore may replace these files, whose keys were never used."""
 
 
 @click.command(cls=NefiaCommand)
@@ -107,6 +116,7 @@ def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Ba
             f"{file} is not a file of nefia backup, or its beginning is corrupt",
             hint="for a file of nefia snapshot save, use nefia snapshot restore",
         )
+    show_digest(sealed)
     if encryption.has_passphrase(sealed):
         if identity is not None:
             raise InvalidArgument(f"{file} has a passphrase", hint="leave out --identity")
@@ -282,13 +292,31 @@ def _is_taken(path: Path, file: File, manifest: Manifest) -> bool:
         content = path.read_bytes()
     except OSError:
         return os.path.lexists(path)
-    return content != file.content and not (
-        str(path) == manifest.config and has_only_comments(content)
-    )
+    if content == file.content or _digest(content) in _journaled(manifest):
+        return False
+    return not (str(path) == manifest.config and has_only_comments(content))
+
+
+def _digest(content: bytes) -> bytes:
+    import hashlib
+
+    return hashlib.sha256(content).hexdigest().encode()
+
+
+def _journaled(manifest: Manifest) -> set[bytes]:
+    """Return the digests of the files that killed restores may have left."""
+    try:
+        return {*Path(manifest.config).with_name(JOURNAL).read_bytes().split()}
+    except OSError:
+        return set()
 
 
 def _require_no_data(data_dir: Path) -> None:
-    if any(each.name != "lost+found" for each in data_dir.glob("*")):
+    """Raise unless the directory is empty, or has only the data of a killed restore."""
+    from nefia.storage.file_store import RESTORE_MARKER
+
+    names = {each.name for each in data_dir.glob("*")} - {"lost+found"}
+    if names and RESTORE_MARKER not in names:
         raise Conflict(
             f"{data_dir} is not empty",
             hint="if it has a member's data, nefia cluster recover loses less. Otherwise move it "
@@ -316,14 +344,21 @@ def _require_off(summary: Summary) -> None:
 def _install(
     setup: Setup, backup: Backup, summary: Summary, files: Mapping[Path, File]
 ) -> tuple[Config, str]:
-    """Write the files and the data directory. After a failure, nothing of either is left."""
+    """Write the files and the data directory. After a failure, nothing of either is left.
+
+    After a crash, `JOURNAL` and `RESTORE_MARKER` show the next run what it may replace.
+    """
     import trio
 
     from nefia.daemon.runtime import make_state_dir
+    from nefia.storage.backup.archive import File
 
+    journal, left = Path(backup.manifest.config).with_name(JOURNAL), _journaled(backup.manifest)
+    digests = left | {_digest(file.content) for file in files.values()}
     with ExitStack() as undo:
+        _write(journal, File(b"\n".join(sorted(digests)), 0o600), undo)
         for path, file in files.items():
-            _write(path, file, undo)
+            _write(path, file, undo, left)
         config = setup.load_from(Path(backup.manifest.config))
         # Only nefia.yaml says for certain where the socket and the data are.
         with suppress(NoDaemon):
@@ -333,13 +368,16 @@ def _install(
         if not config.state_dir.exists():
             undo.callback(shutil.rmtree, config.state_dir, ignore_errors=True)
         make_state_dir(config)
-        undo.callback(_empty, config.data_dir)
-        cluster_id = trio.run(_write_data, config, backup, summary)
+        with _marked_unfinished(config.data_dir, undo):
+            cluster_id = trio.run(_write_data, config, backup, summary)
         undo.pop_all()
+    with suppress(OSError):
+        journal.unlink()
     return config, cluster_id
 
 
-def _write(path: Path, file: File, undo: ExitStack) -> None:
+def _write(path: Path, file: File, undo: ExitStack, left: Container[bytes] = ()) -> None:
+    """Write a file unless it is there. One that a killed restore has `left` may lack its owner."""
     try:
         for directory in reversed(path.parents):
             if not directory.exists():
@@ -348,7 +386,7 @@ def _write(path: Path, file: File, undo: ExitStack) -> None:
                 directory.chmod(0o755)  # A service may run as another user.
         if not path.exists():
             undo.callback(path.unlink, missing_ok=True)
-        elif (before := path.read_bytes()) == file.content:
+        elif (before := path.read_bytes()) == file.content and _digest(before) not in left:
             return
         else:
             undo.callback(write_file, path, before, path.stat().st_mode & 0o777)
@@ -368,14 +406,39 @@ def _write(path: Path, file: File, undo: ExitStack) -> None:
         ) from None
 
 
-def _empty(data_dir: Path) -> None:
-    from nefia.storage.files import remove
+@contextmanager
+def _marked_unfinished(data_dir: Path, undo: ExitStack) -> Iterator[None]:
+    """Provide an empty data directory, which no daemon opens until the block has succeeded."""
+    from nefia.storage import files
+    from nefia.storage.file_store import RESTORE_MARKER
+    from nefia.storage.locking import DirectoryLock
+    from nefia.storage.snapshot.backup import user_errors
 
-    with suppress(OSError):
+    marker = data_dir / RESTORE_MARKER
+
+    def empty() -> None:
         for path in data_dir.glob("*"):
-            if path.name != "lost+found":
-                remove(path)
-        data_dir.rmdir()
+            if path.name not in ("lost+found", RESTORE_MARKER):
+                files.remove(path)
+
+    def remove() -> None:
+        with suppress(OSError):
+            empty()
+            marker.unlink(missing_ok=True)
+            data_dir.rmdir()
+
+    with user_errors(data_dir):
+        if marker.exists():
+            DirectoryLock(data_dir).release()  # It raises if that restore is still running.
+        undo.callback(remove)
+        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        marker.touch(0o600)
+        for directory in (data_dir, data_dir.parent):
+            files.sync_directory(directory)
+        empty()
+        yield
+        marker.unlink()
+        files.sync_directory(data_dir)
 
 
 async def _write_data(config: Config, backup: Backup, summary: Summary) -> str:
@@ -384,7 +447,7 @@ async def _write_data(config: Config, backup: Backup, summary: Summary) -> str:
     from nefia.storage.snapshot.backup import opened
 
     address = config.cluster.advertise_addr if config.cluster.enabled else ""
-    store = await open_store(config.data_dir, config.node_id)
+    store = await open_store(config.data_dir, config.node_id, restoring=True)
     try:
         with opened(backup.snapshot) as (_, records):
             now_ms = time.time_ns() // 1_000_000

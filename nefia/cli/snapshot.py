@@ -36,6 +36,8 @@ SNAPSHOT_TIMEOUT_SECONDS = 600.0
 RESTORE_ID_BYTES = 8
 LEADER_WAIT_SECONDS = 30.0
 """How long a restore waits for a leader or a quorum before it gives up."""
+CATCH_UP_SECONDS = 5.0
+"""How long a backup waits until this node has the leader's state. An election takes less."""
 RETRY_SECONDS = 0.5
 POLL_SECONDS = 0.02
 MAX_NAMES = 200
@@ -73,11 +75,13 @@ def save(setup: Setup, file: Path, form: str, timeout: float | None) -> None:
 
 
 def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tuple[Path, int]:
-    """Return the directory of a fresh snapshot and the UTC time, or without a daemon the newest
-    snapshot and 0."""
+    """Return the directory of this node's newest state, and the UTC time at which that was the
+    cluster's state. If the cluster may have later changes, the time is 0 and a note says why."""
     from nefia.storage.snapshot.backup import newest_in
 
     try:
+        why_stale = _catch_up(setup, timeout)
+        saved_ms = 0 if why_stale else time.time_ns() // 1_000_000
         taken = setup.ask("snapshot", timeout=timeout or SNAPSHOT_TIMEOUT_SECONDS)
     except NoDaemon:
         newest = newest_in(data_dir)
@@ -86,7 +90,37 @@ def current_snapshot(setup: Setup, data_dir: Path, timeout: float | None) -> tup
             "it."
         )
         return newest, 0
-    return data_dir / "snapshots" / f"{taken['term']}-{taken['index']}", time.time_ns() // 1_000_000
+    if why_stale:
+        note(f"This node's state may lack later changes: {why_stale}.")
+    return data_dir / "snapshots" / f"{taken['term']}-{taken['index']}", saved_ms
+
+
+def _catch_up(setup: Setup, timeout: float | None) -> str:
+    """Wait until this node has applied all committed changes. Return "", or why it may not have."""
+    deadline, wanted_index = time.monotonic() + CATCH_UP_SECONDS, 0
+    while True:
+        try:
+            wanted_index = wanted_index or _leaders_last_index(setup, timeout)
+            if setup.ask("status", timeout=timeout)["applied_index"] >= wanted_index:
+                return ""
+            why, pause = "it has not caught up with the leader", POLL_SECONDS
+        except (NoLeader, NoQuorum, OutcomeUnknown) as error:
+            why, pause = error.message, RETRY_SECONDS
+        except NefiaError as error:
+            return error.message
+        if time.monotonic() >= deadline:
+            return why
+        time.sleep(pause)
+
+
+def _leaders_last_index(setup: Setup, timeout: float | None) -> int:
+    # Only a leader that has a quorum answers a linearizable read.
+    setup.read("history", consistency="linearizable", limit=1, timeout=timeout)
+    view = setup.ask("members", timeout=timeout)
+    for member in view["members"]:
+        if member["id"] == view["source"] and member["state"] == "Leader":
+            return int(member["match_index"])
+    raise NoLeader("the leader does not answer")
 
 
 @snapshot.command()

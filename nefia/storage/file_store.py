@@ -31,6 +31,9 @@ from nefia.storage.wal.direct_writer import DirectWriter
 from nefia.storage.wal.log_files import MAX_QUICK_BYTES, Append, LogFiles
 from nefia.storage.wal.stable_store import IDENTITY_FILE
 
+RESTORE_MARKER = "restoring"
+"""This file is in a data directory until `nefia restore` has completed it."""
+
 INSTANCE_ID_BYTES = 8
 CLOSE_TIMEOUT_SECONDS = 5.0
 IDLE_SECONDS = 0.1
@@ -47,17 +50,18 @@ T = TypeVar("T")
 
 
 async def open_store(
-    data_dir: Path, node_id: str | None, clock: NodeClock | None = None
+    data_dir: Path, node_id: str | None, clock: NodeClock | None = None, *, restoring: bool = False
 ) -> FileStore:
     """Open the store of `node_id` in `data_dir`, or create it with a new instance id.
 
     If `node_id` is None, the store must exist and may belong to any node. A directory of log format
     3 is migrated first. Raises `DataInUse`, `DataDamaged`, `OldFormat`, `NewerFormat`, `OtherNode`,
-    `Permission`, `DiskFailed` and `Undecodable`, none of which changes the directory.
+    `Permission`, `DiskFailed` and `Undecodable`, none of which changes the directory. Only a caller
+    that is `restoring` may open an unfinished restore. Any other gets `RecoveryRefused`.
     """
     store = FileStore(data_dir, node_id, clock or TrioNodeClock())
     try:
-        await store.open()
+        await store.open(restoring=restoring)
     except BaseException:
         await store.close()
         raise
@@ -236,13 +240,18 @@ class FileStore:
 
     # Opening.
 
-    async def open(self) -> None:
+    async def open(self, *, restoring: bool) -> None:
         """Only `open_store` calls this."""
-        await self._do(self._writer, self._open)
+        await self._do(self._writer, partial(self._open, restoring))
         with self._errors():
             await self._snapshots.open()
 
-    def _open(self) -> None:
+    def _open(self, restoring: bool) -> None:
+        if not restoring and os.path.lexists(self._data_dir / RESTORE_MARKER):
+            raise errors.RecoveryRefused(
+                f"nefia restore has not finished writing {self._data_dir}",
+                hint="stop the daemon, and run nefia restore again",
+            )
         path = self._data_dir / log_files.DIRECTORY
         if not self._data_dir.is_dir():
             _make_directory(self._data_dir)

@@ -94,6 +94,16 @@ class FakeDaemon(Opened):
         return encode_answer(request.seq, answer)
 
 
+def follower(*, applied_index: int = 4, **status: Any) -> dict[str, Answer]:
+    """Return the answers of a follower whose leader has a quorum and a log of four entries."""
+    leader = {"id": "node-2", "state": "Leader", "match_index": 4}
+    return {
+        "history": {"events": []},
+        "members": {"members": [leader], "source": "node-2"},
+        "status": {"applied_index": applied_index, **status},
+    }
+
+
 def run(*args: str, stdin: str | None = None) -> Result:
     return CliRunner().invoke(root, args, input=stdin, prog_name="nefia")
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import shutil
 import socket
 import tarfile
+import threading
 import time
 from base64 import b64encode
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from pathlib import Path
@@ -21,7 +24,7 @@ from attrs import define, evolve
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from nefia.base.errors import DiskFailed
+from nefia.base.errors import DiskFailed, NoLeader, RecoveryRefused
 from nefia.cli.framework import Setup
 from nefia.raft.configuration import Configuration, Member, RevokedKey
 from nefia.raft.entries import SnapshotMeta
@@ -34,7 +37,7 @@ from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotOrigin
 from nefia.tls.certificates import make_ca
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN
-from tests.cli.fake_daemon import FakeDaemon, run
+from tests.cli.fake_daemon import FakeDaemon, follower, run
 from tests.processes import free_ports
 from tests.state.state_driver import DAY_MS, Driver
 
@@ -86,10 +89,11 @@ class Machine:
         found = (path for path in self.root.rglob("*") if path.is_file())
         return {path: (path.read_bytes(), path.stat().st_mode) for path in found}
 
-    def back_up(self, *options: str):
+    def back_up(self, *options: str, **answers):
         options = options or ("--recipient", str(self.identity.to_public()))
         (self.root / "state/admin.sock").unlink(missing_ok=True)
-        with FakeDaemon(self.root / "state", snapshot={"term": 2, "index": 4}):
+        answers = follower() | {"snapshot": {"term": 2, "index": 4}} | answers
+        with FakeDaemon(self.root / "state", **answers):
             return run("backup", str(self.file), *options)
 
     def lose(self, *options: str) -> dict[Path, tuple[bytes, int]]:
@@ -289,6 +293,60 @@ def test_a_failure_at_the_end_is_undone(machine: Machine, monkeypatch: pytest.Mo
     assert machine.restore("--yes").exit_code == 0
 
 
+class Killed(BaseException):
+    """Ends a command that cleans nothing up, as SIGKILL would."""
+
+
+class NoCleanup(ExitStack):
+    def __exit__(self, *_) -> bool:
+        return False
+
+
+def test_a_killed_restore_can_be_repeated(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each run is killed one sync later than the run before, on the leftovers of all of them."""
+    (machine.etc / CA_KEY).unlink()  # So each run makes other keys.
+    machine.lose()
+    syncs_left, refused_starts = 0, 0
+
+    def fsync(_: int) -> None:
+        nonlocal syncs_left
+        syncs_left -= 1
+        if syncs_left == 0 and threading.current_thread() is threading.main_thread():
+            raise Killed
+
+    async def killed(*_: object) -> None:
+        raise Killed
+
+    monkeypatch.setattr("nefia.cli.restore.ExitStack", NoCleanup)
+    with monkeypatch.context() as patch:
+        patch.setattr("os.fsync", fsync)
+        patch.setattr("nefia.storage.file_store.FileStore.write", killed)
+        for syncs in range(1, 26):
+            syncs_left = syncs
+            with pytest.raises((Killed, BaseExceptionGroup)):
+                machine.restore("--yes")
+            if (machine.root / "state/cluster/snapshots").exists():
+                with pytest.raises(RecoveryRefused, match="nefia restore has not finished"):
+                    loaded()
+                refused_starts += 1
+    assert refused_starts
+    repeated = machine.restore("--yes")
+    assert repeated.exit_code == 0, repeated.stderr
+    assert run("config", "check").exit_code == 0
+    assert loaded()[2].get_task("1").payload == b"1"
+    assert not [*machine.etc.glob(".*")]
+    machine.refuses(lambda: machine.restore("--yes"), "would overwrite")
+
+
+def test_the_digest_is_shown_before_the_question(machine: Machine) -> None:
+    made = machine.back_up()
+    digest = f"SHA-256: {hashlib.sha256(machine.file.read_bytes()).hexdigest()}\n"
+    assert digest in made.stdout
+    assert digest in machine.restore().stdout
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_file_keeps_its_group(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.chown(machine.etc / "bin/app.sh", group="daemon")
@@ -347,10 +405,36 @@ def test_an_old_snapshot_replaces_no_backup(machine: Machine) -> None:
     command = ("backup", str(machine.file), "--recipient", str(machine.identity.to_public()))
     assert "No daemon is running here" in run(*command).stderr
     first = machine.file.read_bytes()
-    assert "may have a newer state" in run(*command).stderr
+    assert "may be newer" in run(*command).stderr
     assert machine.file.read_bytes() == first
     assert machine.back_up().exit_code == 0
     assert machine.file.read_bytes() != first
+
+
+@pytest.mark.parametrize(
+    ("answers", "cause"),
+    [
+        ({"history": NoLeader("there is no leader")}, "there is no leader"),
+        (follower(applied_index=3), "has not caught up"),
+        (follower(config_version={"cluster": 2, "node": 1}), "version 1 of the configuration"),
+    ],
+)
+def test_a_node_that_is_behind_replaces_no_backup(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, answers: dict, cause: str
+) -> None:
+    monkeypatch.setattr("nefia.cli.snapshot.CATCH_UP_SECONDS", 0)
+    made = machine.back_up(**answers)
+    assert made.exit_code == 0
+    assert cause in made.stderr
+    first = machine.file.read_bytes()
+    assert "may be newer" in machine.back_up(**answers).stderr
+    assert machine.file.read_bytes() == first
+
+
+def test_a_backup_waits_for_an_election(machine: Machine) -> None:
+    answers = iter([NoLeader("there is no leader"), {"events": []}])
+    machine.back_up()
+    assert machine.back_up(history=lambda _: next(answers)).exit_code == 0
 
 
 def test_a_backup_is_refused(machine: Machine, tmp_path: Path) -> None:

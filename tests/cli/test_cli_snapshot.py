@@ -18,7 +18,7 @@ from nefia.state.restore import decode_step
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
-from tests.cli.fake_daemon import FakeDaemon, ask, run
+from tests.cli.fake_daemon import FakeDaemon, ask, follower, run
 from tests.storage.sample_snapshots import described, state
 
 INDEX = 40
@@ -60,10 +60,10 @@ def newest(directory: SnapshotDirectory) -> SnapshotInfo:
 TAKEN = {"index": INDEX, "term": 2, "bytes": 5}
 
 
-def save(tmp_path: Path, *options: str) -> Any:
+def save(tmp_path: Path, *options: str, **answers: Any) -> Any:
     (tmp_path / "admin.sock").unlink(missing_ok=True)
-    result, _ = ask(tmp_path, "snapshot", TAKEN, "snapshot", "save", str(tmp_path / "f"), *options)
-    return result
+    with FakeDaemon(tmp_path, **follower() | {"snapshot": TAKEN} | answers):
+        return run("snapshot", "save", str(tmp_path / "f"), *options)
 
 
 class TestSaving:
@@ -131,9 +131,16 @@ class TestSaving:
 
     def test_while_one_is_restored(self, tmp_path: Path, directory: SnapshotDirectory) -> None:
         busy = ChangeInProgress("a snapshot is being restored")
-        result, _ = ask(tmp_path, "snapshot", busy, "snapshot", "save", str(tmp_path / "f"))
-        assert result.exit_code == 5
+        assert save(tmp_path, snapshot=busy).exit_code == 5
         assert not (tmp_path / "f").exists()
+
+    def test_without_a_leader_it_is_not_dated_now(
+        self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("nefia.cli.snapshot.CATCH_UP_SECONDS", 0)
+        saved = save(tmp_path, "-o", "json", history=NoLeader("there is no leader"))
+        assert "may lack later changes: there is no leader" in saved.stderr
+        assert json.loads(saved.stdout)["date"] is None
 
 
 def test_taking_one(tmp_path: Path) -> None:
