@@ -318,7 +318,11 @@ def _not_eligible(status: Status) -> str:
         if fitness["fitness"] == "suspect"
         else "is not eligible to lead"
     )
-    return f"{status['node_id']} {verdict}: {fitness['unfit_because']}"
+    said = f"{status['node_id']} {verdict}: {fitness['unfit_because']}"
+    if fitness["fitness"] == "suspect" and said.endswith("times in a row"):
+        said += f"; once that is fixed, nefia cluster transfer-leader --to {status['node_id']} "
+        said += "or a change of its configuration clears this"
+    return said
 
 
 def _disk_hangs(status: Status) -> bool:

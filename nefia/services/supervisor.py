@@ -63,6 +63,8 @@ class Supervised:
     """The scope of the task that keeps it running, once it has one in this tenure."""
     task_lock: trio.Lock = field(factory=trio.Lock)
     """Held by that task."""
+    has_run: bool = False
+    """It has been ready at least once in this tenure."""
     is_stale: bool = False
     """The configuration was reloaded after its current start had begun."""
 
@@ -119,12 +121,31 @@ class Supervisor:
                 "wanted": each.is_wanted,
                 "since_ms": round((now - each.since) * 1000),
                 "term": each.term or None,
-                "error": each.error or None,
+                "error": each.error or self._why_not_launched(each) or None,
                 "failures": each.failures,
                 **({"detail": each.service.status()} if each.state is ServiceState.RUNNING else {}),
             }
             for each in (*self.all, *removed.values())
         ]
+
+    def _why_not_launched(self, each: Supervised) -> str:
+        """Name the failing service, if any, behind which this one waits."""
+        if each.state is not ServiceState.WAITING or each.scope is not None:
+            return ""
+        first = next((other for other in self.all if not other.unblocks_next.is_set()), each)
+        if not first.failures:
+            return ""
+        return (
+            f"it waits for {first.name}; to go on without it, run nefia service stop {first.name}"
+        )
+
+    def would_block_others(self, each: Supervised) -> bool:
+        """Return True if a reload has put the service before running ones, and it has never run.
+
+        Its fault is then probably in the configuration, so on another node they would wait for it.
+        """
+        later = self.all[self.all.index(each) + 1 :] if each in self.all else []
+        return not each.has_run and any(other.state is ServiceState.RUNNING for other in later)
 
     @property
     def all_run(self) -> bool:
@@ -258,7 +279,7 @@ class Supervisor:
     def _schedule(self, services: Sequence[Supervised]) -> None:
         for each in services:
             each.failures, each.error = 0, ""
-            each.scope, each.unblocks_next = None, trio.Event()
+            each.scope, each.unblocks_next, each.has_run = None, trio.Event(), False
             if each.is_wanted:
                 self._enter(each, ServiceState.WAITING, self._term)
 
@@ -371,6 +392,7 @@ class Supervisor:
 
     async def _keep_running(self, each: Supervised, tenure: Tenure) -> None:
         await self._start(each, tenure)
+        each.has_run = True
         each.unblocks_next.set()
         while True:
             if each.is_stale:

@@ -478,6 +478,8 @@ class TenureManager(LeaderServices):
         on_failure = each.service.config.on_failure
         if on_failure == AUTO and self._replica.feature_level < ATTEMPTS_LEVEL:
             return  # A leader of an earlier version would transfer the services back.
+        if on_failure == AUTO and self.supervisor.would_block_others(each):
+            return
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = on_failure
             self._move_wanted.set()

@@ -4,9 +4,11 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.admin.why import explain
 from nefia.node.placement import leader_placement
 from tests.node.service_stubs import ServiceCluster
 from tests.node.test_node_placement import run_on
+from tests.node.test_node_reload import A, B, C, D
 
 
 @pytest.fixture
@@ -44,6 +46,9 @@ async def test_a_node_that_cannot_start_a_service_makes_way(services):
     assert len(stub(services, "n2", "a").tenures) == 3
     members = (await services.cluster.ask("n3", "members"))["members"]
     assert members[1]["unfit_because"] == "a has failed on it 3 times in a row"
+    assert "transfer-leader --to n2 or" in " ".join(
+        explain(await services.cluster.ask("n2", "status"))
+    )
     assert not services.lives.overlaps()
 
 
@@ -89,6 +94,34 @@ async def test_a_common_fault_does_not_pin_another_service(services, on_failure)
     break_on(services, "a", "n3")
     await trio.sleep(4)
     assert leaders(services) == ["n1", "n2", "n3", "n1"]
+
+
+async def test_a_new_service_that_cannot_start_does_not_take_the_later_ones_down(services):
+    for name in ("n2", "n3", "n1"):
+        await services.reload(name, C, A, B, D)
+        stub(services, name, "c").broken = "it has a mistake"
+    await trio.sleep(4)
+    assert [(life.node, life.service) for life in services.lives.running()] == [
+        ("n1", "a"),
+        ("n1", "b"),
+    ]
+    waiting = services.cluster.up["n1"].node.services.view("d")
+    assert waiting["error"] == "it waits for c; to go on without it, run nefia service stop c"
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_removing_a_service_that_all_have_given_up_on_moves_nothing(services, is_stopped):
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(6)
+    if is_stopped:
+        await services.cluster.ask("n3", "service_stop", name="b")
+    for name in ("n1", "n3", "n2"):
+        await services.reload(name, A)
+        await trio.sleep(0.1)
+        services.cluster.up[name].node.drift_monitor.update({"services[0].name": "a"})
+        await trio.sleep(0.1)
+    await trio.sleep(1)
+    assert leaders(services) == ["n1", "n2", "n3"]
 
 
 async def test_two_nodes_with_different_faults_do_not_take_turns(services):

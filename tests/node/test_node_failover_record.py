@@ -113,6 +113,15 @@ async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts
     assert said == "n1 to n3: switchover (a has failed on it 3 times in a row)"
 
 
+async def test_a_successor_that_dies_before_its_services_run_is_named_too(services):
+    services.guards["n2"].services[0].start_seconds = 5.0
+    since = trio.current_time()
+    await services.cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(0.5)
+    power_off(services, "n2")
+    assert (await only_record(services, since)).endswith(": switchover, then no heartbeat")
+
+
 async def test_a_successor_that_was_partitioned_asks_the_others(services):
     await services.cluster.ask("n1", "drain", id="n3")
     await trio.sleep(0.1)

@@ -162,6 +162,7 @@ class DriftMonitor:
         if not found:
             return ""
         return (
-            f"{'; '.join(found)}. Run nefia config push, or make it equal on all nodes and run "
-            "systemctl reload nefia. Keys below cluster.raft need a restart"
+            f"{'; '.join(found)}. Run nefia config push on the node that is right, or make it "
+            "equal on all nodes and run systemctl reload nefia. Keys below cluster.raft need a "
+            "restart"
         )

@@ -276,14 +276,19 @@ def _downtime(sightings: Sequence[LastSeen]) -> str:
 
 
 def _cause(events: Sequence[Event], old_term: int) -> str:
-    """Return why the leadership of `old_term` has ended."""
+    """Return why the leadership of `old_term` has ended, and any later one that failed."""
+    causes, term, is_planned = [], old_term, False
     for event in events:
-        if event.kind == TRANSFER and event.term == old_term:
-            return f"switchover ({event.reason})" if event.reason else "switchover"
-        if event.kind == ELECTED and event.term > old_term:
-            known = (cause for start, cause in _CAUSES.items() if event.detail.startswith(start))
-            return next(known, event.detail)
-    return "no heartbeat"
+        if event.kind == TRANSFER and event.term == term:
+            is_planned = True
+            if not causes:
+                causes.append(f"switchover ({event.reason})" if event.reason else "switchover")
+        elif event.kind == ELECTED and event.term > term:
+            if not is_planned:
+                known = (it for start, it in _CAUSES.items() if event.detail.startswith(start))
+                causes.append(next(known, event.detail))
+            term, is_planned = event.term, False
+    return ", then ".join([*dict.fromkeys(causes)][:2]) or "no heartbeat"
 
 
 def facts_of(event: Event) -> dict[str, Any]:
