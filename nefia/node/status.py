@@ -55,7 +55,7 @@ def status(
             and up == len(voters)
             and raft.hard_state.repair is None
         ),
-        "last_contact_ms": None if raft.leader else _ms(now - raft.heard_at),
+        "last_contact_ms": None if raft.leader else _ms(now - max(raft.heard_at, raft.led_until)),
         "digest": digest,
         "services": [],
         "evidence": evidence(raft, peers, now),

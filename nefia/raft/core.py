@@ -112,6 +112,8 @@ class Raft:
         self.heard_at = -math.inf
         """When a message from a leader last arrived. Votes are refused for a heartbeat timeout
         afterwards (4.2.3)."""
+        self.led_until = -math.inf
+        """When this node last stopped leading."""
         self.contact_at = now
         """When this node last heard a leader, stopped leading or started. A voter measures the rest
         of the previous tenure from here (`timing`)."""
@@ -533,7 +535,7 @@ class Raft:
         assert role in TRANSITIONS[self.role], f"{self.role} to {role}"
         old, self.role = self.role, role
         if old is Role.LEADER:
-            self.contact_at = self.now
+            self.led_until = self.contact_at = self.now
         if old is not role:
             self.notice(RoleChanged(old, role, self.term, leader_id, reason))
         if leader_id != self.leader_id:

@@ -32,7 +32,7 @@ class DirectoryLock:
             self.release()
             raise errors.DataInUse(
                 f"{directory} is in use by process {holder or 'unknown'}",
-                hint="Is another daemon running with this data directory?",
+                hint="stop that process first; for the daemon, run systemctl stop nefia",
             ) from None
         with suppress(OSError):  # The pid is only for error messages; the lock holds without it.
             os.ftruncate(self._fd, 0)

@@ -272,3 +272,13 @@ async def test_a_node_whose_loop_is_stuck_has_no_pulse(cluster: Cluster) -> None
     with trio.move_on_after(30.0) as patience:
         await node.replica.pulse()
     assert patience.cancelled_caught
+
+
+async def test_a_deposed_leader_counts_the_time_without_one_from_its_own_end(
+    cluster: Cluster,
+) -> None:
+    await cluster.ask("n1", "transfer_leader", to="n2")
+    await trio.sleep(5)
+    cluster.isolate("n2")
+    await trio.sleep(2)
+    assert 1000 < cluster.up["n2"].node.status()["last_contact_ms"] < 2000

@@ -122,7 +122,7 @@ async def test_can_run_has_a_threshold(autojump_clock, nursery, values, results,
     own = SimpleNamespace(may_lead=True, reason="")
     member_health = SimpleNamespace(own=own, update=vars(own).update)
     links = SimpleNamespace(changed=trio.Event(), is_known=True)
-    health = SimpleNamespace(can_run=can_run, links=links, obstacle=lambda _: "")
+    health = SimpleNamespace(can_run=can_run, links=links, hold=str, obstacle=lambda _: "")
     config = HookConfig(name="app", can_run=("ping",), check_interval=1.0, **values)
     nursery.start_soon(EligibilityCheck(member_health, TrioNodeClock(), [config], None, health).run)
     seen = ""
