@@ -41,7 +41,7 @@ from nefia.config.schema.top_level import tls_files
 from nefia.raft.quorum import majority
 from nefia.state.cluster.statements import encode_statement
 from nefia.tls import operator_key, own_ca
-from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, Plan, Progress
+from nefia.tls.ca_rotation import KIND, MAX_REPLACED_CAS, Progress, RotationPlan
 from nefia.tls.certificates import CA_LIFETIME, NODE_LIFETIME, make_ca
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA_KEY, MODES, TlsFiles, write_file
@@ -77,7 +77,7 @@ def rotate_ca(
         raise TLSFailed("there is no CA to replace, since TLS is not enabled on this node")
     pin = operator_key.format_public_key(operator_key.require_key(directory).public_key())
     files = tls_files(cluster)
-    survey = setup.ask("certificates", timeout=None)
+    survey = setup.ask("certificate_survey", timeout=None)
     present = _present(survey, without, cluster.node_id)
     cas = load_credentials(files, cluster.node_id).cas
     candidates = [_candidate(member, cas, pin) for member in present]
@@ -89,7 +89,7 @@ def rotate_ca(
     if dry_run:
         return
     _require_confirmed([key for *_, key in rows], confirmed)
-    _require_unchanged(survey, setup.ask("certificates", timeout=None))
+    _require_unchanged(survey, setup.ask("certificate_survey", timeout=None))
     plan = _make_plan(survey, candidates, absent, files)
     version = survey["next_version"]
     statement = operator_key.sign(directory, survey["cluster_id"], KIND, version, plan.encode())
@@ -179,7 +179,7 @@ def _make_plan(
     candidates: list[Candidate],
     absent: list[dict[str, Any]],
     files: TlsFiles,
-) -> Plan:
+) -> RotationPlan:
     """Create the CA and the certificates, and save the CA's key."""
     now = datetime.now(UTC)
     ca = make_ca(f"{own_ca.CLUSTER_CA_PREFIX}CA {survey['next_version'] + 1}", CA_LIFETIME, now)
@@ -190,7 +190,7 @@ def _make_plan(
         certificates[each.id] = pem.decode()
     # An earlier rotation may be unfinished, so its CAs are replaced too.
     replaces = dict.fromkeys(survey["earlier_cas"][-MAX_REPLACED_CAS:])
-    plan = Plan(
+    plan = RotationPlan(
         ca=ca.certificate.decode(),
         ca_key=key_of(own_ca.parse_certificate(ca.certificate)),
         replaces=[*(replaces | dict.fromkeys(each.issuer for each in candidates))],
@@ -223,7 +223,7 @@ def _submit(setup: Setup, statement: str, pending_key: Path) -> None:
         return
 
 
-def _wait(setup: Setup, plan: Plan) -> None:
+def _wait(setup: Setup, plan: RotationPlan) -> None:
     """Wait until all certified members have finished. Raises OutcomeUnknown."""
 
     def has_finished(member: dict[str, Any]) -> bool:
@@ -236,7 +236,7 @@ def _wait(setup: Setup, plan: Plan) -> None:
     while waiting and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
         with suppress(NefiaError):  # This node's daemon may restart.
-            members = setup.ask("certificates", timeout=None)["members"]
+            members = setup.ask("certificate_survey", timeout=None)["members"]
             unfinished = {member["id"] for member in members if not has_finished(member)}
             waiting = [each for each in waiting if each in unfinished]
     if waiting:

@@ -1,6 +1,6 @@
 """Keeps a daemon's certificate valid: renews it, and takes this node's steps of a CA rotation.
 
-Both only write the node's files, which `tls.rotation` then loads as it does an operator's. One task
+Both only write the node's files, which `tls.reloader` then loads as it does an operator's. One task
 does both, so that they never write at once. Members ask one another through the admin actions in
 `admin.actions.certificate`, from feature level 3 on.
 """
@@ -22,18 +22,18 @@ import trio
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
-from nefia.daemon.statements import Statements
+from nefia.daemon.statements import Statements, in_thread
 from nefia.net.trust import Trust
 from nefia.node.node import Node
 from nefia.node.replication.forwarding import part_of
-from nefia.raft.configuration import Configuration
+from nefia.raft.configuration import Configuration, Member
 from nefia.state.commands import PutStatement
 from nefia.tls import ca_rotation, own_ca
-from nefia.tls.ca_rotation import Plan, Progress, Step
+from nefia.tls.ca_rotation import Progress, RotationPlan, Step
 from nefia.tls.certificates import Description, describe
 from nefia.tls.keystore import CA_KEY
 from nefia.tls.operator_key import format_public_key, require_pin
-from nefia.tls.rotation import Rotation
+from nefia.tls.reloader import CredentialsReloader
 
 TICK_SECONDS = 1.0
 """How often the task checks, without any I/O, whether it has work."""
@@ -48,11 +48,10 @@ PATIENCE_SECONDS = 10.0
 """How long the CA key may be out of reach without a warning, as while its member restarts."""
 
 _log = structlog.get_logger("nefia.certificates")
-_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
 
 
 class Report(msgspec.Struct, frozen=True):
-    """A member's answer to the action `certificate`."""
+    """A member's answer to the action `certificate_report`."""
 
     certificate: str
     progress: Progress
@@ -68,14 +67,19 @@ class CertificateManager:
     """The certificates of a daemon with TLS. `node` raises NefiaError while none runs."""
 
     def __init__(
-        self, rotation: Rotation, statements: Statements, node: Callable[[], Node], *, renews: bool
+        self,
+        reloader: CredentialsReloader,
+        statements: Statements,
+        node: Callable[[], Node],
+        *,
+        renews: bool,
     ) -> None:
-        self._rotation = rotation
+        self._reloader = reloader
         self._statements = statements
         self._node = node
         self._renews = renews
-        self._files, self._node_id = rotation.files, rotation.node_id
-        self._loaded = rotation.credentials
+        self._files, self._node_id = reloader.files, reloader.node_id
+        self._loaded = reloader.credentials
         self._own = Progress.of(self._loaded)
         self._issuer = own_ca.own_issuer(self._loaded.certificate, self._loaded.cas)
         self._holder = ""
@@ -88,7 +92,9 @@ class CertificateManager:
         self._searched: object = None
         """The CA and the members at the last search. Any change of them starts another."""
         self._problem = ""
-        """Why the latest renewal or step has failed, or for whom the step waits."""
+        """Why the latest renewal or step has failed."""
+        self._waiting = ""
+        """For whom the next step of a rotation waits."""
 
     async def run(self) -> None:
         """Work until cancelled. No fault of a peer or a file ends it."""
@@ -106,14 +112,15 @@ class CertificateManager:
         try:
             self._refresh()
             plan = self._plan()
-            if plan and (step := plan.next_step(self._node_id, self._own)):
-                self._missed_since, self._searched = math.inf, None
-                await self._take(plan, step)
-            elif self._renews and self._issuer:
+            step = plan.next_step(self._node_id, self._own) if plan else None
+            self._waiting = await self._take(plan, step) if plan and step else ""
+            # Once this node has its new certificate, the rotation does not hold up its renewal.
+            if self._renews and self._issuer and step in (None, Step.DISTRUST):
                 what = "the renewal of this node's certificate"
+                self._refresh()
                 await self._renew_if_due()
             else:
-                self._problem, self._missed_since = "", math.inf
+                self._problem, self._missed_since, self._searched = "", math.inf, None
         except NefiaError as error:
             problem = f"{what} has failed: {printable(error.message)}"
             if problem != self._problem:
@@ -121,7 +128,7 @@ class CertificateManager:
             self._problem = problem
 
     def _refresh(self) -> None:
-        if (loaded := self._rotation.credentials) is not self._loaded:
+        if (loaded := self._reloader.credentials) is not self._loaded:
             self._loaded, self._own = loaded, Progress.of(loaded)
             self._issuer = own_ca.own_issuer(loaded.certificate, loaded.cas)
             self._problem, self._searched = "", None
@@ -130,7 +137,7 @@ class CertificateManager:
         """Add where the CA key is, and any warnings, to the `status` response."""
         if self._holder:
             status["ca_key_on"] = self._holder
-        add_warnings(status, self._problem, self._key_warning())
+        add_warnings(status, self._waiting, self._problem, self._key_warning())
         with suppress(NefiaError):
             add_warnings(status, self._left_out_warning())
 
@@ -150,7 +157,9 @@ class CertificateManager:
         if node_id == self._node_id:
             answer = await self.report()
         else:
-            answer = await self._node().ask_member(node_id, {"action": "certificate"}, ASK_SECONDS)
+            answer = await self._node().ask_member(
+                node_id, {"action": "certificate_report"}, ASK_SECONDS
+            )
         return part_of(answer, "report", Report)
 
     async def _reports_of(self, node_ids: Iterable[str]) -> dict[str, Report | NefiaError]:
@@ -168,11 +177,11 @@ class CertificateManager:
         return reports
 
     async def report(self) -> dict[str, Any]:
-        """Return the result of the action `certificate`."""
-        return {"report": msgspec.to_builtins(await _in_thread(self._read_report))}
+        """Return the result of the action `certificate_report`."""
+        return {"report": msgspec.to_builtins(await in_thread(self._read_report))}
 
     def _read_report(self) -> Report:
-        credentials, signs_for, pin = self._rotation.in_use, "", ""
+        credentials, signs_for, pin = self._reloader.in_use, "", ""
         with suppress(TLSFailed):
             ca = own_ca.parse_certificate(own_ca.load_ca(self._files).certificate)
             signs_for = own_ca.key_of(ca)
@@ -217,11 +226,10 @@ class CertificateManager:
         if describe(new).not_after <= loaded.path[0].not_after:
             raise TLSFailed(f"the certificate from {self._holder} does not last longer")
         install = partial(own_ca.install, self._files, self._node_id)
-        await _in_thread(install, loaded.certificate, new, datetime.now(UTC))
-        await self._rotation.reload("the certificate was renewed")
+        await in_thread(install, loaded.certificate, new, datetime.now(UTC))
+        await self._reloader.reload("the certificate was renewed")
 
     async def _find_holder(self, connected: list[str]) -> None:
-        assert self._issuer is not None
         previous, is_certain = self._holder, self._may_ask
         for node_id in sorted(connected, key=lambda each: each != previous):
             try:
@@ -234,7 +242,8 @@ class CertificateManager:
                 self._holder, self._was_held, self._missed_since = node_id, True, math.inf
                 return
         self._holder = ""
-        if is_certain and (self._was_held or own_ca.belongs_on_member(self._issuer)):
+        is_expected = self._issuer is not None and own_ca.belongs_on_member(self._issuer)
+        if is_certain and (self._was_held or is_expected):
             self._missed_since = min(self._missed_since, trio.current_time())
 
     def _key_warning(self) -> str:
@@ -252,7 +261,7 @@ class CertificateManager:
         """
         old = own_ca.parse_certificate(pem.encode())
         node_id = await self._require_current(describe(old))
-        ca = await _in_thread(own_ca.load_ca, self._files)
+        ca = await in_thread(own_ca.load_ca, self._files)
         new = own_ca.renew(ca, old, node_id, datetime.now(UTC))
         expires_at = format_second(describe(own_ca.parse_certificate(new)).not_after.timestamp())
         _log.info("certificate_renewed", node_id=node_id, expires_at=expires_at)
@@ -280,11 +289,12 @@ class CertificateManager:
 
     # CA rotation.
 
-    def _plan(self) -> Plan | None:
+    def _plan(self) -> RotationPlan | None:
         statement = self._statements.accepted(ca_rotation.KIND)
-        return Plan.decode(statement.body) if statement else None
+        return RotationPlan.decode(statement.body) if statement else None
 
-    async def _take(self, plan: Plan, step: Step) -> None:
+    async def _take(self, plan: RotationPlan, step: Step) -> str:
+        """Take the step, or return a warning that says for whom it waits."""
         if step is not Step.TRUST:
             others = (plan.certificates.keys() & self._configuration.ids) - {self._node_id}
             reports = await self._reports_of(others)
@@ -292,32 +302,50 @@ class CertificateManager:
                 n: r.progress if isinstance(r, Report) else None for n, r in reports.items()
             }
             if blockers := plan.blockers(step, progress):
-                self._problem = (
-                    f"the CA rotation waits for {', '.join(blockers)}, and the old CA is still "
-                    "trusted; if a member is gone for good, remove it"
-                )
-                return
+                return self._waiting_warning(step, blockers)
+        self._waiting = ""
         if step is Step.DISTRUST:
             # Connections that this node has dialled may still rest on the peers' old certificates.
             await self._node().renew_connections()
-        await _in_thread(plan.take, step, self._files, self._node_id, datetime.now(UTC))
+        await in_thread(plan.take, step, self._files, self._node_id, datetime.now(UTC))
         _log.info("ca_rotation_step", step=step.name.lower())
-        await self._rotation.reload("the CA is being replaced")
+        await self._reloader.reload("the CA is being replaced")
+        return ""
+
+    def _waiting_warning(self, step: Step, blockers: list[str]) -> str:
+        meanwhile = "the old CA is still trusted"
+        if step is Step.SWITCH:
+            end = format_second(self._loaded.expires_at.timestamp())
+            meanwhile += f", and this node's certificate, which expires at {end}, is not renewed"
+        return (
+            f"the CA rotation waits for {', '.join(blockers)}, so {meanwhile}; if a member is gone "
+            "for good, remove it"
+        )
 
     def _left_out_warning(self) -> str:
-        if (plan := self._plan()) is None:
+        """Name the members that cannot connect because the rotation has not certified them."""
+        if (statement := self._statements.accepted(ca_rotation.KIND)) is None:
             return ""
+        plan, configuration = RotationPlan.decode(statement.body), self._configuration
+
+        def is_left_out(member: Member) -> bool:
+            if plan.left_out.get(member.id) == "".join(member.keys[-1:]):
+                return True
+            # A node that was invited before the rotation may have been added after it.
+            invited_s = configuration.not_before(member.id)
+            return member.id not in plan.certificates and 0 < invited_s < statement.signed_s
+
         left_out = [
             member.id
-            for member in self._configuration.members
-            if plan.left_out.get(member.id) == "".join(member.keys[-1:])
+            for member in configuration.members
+            if is_left_out(member) and not self._node().certificate_of(member.id)
         ]
         if not left_out:
             return ""
         return f"the CA was replaced without {', '.join(left_out)}: remove and invite each again"
 
     async def survey(self) -> dict[str, Any]:
-        """Return the result of the action `certificates`. Raises NefiaError."""
+        """Return the result of the action `certificate_survey`. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()
         if not self._may_ask:

@@ -12,13 +12,13 @@ import json
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import structlog
 import trio
 
-from nefia.base.errors import Conflict, NefiaError, NotLeader
+from nefia.base.errors import Conflict, NefiaError, NotLeader, Permission
 from nefia.node.node import Node
 from nefia.state.cluster.statements import decode_statement, encode_statement
 from nefia.state.commands import PutStatement
@@ -26,11 +26,20 @@ from nefia.state.records import Refusal, Statement
 from nefia.tls.keystore import MODES, STATEMENTS, write_file
 from nefia.tls.operator_key import require_signed
 
+T = TypeVar("T")
+
 RETRY_SECONDS = 2.0
 """How often a statement is verified or submitted again, since the operator may pin a key."""
 
 _log = structlog.get_logger("nefia.statements")
-_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+
+
+async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+    """Use the disk in a thread. Raises Permission for an OSError, which must not end the daemon."""
+    try:
+        return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
+    except OSError as error:
+        raise Permission(str(error)) from None
 
 
 class Statements:
@@ -57,12 +66,6 @@ class Statements:
         known = self.accepted(kind), self.committed(kind)
         return 1 + max((each.version for each in known if each), default=0)
 
-    async def wait_newer(self, kind: str, version: int) -> Statement:
-        """Wait for an accepted statement with a version above `version`."""
-        while (statement := self.accepted(kind)) is None or statement.version <= version:
-            await self.wait_for_change()
-        return statement
-
     async def wait_for_change(self) -> None:
         """Wait until this node accepts another statement, of any kind."""
         await self._changed.wait()
@@ -86,7 +89,7 @@ class Statements:
         """
         node = self._node()
         node.replica.require_leader()
-        await _in_thread(require_signed, self.directory, node.cluster_id, statement)
+        await in_thread(require_signed, self.directory, node.cluster_id, statement)
         outcome = await node.replica.change(PutStatement.of(statement))
         if isinstance(outcome, Refusal):
             raise outcome.to_error()
@@ -127,10 +130,10 @@ class Statements:
 
     async def _accept(self, statement: Statement) -> None:
         cluster_id = self._node().cluster_id
-        await _in_thread(require_signed, self.directory, cluster_id, statement)
+        await in_thread(require_signed, self.directory, cluster_id, statement)
         earlier = self._accepted if cluster_id == self._cluster_id else {}
         accepted = earlier | {statement.kind: statement}
-        await _in_thread(_write, self.directory, cluster_id, accepted)
+        await in_thread(_write, self.directory, cluster_id, accepted)
         self._cluster_id, self._accepted = cluster_id, accepted
         _log.info("statement_accepted", kind=statement.kind, version=statement.version)
         self._changed.set()

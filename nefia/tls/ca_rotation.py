@@ -28,7 +28,7 @@ from nefia.tls.keystore import CA_KEY, TlsFiles, read_file, read_secret, replace
 from nefia.tls.own_ca import key_of, own_issuer, parse_certificate, pem_of
 
 KIND = "ca"
-"""The kind of the signed statement whose body is a `Plan`."""
+"""The kind of the signed statement whose body is a `RotationPlan`."""
 PLAN_FORMAT = 1
 MAX_REPLACED_CAS = 16
 RETIRED_CA_KEY = f"{CA_KEY}.retired"
@@ -55,7 +55,7 @@ class Progress(msgspec.Struct, frozen=True):
         return cls([*map(key_of, credentials.cas)], key_of(issuer) if issuer else "")
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
     """A CA rotation. It holds no secret."""
 
     format: int = PLAN_FORMAT
@@ -74,7 +74,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.json.encode(self)
 
     @classmethod
-    def decode(cls, body: bytes) -> Plan:
+    def decode(cls, body: bytes) -> RotationPlan:
         """Raises NewerFormat."""
         try:
             plan = msgspec.json.decode(body, type=cls)
@@ -109,6 +109,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             return
         if step is Step.SWITCH:
             new = parse_certificate(self.certificates[node_id].encode())
+            self._adopt_new_key(files)  # All certified members trust what it signs.
             own_ca.install(files, node_id, found.certificate, new, now)
             return
         if read_file(files.ca).count(b"-----BEGIN") != len(found.cas):
@@ -117,7 +118,6 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             self._retire_old_key(files)
             cas = [*found.cas, *parse_certificates(self.ca.encode())]
         else:
-            self._adopt_new_key(files)
             cas = [ca for ca in found.cas if key_of(ca) not in self.replaces]
         replace_file(files.ca, b"".join(map(pem_of, cas)))
 

@@ -169,7 +169,7 @@ class Cluster:
     async def require_connected(self):
         """Show that each running member can open a new connection to each other one."""
         for member in self.running:
-            reports = (await member.ask("certificates"))["members"]
+            reports = (await member.ask("certificate_survey"))["members"]
             answering = [each["id"] for each in reports if each["report"]]
             assert answering == [each.id for each in self.running], reports
 

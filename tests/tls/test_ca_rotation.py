@@ -1,5 +1,6 @@
 """`nefia cert rotate-ca`: the steps in every order, and the command on a running cluster."""
 
+import errno
 from datetime import timedelta
 from itertools import permutations
 
@@ -9,7 +10,7 @@ import trio
 from nefia.base.errors import Conflict, InvalidArgument, NewerFormat, NotFound, Permission
 from nefia.cli import rotate_ca
 from nefia.tls import operator_key, own_ca
-from nefia.tls.ca_rotation import RETIRED_CA_KEY, Plan, Progress, Step
+from nefia.tls.ca_rotation import RETIRED_CA_KEY, Progress, RotationPlan, Step
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import CA, CA_KEY, KEY, OPERATOR_PIN, write_files
 from nefia.tls.own_ca import key_of, parse_certificate
@@ -25,7 +26,7 @@ def name_of(ca):
 
 
 def plan_for(old, new, certificates):
-    return Plan(
+    return RotationPlan(
         ca=new.certificate.decode(),
         ca_key=name_of(new),
         replaces=[name_of(old)],
@@ -65,7 +66,7 @@ def test_members_accept_each_other_in_every_order_of_steps_because_they_wait(mon
     seen, refusals = explore(plan)
     assert (3, 3, 3) in seen
     assert not refusals
-    monkeypatch.setattr(Plan, "blockers", lambda *_: [])
+    monkeypatch.setattr(RotationPlan, "blockers", lambda *_: [])
     assert explore(plan)[1]
 
 
@@ -86,7 +87,7 @@ def test_the_steps_leave_other_cas_alone_and_may_be_repeated(tmp_path):
         assert plan.next_step("a", Progress.of(load_credentials(files))) is step
         plan.take(step, files, "a", ago(NOW))
         plan.take(step, files, "a", ago(NOW))
-        assert (tmp_path / CA_KEY).exists() == (step is Step.DISTRUST), "nobody invites meanwhile"
+        assert (tmp_path / CA_KEY).exists() == (step is not Step.TRUST), "the old CA invites nobody"
     assert (files.ca.read_bytes(), files.cert.read_bytes()) == (foreign + new.certificate, pem)
     assert (tmp_path / CA_KEY).read_bytes() == new.key
     assert (tmp_path / RETIRED_CA_KEY).read_bytes() == old.key
@@ -104,13 +105,13 @@ def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
 
 def test_a_plan_of_a_later_format_is_refused():
     plan = plan_for(new_ca(), new_ca(), {})
-    assert Plan.decode(plan.encode()) == plan
+    assert RotationPlan.decode(plan.encode()) == plan
     with pytest.raises(NewerFormat):
-        Plan.decode(plan.encode().replace(b'"format":1', b'"format":2'))
+        RotationPlan.decode(plan.encode().replace(b'"format":1', b'"format":2'))
 
 
 def has_finished(member, old):
-    loaded = member.daemon._rotation.in_use
+    loaded = member.daemon._certificates._reloader.in_use
     return len(loaded.cas) == 1 and key_of(loaded.cas[0]) != name_of(old)
 
 
@@ -149,7 +150,7 @@ async def test_a_lost_ca_is_replaced_from_a_follower_without_an_election(capsys)
         assert (await follower.ask("invite", id="node-4"))["token"]
 
 
-@pytest.mark.parametrize("step", Step)
+@pytest.mark.parametrize("step", [Step.TRUST, Step.SWITCH])
 async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, monkeypatch):
     async with tls_cluster() as cluster:
         leader, follower, _ = cluster.members
@@ -166,9 +167,13 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
         monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
         await follower.rotate_ca([member.key for member in cluster.members])
         await reached.wait()
+        if step is Step.SWITCH:
+            await soon(lambda: CA_KEY in follower.contents())
         await leader.kill()
-        if step is not Step.DISTRUST:
-            await soon(lambda: f"rotation waits for {leader.id}," in follower.warning)
+        await soon(lambda: f"rotation waits for {leader.id}," in follower.warning)
+        if step is Step.SWITCH:  # A member that has switched need not wait to use the new CA.
+            await soon(lambda: follower.node.status().get("ca_key_on") == follower.id)
+            assert (await follower.ask("invite", id="node-4"))["token"]
         await cluster.require_connected()
         await leader.start()
         await soon(lambda: all(has_finished(member, cluster.ca) for member in cluster.members))
@@ -187,7 +192,28 @@ async def test_an_absent_member_and_the_old_ca_are_locked_out_and_revocations_st
         assert leader.node.replica.raft.log.configuration.revoked_names == revoked != ()
         assert f"replaced without {absent.id}" in follower.warning
         await absent.start()
-        members = (await leader.ask("certificates"))["members"]
+        members = (await leader.ask("certificate_survey"))["members"]
         assert "is not signed by a CA" in members[2]["error"]
         await leader.ask("remove_peer", id=absent.id)
         assert "replaced without" not in leader.warning
+        invited = {
+            "first_second": int(ago(LIFETIME).timestamp()),
+            "preflight": False,
+            "wait": False,
+        }
+        await leader.ask("add_peer", id="late", addr="127.0.0.1:9", **invited)
+        assert "replaced without late" in leader.warning
+
+
+async def test_a_disk_error_in_a_step_is_reported_and_retried(monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with tls_cluster() as cluster:
+        first = cluster.members[0]
+        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        with monkeypatch.context() as patch:
+            patch.setattr(RotationPlan, "take", fail)
+            await first.rotate_ca([member.key for member in cluster.members])
+            await soon(lambda: "Input/output error" in first.warning)
+        await soon(lambda: len(first.credentials.cas) == 2)

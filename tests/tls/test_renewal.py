@@ -29,7 +29,7 @@ NOW = timedelta()
 
 
 def is_fresh(member):
-    return not is_due(member.daemon._rotation.in_use, ago(NOW))
+    return not is_due(member.daemon._certificates._reloader.in_use, ago(NOW))
 
 
 async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
@@ -102,7 +102,7 @@ async def test_no_member_is_asked_below_feature_level_3(monkeypatch):
         holder, other, _ = cluster.members
         await soon(lambda: is_fresh(holder))
         await other.daemon._certificates._tick()
-        assert isinstance(await error_of(holder.ask("certificates")), NewerFormat)
+        assert isinstance(await error_of(holder.ask("certificate_survey")), NewerFormat)
         assert (asked, is_fresh(other), other.warning) == ([], False, "")
 
 

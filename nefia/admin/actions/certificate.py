@@ -31,7 +31,7 @@ class CertificateActions:
         Access.NODE,
         result='`{"report": {"certificate", "progress", "signs_for", "operator_key", "obstacle"}}`',
     )
-    async def certificate(self, request: AdminRequest) -> dict[str, Any]:
+    async def certificate_report(self, request: AdminRequest) -> dict[str, Any]:
         """Return this node's certificate, the CAs that it trusts, the CA whose key it has, and the
         operator key that it has pinned. Members ask one another for it."""
         return await self._certificates.report()
@@ -41,8 +41,8 @@ class CertificateActions:
         result='`{"cluster_id", "leader_id", "next_version", "earlier_cas", "members": [{"id", '
         '"address", "voter", "key", "not_before", "report", "error"}]}`',
     )
-    async def certificates(self, request: AdminRequest) -> dict[str, Any]:
-        """Ask all members for their `certificate`, as `nefia cert rotate-ca` does."""
+    async def certificate_survey(self, request: AdminRequest) -> dict[str, Any]:
+        """Ask all members for their `certificate_report`, as `nefia cert rotate-ca` does."""
         return await self._certificates.survey()
 
     @action(

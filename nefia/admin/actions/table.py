@@ -24,7 +24,7 @@ ACTIONS: dict[str, Action] = {
 }
 
 PEER_ACTIONS = frozenset(
-    {"members", "settings", "certificate", "renew_certificate"}
+    {"members", "settings", "certificate_report", "renew_certificate"}
     | {name for name, action in ACTIONS.items() if action.may_be_forwarded}
 )
 """The actions that a member performs for another: those that clients may forward, the two by
