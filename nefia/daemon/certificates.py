@@ -152,11 +152,19 @@ class CertificateManager:
         """False while a member runs a release that does not know these requests."""
         return self._node().replica.feature_level >= PutStatement.level
 
+    def _require_may_ask(self) -> None:
+        if not self._may_ask:
+            raise NewerFormat(
+                "a member runs a version of nefia that cannot renew certificates or replace the CA",
+                hint="upgrade all members first; nefia cluster members -o json has their levels",
+            )
+
     async def _report_of(self, node_id: str) -> Report:
         """Raises NefiaError."""
         if node_id == self._node_id:
             answer = await self.report()
         else:
+            self._require_may_ask()
             answer = await self._node().ask_member(
                 node_id, {"action": "certificate_report"}, ASK_SECONDS
             )
@@ -205,7 +213,8 @@ class CertificateManager:
 
     async def _renew_if_due(self) -> None:
         node, loaded = self._node(), self._loaded
-        is_due = own_ca.is_due(loaded, datetime.now(UTC))
+        # Until the connections are replaced, this node still reports its previous certificate.
+        is_due = loaded is self._reloader.in_use and own_ca.is_due(loaded, datetime.now(UTC))
         members = self._configuration.ids if self._may_ask else {self._node_id}
         connected = sorted(each for each in members if node.certificate_of(each))
         if (connected, is_due) == self._searched and trio.current_time() < self._next_search:
@@ -260,9 +269,10 @@ class CertificateManager:
         It does not matter who asks, because the result is of use only with the member's key.
         """
         old = own_ca.parse_certificate(pem.encode())
+        now = datetime.now(UTC)  # Read first, so that a revocation after the check covers it.
         node_id = await self._require_current(describe(old))
         ca = await in_thread(own_ca.load_ca, self._files)
-        new = own_ca.renew(ca, old, node_id, datetime.now(UTC))
+        new = own_ca.renew(ca, old, node_id, now)
         expires_at = format_second(describe(own_ca.parse_certificate(new)).not_after.timestamp())
         _log.info("certificate_renewed", node_id=node_id, expires_at=expires_at)
         return {"certificate": new.decode()}
@@ -278,12 +288,14 @@ class CertificateManager:
             if not any(each.get("id") == node_id for each in view["members"]):
                 raise NotMember(f"{printable(node_id)} is not a member of this cluster")
         configuration = self._configuration
-        if (member := configuration.get(node_id)) is None:
+        if node_id not in configuration.ids:
             raise NotMember(f"{printable(node_id)} is not a member of this cluster")
         trust = Trust(configuration.revoked_keys, True, configuration.revoked_names)
         if refusal := trust.refuse(node_id, certificate.shown):
             raise TLSFailed(refusal.message)
-        if member.keys[-1:] != (certificate.key_fingerprint,):
+        # The recorded key may be stale, since the leader's connections outlast a change of key.
+        current = own_ca.parse_certificate((await self._report_of(node_id)).certificate.encode())
+        if own_ca.key_of(current) != certificate.key_fingerprint:
             raise TLSFailed(f"{node_id} uses another key than that of this certificate")
         return node_id
 
@@ -348,11 +360,7 @@ class CertificateManager:
         """Return the result of the action `certificate_survey`. Raises NefiaError."""
         node = self._node()
         node.replica.require_member()
-        if not self._may_ask:
-            raise NewerFormat(
-                "a member runs a version of nefia that cannot replace the CA",
-                hint="upgrade all members first; nefia cluster members -o json has their levels",
-            )
+        self._require_may_ask()
         configuration, plan = self._configuration, self._plan()
         reports = await self._reports_of(configuration.ids)
         members = []

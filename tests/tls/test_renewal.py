@@ -52,6 +52,16 @@ async def test_all_renew_through_a_follower_once_it_has_the_ca_key():
         await soon(lambda: "no reachable member has the CA key" in leader.warning)
 
 
+async def test_a_key_that_the_leader_has_not_seen_is_renewed():
+    """The leader's connections to a member outlast a change of that member's key."""
+    async with tls_cluster(holder=1) as cluster:
+        member = cluster.members[2]
+        write_credentials(member.directory, cluster.ca, member.id, DUE)
+        await member.daemon._certificates._reloader.reload("a new key")
+        await soon(lambda: member.warning or not is_due(member.credentials, ago(NOW)))
+        assert not member.warning
+
+
 async def test_only_the_current_key_of_a_current_member_is_renewed():
     async with tls_cluster(age=DUE, holder=1, formed=False) as cluster:
         for member in cluster.members:
