@@ -277,7 +277,8 @@ def _downtime(sightings: Sequence[LastSeen]) -> str:
 
 def _cause(events: Sequence[Event], old_term: int) -> str:
     """Return why the leadership of `old_term` has ended, and any later one that failed."""
-    causes, term, is_planned = [], old_term, False
+    causes: list[str] = []
+    term, is_planned = old_term, False
     for event in events:
         if event.kind == TRANSFER and event.term == term:
             is_planned = True
