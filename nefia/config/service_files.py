@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import grp
 import os
+import shutil
 import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -19,7 +20,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.schema.top_level import Config, ServiceConfig
 from nefia.config.tunnel.references import files_read_by_hooks
 from nefia.config.validation.programs import hooks_of, programs_run_by
-from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY
+from nefia.tls.keystore import CA_KEY, KEY, MODES, OPERATOR_KEY, write_file
 
 WIREGUARD_DIRECTORY = Path("/etc/wireguard")
 PRIVATE_KEYS = (KEY, CA_KEY, OPERATOR_KEY)
@@ -40,17 +41,61 @@ class File:
     """The group that alone may read the file beside its owner, or "" if there is none."""
 
     @classmethod
-    def read(cls, path: Path) -> File:
-        """Raises OSError. A larger file is cut just above the limit, which callers notice."""
+    def read(cls, path: Path, *, as_is: bool = False) -> File:
+        """Read a file, or a larger one to just above the limit. Raises OSError.
+
+        Unless `as_is`, the mode admits only those whom its directories admit too, since the
+        directories of a copy may be open.
+        """
         with path.open("rb") as file:
             content, found = file.read(MAX_FILE_BYTES + 1), os.fstat(file.fileno())
-        mode = found.st_mode & COPIED_MODE
-        if found.st_gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
+        mode, gid = found.st_mode & COPIED_MODE, found.st_gid
+        for parent in () if as_is else _real(path).parents:
+            directory = parent.stat()
+            if directory.st_mode & stat.S_IXOTH:
+                continue
+            if mode & stat.S_IROTH:  # At most the directory's group reaches the file.
+                mode, gid = mode & stat.S_IRWXU | (mode & stat.S_IRWXO) << 3, directory.st_gid
+            if not (directory.st_mode & stat.S_IXGRP and directory.st_gid == gid):
+                mode &= stat.S_IRWXU
+        if gid == os.getegid() or mode & stat.S_IROTH or not mode & stat.S_IRGRP:
             return cls(content, mode)
         try:
-            return cls(content, mode, grp.getgrgid(found.st_gid).gr_name)
+            return cls(content, mode, grp.getgrgid(gid).gr_name)
         except KeyError:
             return cls(content, mode & stat.S_IRWXU)
+
+    @property
+    def has_group_here(self) -> bool:
+        try:
+            return bool(not self.group or grp.getgrnam(self.group))
+        except KeyError:
+            return False
+
+    def write(self, path: Path) -> None:
+        """Write the file atomically. Raises Permission.
+
+        New directories are open to all, since a service may run as another user.
+        """
+        try:
+            for directory in reversed(path.parents):
+                if not directory.exists():
+                    directory.mkdir()
+                    directory.chmod(0o755)
+                    sync_directory(directory.parent)
+            write_file(path, self.content, self.mode)
+            if self.group:
+                shutil.chown(path, group=self.group)
+        except OSError as error:
+            raise Permission(f"{path} cannot be written: {error.strerror}") from None
+
+
+def sync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def directory_of(config: Config) -> Path:

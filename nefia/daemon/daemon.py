@@ -580,12 +580,12 @@ class Daemon:
         if not self._one_reload.statistics().tasks_waiting:
             await self._reload_services()
 
-    async def _reload_services(self) -> bool:
-        """Apply nefia.yaml, and return whether it was valid."""
+    async def _reload_services(self, on_applied: Callable[[], None] = lambda: None) -> bool:
+        """Apply nefia.yaml, and return whether it was valid. See `Receiver` for `on_applied`."""
         async with self._one_reload:
-            return await self._apply_file()
+            return await self._apply_file(on_applied)
 
-    async def _apply_file(self) -> bool:
+    async def _apply_file(self, on_applied: Callable[[], None]) -> bool:
         if self._config.path is None or self._service_factory is None:
             return False
         reloaded = await self._reloader.read(self._config)
@@ -596,6 +596,7 @@ class Daemon:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
         await self._open_guard()
+        on_applied()  # The reload replaces the list before its first checkpoint.
         await self._service_factory.reload(self._config.services, self._guard)
         if self._node is not None:
             self._node.drift_monitor.update(reloaded.alike)

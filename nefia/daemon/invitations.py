@@ -406,7 +406,7 @@ class Inviter:
                     for each in node.replica.raft.log.configuration.members
                 ],
                 "shared": shared,
-                "shared_mode": _remote_mode(path.stat().st_mode),
+                "shared_mode": 0o644 if File.read(path).mode & stat.S_IROTH else 0o600,
                 "files": files,
                 "trust": {each.name: read_file(each).decode() for each in trust if each.exists()},
                 "sealed_key": invitation.sealed_key,
@@ -480,14 +480,10 @@ def _packed(path: Path, file: File, *, is_optional: bool) -> dict[str, Any]:
     return {
         "path": str(path),
         "content": b64encode(file.content).decode(),
-        "mode": _remote_mode(file.mode),
+        "mode": file.mode,
+        "group": file.group,
         "optional": is_optional,
     }
-
-
-def _remote_mode(mode: int) -> int:
-    """Return the file's mode on the new machine: private, unless everybody may read it here."""
-    return 0o600 | mode & (0o755 if mode & stat.S_IROTH else 0o700)
 
 
 async def _send(tls: trio.SSLStream[trio.SocketStream], message: dict[str, Any]) -> None:

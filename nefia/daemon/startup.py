@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from pathlib import Path
 
@@ -25,6 +26,9 @@ def take_deferred_reload() -> bool:
 
 def finish_push(config_path: Path) -> None:
     """Complete an installation of pushed files that a crash has interrupted. Raises Permission."""
-    from nefia.config.push.store import PushStore
+    from nefia.config.push import DIRECTORY
 
-    PushStore(config_path).finish()
+    if os.path.exists(config_path.with_name(DIRECTORY)):
+        from nefia.config.push.store import PushStore
+
+        PushStore(config_path).finish()

@@ -2,24 +2,36 @@
 
 from __future__ import annotations
 
+import grp
 import json
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
 
 from nefia.base.errors import InvalidConfiguration, Permission, TooLarge
+from nefia.cli.cluster.join import _service_files
 from nefia.config import load
 from nefia.config.push import bundle
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
-from nefia.config.push.plan import Plan
+from nefia.config.push.plan import PushPlan, current
 from nefia.config.push.store import PushStore, Version
 from nefia.config.service_files import MAX_SCRIPT_BYTES, File, files_of
+from nefia.daemon.invitations import _packed
 from nefia.daemon.startup import finish_push
 from nefia.tls.keystore import CA_KEY, KEY, MODES
 
 KEYS = [f"{letter * 42}A=" for letter in "abcd"]
+
+
+@pytest.fixture
+def open_directory():
+    """A directory that all users can enter, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory(prefix="nefia-") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 def node(directory, *services, **keys):
@@ -88,7 +100,7 @@ def test_even_a_signed_bundle_writes_only_services_files(tmp_path, name):
     (etc / "key-link").symlink_to(etc / KEY)
     sent = Bundle(b"", "/there", "", {f"/there/{name}": File(b"new", 0o644)})
     with pytest.raises(Permission, match=r"outside|this node alone|not a regular"):
-        Plan.of(config, sent).writes(config)
+        PushPlan.of(config, sent).writes(config)
 
 
 def test_a_plan_is_validated_with_its_files_before_they_exist(tmp_path):
@@ -98,13 +110,42 @@ def test_a_plan_is_validated_with_its_files_before_they_exist(tmp_path):
 
     def plan(token):
         files = {"/there/tokens/a": File(token, 0o600), "/there/job.sh": File(b"", 0o4777)}
-        return Plan.of(config, Bundle(b"", "/there", services, files))
+        return PushPlan.of(config, Bundle(b"", "/there", services, files))
 
     assert plan(b"t" * 40).validate(config)[1] == []
     assert plan(b"").writes(config)[tmp_path / "job.sh"].mode == 0o755
     with pytest.raises(InvalidConfiguration, match=f"token_file: {tmp_path}/tokens/a"):
         plan(b"").validate(config)
     assert {path.name for path in tmp_path.rglob("*")} == {"nefia.yaml", "state"}
+
+
+@pytest.mark.parametrize(("sent", "own", "written"), [(0o600, 0o644, 0o600), (0o644, 0o640, 0o640)])
+def test_nefia_yaml_gets_the_stricter_mode(open_directory, sent, own, written):
+    sender = node(open_directory / "a", command("true", env={"PASSWORD": "secret"}))
+    receiver = node(open_directory / "b")
+    sender.path.chmod(sent)
+    receiver.path.chmod(own)
+    plan = PushPlan.of(receiver, Bundle.decode(pack(sender, b"")))
+    assert plan.writes(receiver)[receiver.path].mode == written
+
+
+@pytest.mark.parametrize(("directory", "copied"), [(0o755, 0o644), (0o750, 0o640), (0o700, 0o600)])
+def test_a_copy_is_as_private_as_its_directory(open_directory, directory, copied):
+    path = open_directory / "secrets/app.cfg"
+    File(b"secret", 0o644).write(path)
+    path.parent.chmod(directory)
+    assert File.read(path).mode == copied
+    assert current(path, File(b"secret", 0o644)).mode == 0o644, "it need not be written again"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="gives a file to another group")
+def test_a_copy_keeps_its_group(open_directory):
+    file = File(b"secret", 0o640, grp.getgrgid(1).gr_name)
+    file.write(open_directory / "a")
+    assert File.read(open_directory / "a") == file
+    sent = _packed(Path("/a"), file, is_optional=False)
+    assert _service_files({"files": [sent]}) == {Path("/a"): file}
+    assert _service_files({"files": [sent | {"group": "absent7"}]})[Path("/a")].mode == 0o600
 
 
 def test_a_witness_needs_no_files_or_programs_of_services(tmp_path):
@@ -168,7 +209,7 @@ def test_the_changes_show_no_secrets():
     hub = f"PrivateKey = {KEYS[0]}\nListenPort = 1\n"
     peer = f"PublicKey = {KEYS[1]}\npresharedkey={KEYS[2]}\n# client {KEYS[3]}\n"
     conf = Path(tunnel["config"])
-    before = Plan(
+    before = PushPlan(
         json.dumps({"services": [tunnel, {"name": "gone"}]}),
         {conf: File(b"PrivateKey = SECRET\n", 0o600)},
     )
@@ -179,7 +220,7 @@ def test_the_changes_show_no_secrets():
             b"curl -H 'Authorization: Bearer SECRET' ftp://u:SECRET@h \x1b", 0o755
         ),
     }
-    shown = describe(before, Plan(json.dumps({"services": services}), files))
+    shown = describe(before, PushPlan(json.dumps({"services": services}), files))
     for secret in ("SECRET", "\x1b", KEYS[0], *KEYS[2:]):
         assert secret not in "\n".join(shown)
     assert {

@@ -12,9 +12,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from nefia.base.errors import OutcomeUnknown
+from nefia.base.errors import OutcomeUnknown, Permission
+from nefia.cli.cluster.join import _operator_files
 from nefia.config import load
+from nefia.tls.invitation import Token, seal_key
 from nefia.tls.keystore import OPERATOR_KEY, OPERATOR_PIN, STATEMENTS
+from nefia.tls.openssl import ed25519
+from nefia.tls.operator_key import new_files
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.end_to_end.cluster import PATIENT
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
@@ -87,6 +91,14 @@ async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
 
         os.chown(first.directory / OPERATOR_KEY, 1000, 0)
         assert OPERATOR_KEY not in await joined(first, cluster.directory / "without")
+
+
+@pytest.mark.parametrize("is_pinned", [True, False])
+def test_whoever_invites_cannot_choose_the_operator_key(is_pinned):
+    sealed, passphrase = seal_key(ed25519.Ed25519PrivateKey.generate())
+    trust = {OPERATOR_PIN: new_files()[OPERATOR_PIN].decode()} if is_pinned else {}
+    with pytest.raises(Permission, match="does not trust"):
+        _operator_files({"trust": trust, "sealed_key": sealed}, Token(b"", b"", passphrase))
 
 
 async def test_a_push_needs_tls(tmp_path):

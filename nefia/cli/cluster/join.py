@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 import sys
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
@@ -43,6 +42,7 @@ from nefia.tls.keystore import (
 )
 
 if TYPE_CHECKING:
+    from nefia.config.service_files import File
     from nefia.tls.invitation import Token
     from nefia.tls.openssl import ec
 
@@ -216,29 +216,25 @@ def _write_files(
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
     from nefia.config.parsing.writer import with_cluster
+    from nefia.config.service_files import File
 
-    # A script that this machine has already may differ from the member's on purpose.
-    sent = [e for e in answer["files"] if not (e.get("optional") and os.path.lexists(e["path"]))]
-    files = {Path(e["path"]): (b64decode(e["content"]), e["mode"]) for e in sent}
+    files = _service_files(answer)
     for name, content in _operator_files(answer, token).items():
-        files[config.with_name(name)] = content, MODES[name]
+        files[config.with_name(name)] = File(content, MODES[name])
     # A returning node has older statements. They are the daemon's, so they are no conflict.
     statements = files.pop(config.with_name(STATEMENTS), None)
-    others = [str(p) for p, (ours, _) in files.items() if os.path.lexists(p) and _read(p) != ours]
+    others = [str(p) for p, it in files.items() if os.path.lexists(p) and _read(p) != it.content]
     _require_free(others + _foreign_data(answer["cluster_id"], state_dir))
     _require_safe(files)
-    for path, (content, mode) in files.items():
+    for path, file in files.items():
         if not path.exists():
-            if mode & stat.S_IROTH:  # A service's own user must reach its script.
-                with suppress(OSError):
-                    path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-            write_file(path, content, mode)
+            file.write(path)
             line(f"Wrote {path}.")
     directory = config.parent
     certificate, ca = answer["certificate"].encode(), answer["authority"].encode()
     write_files(directory, {CA: ca, CERT: certificate}, replace=True)
     if statements:
-        write_file(directory / STATEMENTS, *statements)
+        statements.write(directory / STATEMENTS)
     (directory / PENDING_KEY).rename(directory / KEY)
     bind_host, port = answer["bind_host"], parse_address(address)[1]
     values = {
@@ -256,17 +252,41 @@ def _write_files(
     line(f"Wrote {config}, and {CERT}, {KEY} and {CA} beside it.")
 
 
+def _service_files(answer: Answer) -> dict[Path, File]:
+    from nefia.config.service_files import COPIED_MODE, File
+
+    files = {}
+    for each in answer["files"]:
+        # A script that this machine has already may differ from the member's on purpose.
+        if each.get("optional") and os.path.lexists(each["path"]):
+            continue
+        file = File(b64decode(each["content"]), each["mode"] & COPIED_MODE, each.get("group", ""))
+        if not file.has_group_here:
+            note(
+                f'Only its owner can read {each["path"]}: this machine has no group "{file.group}".'
+            )
+            file = File(file.content, file.mode & 0o700)
+        files[Path(each["path"])] = file
+    return files
+
+
 def _operator_files(answer: Answer, token: Token) -> dict[str, bytes]:
     """Return the pinned key, what it has signed so far, and the key itself if it was sent."""
     from nefia.tls.certificates import private_key_pem
     from nefia.tls.invitation import unseal_key
-    from nefia.tls.operator_key import pin_of
+    from nefia.tls.operator_key import format_public_key
 
     trust = answer.get("trust", {})
     files = {name: trust[name].encode() for name in (OPERATOR_PIN, STATEMENTS) if name in trust}
     if sealed := answer.get("sealed_key"):
         key = unseal_key(sealed, token)
-        files |= {OPERATOR_KEY: private_key_pem(key), OPERATOR_PIN: pin_of(key.public_key())}
+        # Any user of the member's admin socket can seal a key, but only root can pin one.
+        if format_public_key(key.public_key()) not in "".join(trust.get(OPERATOR_PIN, "").split()):
+            raise Permission(
+                "the invitation brings an operator key that the inviting member does not trust",
+                hint="see `nefia cert operator-key` there, and invite this machine again",
+            )
+        files[OPERATOR_KEY] = private_key_pem(key)
     return files
 
 

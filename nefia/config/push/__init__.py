@@ -7,3 +7,6 @@
 
 All of it blocks on the disk, so the daemon calls it in a thread.
 """
+
+DIRECTORY = ".push"
+"""The directory of `store`, beside nefia.yaml."""

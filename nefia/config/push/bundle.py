@@ -39,6 +39,8 @@ class Bundle(msgspec.Struct, frozen=True):
     """A YAML document with only `services:`."""
     files: dict[str, File]
     """The files by their absolute paths on the sender."""
+    mode: int = 0o600
+    """The mode of the sender's nefia.yaml. `services` may hold secrets that it protects."""
 
     def encode(self) -> bytes:
         return bytes([FORMAT]) + msgspec.msgpack.encode(self)
@@ -77,8 +79,10 @@ def pack(config: Config, salt: bytes) -> bytes:
             raise InvalidConfiguration(f"{why}: anyone who can change it can choose what is pushed")
     files = read_files(config, paths)
     services = services_block(current_text(config))
+    assert config.path is not None
+    mode = read_files(config, [config.path])[config.path].mode
     named = {str(path): file for path, file in files.items()}
-    data = Bundle(salt, str(directory_of(config)), services, named).encode()
+    data = Bundle(salt, str(directory_of(config)), services, named, mode).encode()
     if len(data) > MAX_BUNDLE_BYTES:
         raise TooLarge(
             f"the services' files are larger than {format_size(MAX_BUNDLE_BYTES)} together",

@@ -13,7 +13,7 @@ from typing import Any
 from nefia.base.encodings import decode_text
 from nefia.base.text import printable
 from nefia.config.parsing.services_block import services_in
-from nefia.config.push.plan import Plan
+from nefia.config.push.plan import PushPlan
 from nefia.config.service_files import File
 
 MAX_LINES = 200
@@ -38,7 +38,7 @@ _SECRETS = (
 _PUBLIC_KEY = re.compile(r".\s*PublicKey\s*=\s*\S+\s*", re.IGNORECASE)
 
 
-def describe(before: Plan, after: Plan) -> list[str]:
+def describe(before: PushPlan, after: PushPlan) -> list[str]:
     """Return the differences between two plans, as printable lines."""
     old, new = ({s.get("name"): s for s in services_in(plan.text)} for plan in (before, after))
     tunnels = {Path(s["config"]).name for s in new.values() if s["kind"] == "wireguard"}

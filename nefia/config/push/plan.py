@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import grp
 import os
 import re
 import shutil
+import stat
 from contextlib import suppress
 from pathlib import Path
 
@@ -36,16 +36,18 @@ TRIAL_DIRECTORY = "push-check"
 
 
 @frozen
-class Plan:
+class PushPlan:
     """This node's configuration with a bundle in force."""
 
     text: str
     """The text of nefia.yaml."""
     files: dict[Path, File]
     """The services' files, by their paths on this node."""
+    mode: int = 0o600
+    """The mode of the sender's nefia.yaml. This node's becomes no more readable than that."""
 
     @classmethod
-    def of(cls, config: Config, bundle: Bundle) -> Plan:
+    def of(cls, config: Config, bundle: Bundle) -> PushPlan:
         """Merge `bundle` into the node's current nefia.yaml. Raises NefiaError."""
         here = f"{directory_of(config)}/"
         there = re.compile(r"(?<![\w./-])" + re.escape(f"{bundle.directory}/"))
@@ -57,7 +59,7 @@ class Plan:
         }
         services = there.sub(lambda _: here, bundle.services)
         try:
-            return cls(with_services_of(current_text(config), services), files)
+            return cls(with_services_of(current_text(config), services), files, bundle.mode)
         except (YAMLError, ValueError, TypeError, AttributeError, RecursionError):
             # The parser's own message would quote a line, which may hold a secret.
             _load(config, config.path)
@@ -69,12 +71,14 @@ class Plan:
     def writes(self, config: Config) -> dict[Path, File]:
         """Return the files that differ from the plan, by their real paths. Raises NefiaError."""
         assert config.path is not None
-        changed = {path: file for path, file in self.files.items() if current(path) != file}
+        changed = {path: file for path, file in self.files.items() if current(path, file) != file}
         for path, file in changed.items():
             if why := _why_forbidden(config, path, file):
                 raise Permission(why)
-        if self.text != current_text(config) and (own := current(config.path)):
-            changed[config.path] = File(self.text.encode(), own.mode, own.group)
+        if self.text != current_text(config):
+            own = File.read(config.path, as_is=True)
+            mode = own.mode & (self.mode | stat.S_IRWXU)
+            changed[config.path] = File(self.text.encode(), mode, own.group)
         real = {Path(os.path.realpath(path)): file for path, file in changed.items()}
         for path in real:
             _require_writable(path)
@@ -122,10 +126,14 @@ def lacking(config: Config) -> list[str]:
     return missing_programs(config.services) + files
 
 
-def current(path: Path) -> File | None:
-    """Return the file that is at `path` now, if it can be read."""
+def current(path: Path, wanted: File) -> File | None:
+    """Return the file that is at `path` now, if it can be read.
+
+    It equals `wanted` also if only this node's directories are stricter.
+    """
     with suppress(OSError):
-        return File.read(path) if path.is_file() else None
+        if path.is_file():
+            return wanted if File.read(path, as_is=True) == wanted else File.read(path)
     return None
 
 
@@ -142,9 +150,7 @@ def _why_forbidden(config: Config, path: Path, file: File) -> str | None:
         return f"{path} belongs to this node alone, so a push never writes it"
     if path.exists() and not path.is_file():
         return f"{path} is not a regular file"
-    try:
-        _ = file.group and grp.getgrnam(file.group)
-    except KeyError:
+    if not file.has_group_here:
         return f'{path} belongs to the group "{file.group}", which this machine lacks; create it'
     directory = Path(os.path.realpath(path)).parent
     return why_not_root_only(directory, is_made_by_us=True) if os.geteuid() == 0 else None

@@ -16,14 +16,13 @@ import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from nefia.base.errors import Permission
+from nefia.config.push import DIRECTORY
+from nefia.config.service_files import File, sync_directory
+from nefia.tls.keystore import write_file
 
-if TYPE_CHECKING:
-    from nefia.config.service_files import File
-
-DIRECTORY = ".push"
 INSTALLED, JOURNAL, PENDING = "installed.json", "journal.json", "pending.json"
 """The names are the formats' versions. Another format needs another name."""
 REPLACED = "replaced"
@@ -69,7 +68,7 @@ class PushStore:
         elif self.pending() is not None:
             with _refusals():
                 (self._directory / PENDING).unlink()
-                _sync(self._directory)
+                sync_directory(self._directory)
 
     def install(self, version: Version, files: Mapping[Path, File]) -> None:
         """Replace all of `files`, or none, and record `version`."""
@@ -78,9 +77,7 @@ class PushStore:
             with _refusals():
                 self._keep_replaced(files)
                 for path, file in files.items():
-                    _make_directory(path.parent, 0o755)
-                    _write(_temporary(path), file.content, file.mode, file.group)
-                    _sync(path.parent)
+                    file.write(_temporary(path))
         except Permission:
             for path in files:
                 with suppress(OSError):
@@ -102,14 +99,14 @@ class PushStore:
             for path in map(Path, json.loads(journal)["paths"]):
                 with suppress(FileNotFoundError):  # It was renamed before the crash.
                     _temporary(path).rename(path)
-                _sync(path.parent)
+                sync_directory(path.parent)
             (self._directory / JOURNAL).rename(self._directory / INSTALLED)
-            _sync(self._directory)
+            sync_directory(self._directory)
 
     def _keep_replaced(self, files: Mapping[Path, File]) -> None:
         """Copy the files that will be overwritten, since they may have an operator's edits."""
         if existing := [path for path in files if path.exists()]:
-            _make_directory(self._directory, 0o700)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
             shutil.rmtree(self._directory / REPLACED, ignore_errors=True)
             for path in existing:
                 copy = self._directory / REPLACED / path.relative_to("/")
@@ -123,12 +120,9 @@ class PushStore:
             return None
 
     def _put(self, name: str, content: bytes) -> None:
-        path = self._directory / name
         with _refusals():
-            _make_directory(self._directory, 0o700)
-            _write(_temporary(path), content, 0o600)
-            _temporary(path).rename(path)
-            _sync(self._directory)
+            write_file(self._directory / name, content, 0o600)
+            sync_directory(self._directory.parent)  # The directory itself may be new.
 
 
 def _name_of(version: Version) -> str:
@@ -139,38 +133,13 @@ def _temporary(path: Path) -> Path:
     return path.with_name(f".{path.name}.push")
 
 
-def _write(path: Path, content: bytes, mode: int, group: str = "") -> None:
-    path.unlink(missing_ok=True)
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        if group:
-            shutil.chown(path, group=group)
-        os.fchmod(file.fileno(), mode)
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-
-
-def _make_directory(path: Path, mode: int) -> None:
-    """Create a directory and its parents durably, whatever the umask is."""
-    if not path.exists():
-        _make_directory(path.parent, mode)
-        path.mkdir(mode, exist_ok=True)
-        path.chmod(mode)
-        _sync(path.parent)
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 @contextmanager
 def _refusals() -> Iterator[None]:
     try:
         yield
+    except Permission as error:
+        error.changed = False  # Only the renames change files that are in use.
+        raise
     except OSError as error:
         what = error.filename or "a pushed file"
         raise Permission(f"{what} cannot be written: {error.strerror}") from None

@@ -11,6 +11,6 @@ command never signs or writes anything that the daemon has supplied. Then (`send
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
    writes the files and reloads (`receiver`). Until then it starts no service.
 
-Every member verifies the signature and the digest itself, at each step. `messages` has the requests
-between members, which belong to feature level 3.
+Every member verifies the signature and the digest itself, at each step. `bundles` moves the files,
+and `messages` has the requests between members, which belong to feature level 3.
 """

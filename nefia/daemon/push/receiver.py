@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 import structlog
 import trio
@@ -13,30 +13,26 @@ from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
     NefiaError,
-    NotFound,
     Permission,
     ShuttingDown,
 )
 from nefia.config import Config
-from nefia.config.push.bundle import KIND, MAX_BUNDLE_BYTES, Bundle, check_audience, digest_of
+from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
-from nefia.config.push.plan import Plan, current
-from nefia.config.push.store import PushStore, Version
+from nefia.config.push.plan import PushPlan, current
+from nefia.config.push.store import Version
 from nefia.config.service_files import current_text
 from nefia.daemon.push import messages
-from nefia.daemon.push.messages import CHUNK_BYTES, Answer, Await, Check, Fetch, Request, Store
-from nefia.daemon.push.requirements import new_obstacles
+from nefia.daemon.push.bundles import Bundles
+from nefia.daemon.push.messages import Answer, Await, Check, Fetch, Request, Store
+from nefia.daemon.push.requirements import new_obstacles, why_new_units_cannot_run
 from nefia.daemon.statements import Statements
 from nefia.node.node import Node
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 
-FETCH_SECONDS = 10.0
-"""The time limit for one chunk of a bundle."""
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 5.0
 AWAIT_SECONDS = 15.0
-
-T = TypeVar("T")
 
 _log = structlog.get_logger("nefia.push")
 
@@ -49,7 +45,7 @@ class Receiver:
     """One daemon's side of pushes. `node` raises NefiaError while none runs.
 
     `config` returns the running configuration. `reload` applies nefia.yaml, and returns whether it
-    was valid.
+    was valid. It calls its argument as soon as the new list of services is in force.
     """
 
     def __init__(
@@ -57,15 +53,13 @@ class Receiver:
         config: Callable[[], Config],
         node: Callable[[], Node],
         statements: Statements,
-        reload: Callable[[], Awaitable[bool]],
+        reload: Callable[[Callable[[], None]], Awaitable[bool]],
     ) -> None:
         path = config().path
         assert path is not None
-        self.store = PushStore(path)
-        self.in_force = self.store.installed()
+        self.bundles = Bundles(path, node)
+        self.in_force = self.bundles.store.installed()
         """The version whose files are installed and loaded."""
-        self.offered: dict[bytes, bytes] = {}
-        """The bundles that this node is having checked, by digest. They are not on disk."""
         self._config = config
         self._node = node
         self._statements = statements
@@ -74,19 +68,6 @@ class Receiver:
         """Why the last attempt to catch up has failed."""
         self._attempted = trio.Event()
         """Set and replaced after each such attempt."""
-        self._disk = trio.CapacityLimiter(1)
-
-    async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
-        """Run `function` in a thread. One runs at a time, even if its caller was cancelled.
-
-        Raises Permission in place of an OSError, which must not end the daemon.
-        """
-        try:
-            return await trio.to_thread.run_sync(
-                function, *arguments, abandon_on_cancel=True, limiter=self._disk
-            )
-        except OSError as error:
-            raise Permission(str(error)) from None
 
     # This node's version.
 
@@ -139,10 +120,16 @@ class Receiver:
                 pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def _catch_up(self, version: Version) -> bool:
+        def release() -> None:
+            """End the hold before the kept services reread their files, which may take long."""
+            self.in_force, self._problem = version, ""
+
         try:
-            data = await self._obtain(version, filter(self._is_server, self.connected()))
-            await self.on_disk(self._install, self._config(), version, data)
-            if not await self._reload():
+            data = await self.bundles.obtain(
+                version, filter(self.bundles.may_lead, self.bundles.connected())
+            )
+            await self.bundles.on_disk(self._install, self._config(), version, data)
+            if not await self._reload(release):
                 raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
         except NefiaError as error:
             problem = "; ".join(filter(None, (error.message.partition("\n")[0], error.hint)))
@@ -150,7 +137,6 @@ class Receiver:
                 _log.warning("push_not_installed", version=version.number, reason=problem)
             self._problem = problem
         else:
-            self.in_force, self._problem = version, ""
             _log.info("push_installed", version=version.number)
         self._attempted.set()
         self._attempted = trio.Event()
@@ -158,61 +144,10 @@ class Receiver:
 
     def _install(self, config: Config, version: Version, data: bytes) -> None:
         """Write the files, unless they are invalid here: the daemon would not start again."""
-        plan = Plan.of(config, Bundle.decode(data))
+        plan = PushPlan.of(config, Bundle.decode(data))
         writes = plan.writes(config)
         plan.validate(config)
-        self.store.install(version, writes)
-
-    # Bundles.
-
-    def connected(self) -> list[str]:
-        """Return the members to which this node has a connection."""
-        node = self._node()
-        others = node.replica.raft.log.configuration.ids - {node.replica.raft.node_id}
-        return [peer for peer in sorted(others) if node.certificate_of(peer)]
-
-    def _is_server(self, node_id: str) -> bool:
-        report = self._node().member_health.report_of(node_id)
-        return report is not None and report.may_lead
-
-    async def _obtain(self, version: Version, sources: Iterable[str]) -> bytes:
-        """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
-        if data := await self.on_disk(self._stored, version):
-            return data
-        data = await self._fetch(version, sources)
-        await self.on_disk(self.store.keep, version, data)
-        return data
-
-    def _stored(self, version: Version) -> bytes | None:
-        data = self.store.bundle(version)
-        return data if data and digest_of(data) == version.digest else None
-
-    async def _fetch(self, version: Version, sources: Iterable[str]) -> bytes:
-        """Return a bundle from the first source that has it whole. Raises NotFound."""
-        if data := self.offered.get(version.digest):
-            return data
-        reasons = []
-        for peer in sources:
-            try:
-                return await self._fetch_from(peer, version)
-            except NefiaError as error:
-                reasons.append(f"{peer}: {error.message}")
-        raise NotFound(
-            f"no reachable member has sent the files ({'; '.join(reasons) or 'none is connected'})",
-            hint="start a member that has them, or run nefia config push again",
-        )
-
-    async def _fetch_from(self, peer: str, version: Version) -> bytes:
-        data = b""
-        for offset in range(0, MAX_BUNDLE_BYTES + 1, CHUNK_BYTES):
-            request = Fetch(version.number, version.digest, offset)
-            chunk = (await messages.ask(self._node(), peer, request, FETCH_SECONDS)).data
-            data += chunk
-            if len(chunk) < CHUNK_BYTES:
-                break
-        if await self.on_disk(digest_of, data) != version.digest:
-            raise Permission("its files are not those that the operator has signed")
-        return data
+        self.bundles.store.install(version, writes)
 
     # Requests.
 
@@ -234,7 +169,7 @@ class Receiver:
                     return await self._check(peer, version_of(statement))
                 return await self._keep(peer, version_of(statement))
             case Fetch(number, digest, offset):
-                return await self._send(peer, Version(number, digest), offset)
+                return await self.bundles.send(peer, Version(number, digest), offset)
             case Await(number):
                 return await self._await(number)
             case _:
@@ -246,26 +181,29 @@ class Receiver:
             raise Permission("the statement was not signed as a configuration")
         cluster_id = self._node().cluster_id
         audience = check_audience(cluster_id) if is_check else cluster_id
-        await self.on_disk(require_signed, self._statements.directory, audience, statement)
+        await self.bundles.on_disk(require_signed, self._statements.directory, audience, statement)
 
     async def _check(self, peer: str, version: Version) -> Answer:
-        data = await self._fetch(version, [peer])
+        data = await self.bundles.fetch(version, [peer])
         is_sender = peer == self._node().replica.raft.node_id
-        lines = await self.on_disk(self._review, self._config(), data, is_sender)
+        config = self._config()
+        pushed, lines = await self.bundles.on_disk(self._review, config, data, is_sender)
+        if why := await why_new_units_cannot_run(config, pushed):
+            raise InvalidConfiguration(why)
         return Answer(lines=tuple(lines))
 
-    def _review(self, config: Config, data: bytes, is_sender: bool) -> list[str]:
-        """Validate a bundle, and return what it would change. Raises NefiaError."""
-        plan = Plan.of(config, Bundle.decode(data))
+    def _review(self, config: Config, data: bytes, is_sender: bool) -> tuple[Config, list[str]]:
+        """Validate a bundle, and return the new configuration and its diff. Raises NefiaError."""
+        plan = PushPlan.of(config, Bundle.decode(data))
         plan.writes(config)
         loaded, lacking = plan.validate(config)
         if obstacles := new_obstacles(config, loaded, lacking):
             raise InvalidConfiguration("\n".join(obstacles))
         # The sender's files are the new ones already, so its last version shows the difference.
-        if is_sender and (last := self._stored(self.in_force)):
-            return describe(Plan.of(config, Bundle.decode(last)), plan)
-        files = {path: file for path in plan.files if (file := current(path))}
-        return describe(Plan(current_text(config), files), plan)
+        if is_sender and (last := self.bundles.stored(self.in_force)):
+            return loaded, describe(PushPlan.of(config, Bundle.decode(last)), plan)
+        files = {path: now for path, new in plan.files.items() if (now := current(path, new))}
+        return loaded, describe(PushPlan(current_text(config), files), plan)
 
     async def _keep(self, peer: str, version: Version) -> Answer:
         accepted = version_of(self._statements.accepted(KIND))
@@ -274,16 +212,8 @@ class Receiver:
                 f"version {accepted.number} has been pushed meanwhile",
                 hint="check this node's files, and run the command again",
             )
-        await self._obtain(version, [peer])
+        await self.bundles.obtain(version, [peer])
         return Answer()
-
-    async def _send(self, peer: str, version: Version, offset: int) -> Answer:
-        if not self._is_server(peer):
-            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
-        data = self.offered.get(version.digest) or await self.on_disk(self.store.bundle, version)
-        if data is None:
-            raise NotFound("it does not have them")
-        return Answer(data=data[offset:][:CHUNK_BYTES])
 
     async def _await(self, number: int) -> Answer:
         with trio.move_on_after(AWAIT_SECONDS):

@@ -11,6 +11,8 @@ from contextlib import closing
 from nefia.config import Config
 from nefia.config.push.plan import lacking
 from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.config.schema.systemd import SystemdConfig
+from nefia.services.systemd_units import why_cannot_run
 
 
 def new_obstacles(running: Config, pushed: Config, missing: Sequence[str]) -> list[str]:
@@ -20,6 +22,14 @@ def new_obstacles(running: Config, pushed: Config, missing: Sequence[str]) -> li
     """
     known = {*lacking(running), *_without_interface(running)}
     return [each for each in (*missing, *_without_interface(pushed)) if each not in known]
+
+
+async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:
+    """Return why this machine could not run a systemd unit that `pushed` adds, or ""."""
+    old, new = (
+        {s.unit for s in c.services if isinstance(s, SystemdConfig)} for c in (running, pushed)
+    )
+    return await why_cannot_run(sorted(new - old)) if new - old else ""
 
 
 def _without_interface(config: Config) -> Iterator[str]:

@@ -67,6 +67,7 @@ class Sender:
         self._node = node
         self._statements = statements
         self._receiver = receiver
+        self._bundles = receiver.bundles
         self._one_push = trio.Lock()
         self._interrupted = trio.Event()
 
@@ -75,12 +76,12 @@ class Sender:
         await self._require_ready()
         async with self._one_push:
             await self._receiver.verify(statement, is_check=True)
-            data = await self._receiver.on_disk(_pack, self._config(), statement, salt)
-            self._receiver.offered[statement.body] = data
+            data = await self._bundles.on_disk(_pack, self._config(), statement, salt)
+            self._bundles.offered[statement.body] = data
             try:
                 answers = await self._ask_all(Check(statement))
             finally:
-                del self._receiver.offered[statement.body]
+                del self._bundles.offered[statement.body]
         refusals = {
             name: each
             for name, each in answers.items()
@@ -94,19 +95,19 @@ class Sender:
         self._require_majority(answers)
         return {
             "version": self._statements.next_version(KIND),
-            "changes": {name: [*each.lines] for name, each in _servers(answers).items()},
+            "changes": {name: [*each.lines] for name, each in _with_files(answers).items()},
             "unreachable": [name for name, each in answers.items() if isinstance(each, NefiaError)],
         }
 
     async def push(self, statement: Statement, salt: bytes) -> dict[str, Any]:
         """Store and commit this node's files, and wait for the members. Raises NefiaError."""
         await self._require_ready()
-        receiver, version = self._receiver, version_of(statement)
+        version = version_of(statement)
         async with self._one_push:
-            await receiver.verify(statement, is_check=False)
-            data = await receiver.on_disk(_pack, self._config(), statement, salt)
+            await self._receiver.verify(statement, is_check=False)
+            data = await self._bundles.on_disk(_pack, self._config(), statement, salt)
             _log.info("push_begins", version=version.number, by=describe_caller("this node"))
-            await receiver.on_disk(receiver.store.keep, version, data)
+            await self._bundles.on_disk(self._bundles.store.keep, version, data)
             try:
                 await self._set_pending(statement)
                 await self._store_and_commit(statement)
@@ -122,7 +123,7 @@ class Sender:
         answers = await self._ask_all(Await(version.number))
         return {
             "version": version.number,
-            "installed": [*_servers(answers)],
+            "installed": [*_with_files(answers)],
             "behind": {
                 n: each.message for n, each in answers.items() if isinstance(each, NefiaError)
             },
@@ -139,8 +140,7 @@ class Sender:
 
     async def _resume(self) -> bool:
         """Make one attempt at the pending push, and return whether none is left."""
-        receiver = self._receiver
-        if (pending := await receiver.on_disk(receiver.store.pending)) is None:
+        if (pending := await self._bundles.on_disk(self._bundles.store.pending)) is None:
             return True
         try:
             statement = decode_statement(pending.decode(errors="replace"))
@@ -155,12 +155,13 @@ class Sender:
         return True
 
     async def _set_pending(self, statement: Statement | None) -> None:
-        receiver = self._receiver
         if statement is not None:
-            await receiver.on_disk(receiver.store.set_pending, encode_statement(statement).encode())
+            await self._bundles.on_disk(
+                self._bundles.store.set_pending, encode_statement(statement).encode()
+            )
             return
         with suppress(NefiaError):  # It expires by itself.
-            await receiver.on_disk(receiver.store.set_pending, None)
+            await self._bundles.on_disk(self._bundles.store.set_pending, None)
 
     async def _store_and_commit(self, statement: Statement) -> None:
         self._require_level()
@@ -168,7 +169,7 @@ class Sender:
         if conflict := next((it for it in answers.values() if isinstance(it, Conflict)), None):
             raise conflict
         self._require_majority(answers)
-        _log.info("push_stored", version=statement.version, members=[*_servers(answers)])
+        _log.info("push_stored", version=statement.version, members=[*_with_files(answers)])
         deadline = trio.current_time() + STEP_SECONDS
         while True:
             try:
@@ -210,11 +211,11 @@ class Sender:
         node = self._node()
         voters = node.replica.raft.log.configuration.voters
         reports = {name: node.member_health.report_of(name) for name in voters}
-        servers = {name for name, report in reports.items() if report is None or report.may_lead}
-        if 2 * len(servers & _servers(answers).keys()) <= len(servers):
+        holders = {name for name, report in reports.items() if report is None or report.may_lead}
+        if 2 * len(holders & _with_files(answers).keys()) <= len(holders):
             failed = {n: it for n, it in answers.items() if isinstance(it, NefiaError)}
             raise NoQuorum(
-                f"a push needs {len(servers) // 2 + 1} of the {len(servers)} voters that are not "
+                f"a push needs {len(holders) // 2 + 1} of the {len(holders)} voters that are not "
                 f"witnesses, so that its files outlive a failure:\n{_listed(failed)}",
                 hint="bring those nodes back or remove them, and run the command again",
             )
@@ -223,7 +224,7 @@ class Sender:
         """Send `request` to all members at once, including this node."""
         node = self._node()
         own_id = node.replica.raft.node_id
-        connected = self._receiver.connected()
+        connected = self._bundles.connected()
         answers: dict[str, Answer | NefiaError] = {}
 
         async def ask(name: str) -> None:
@@ -258,7 +259,8 @@ def _pack(running: Config, statement: Statement, salt: bytes) -> bytes:
     return data
 
 
-def _servers(answers: Answers) -> dict[str, Answer]:
+def _with_files(answers: Answers) -> dict[str, Answer]:
+    """Return the successful answers, without those of witnesses."""
     return {n: it for n, it in answers.items() if isinstance(it, Answer) and not it.is_witness}
 
 

@@ -35,13 +35,16 @@ class Daemon:
     receiver: Receiver = None
     sender: Sender = None
     scope: trio.CancelScope = None
+    refresh_seconds: float = 0
 
     def load(self):
         state_dir = str(self.path.parent.with_name("state"))
         return load(self.path, state_dir=state_dir, environ={}, is_root=os.geteuid() == 0)
 
-    async def reload(self):
+    async def reload(self, on_applied):
         self.config = self.load()
+        on_applied()
+        await trio.sleep(self.refresh_seconds)
         return True
 
 
@@ -91,6 +94,7 @@ class Machines(Cluster):
             write_files(
                 directory, {OPERATOR_PIN: self.keys[OPERATOR_PIN]} if is_witness else self.keys
             )
+            directory.chmod(0o755)
             (directory / "nefia.yaml").write_text(f"# This is {name}.\n")
             directory.with_name("state").mkdir(mode=0o700)
             if not is_witness:

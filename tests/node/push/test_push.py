@@ -18,23 +18,24 @@ from nefia.base.errors import (
     Permission,
 )
 from nefia.config.push.bundle import KIND
-from nefia.daemon.push import messages, receiver, sender
+from nefia.daemon.push import bundles, messages, receiver, sender
 from nefia.daemon.push.messages import Answer, Check, Fetch, Store
 from nefia.state.commands import PutStatement
 from nefia.tls import operator_key
 from nefia.tls.keystore import OPERATOR_PIN, write_files
+from tests.config.test_push_files import open_directory  # noqa: F401
 from tests.node.push.machines import Machines
 
 
 @pytest.fixture
-async def machines(nursery, tmp_path, monkeypatch):
+async def machines(nursery, open_directory, monkeypatch):  # noqa: F811
     async def without_thread(function, *arguments, **_):
         await trio.sleep(0.001)
         return function(*arguments)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
     monkeypatch.setattr("nefia.daemon.statements._in_thread", without_thread)
-    return Machines(nursery, tmp_path)
+    return Machines(nursery, open_directory)
 
 
 @pytest.fixture
@@ -66,7 +67,7 @@ async def test_a_follower_pushes_to_all_without_a_failover(three):
 
 
 async def test_files_larger_than_a_request_arrive_whole(three, monkeypatch):
-    monkeypatch.setattr(receiver, "CHUNK_BYTES", 1000)
+    monkeypatch.setattr(bundles, "CHUNK_BYTES", 1000)
     script = "".join(f"echo {n}\n" for n in range(1000))
     await three.push_script("n1", script)
     assert three.script("n3") == script
@@ -166,6 +167,24 @@ async def test_a_missing_program_or_interface_refuses_the_push(three):
         await three.check("n1")
 
 
+async def test_a_missing_unit_refuses_the_push(three, monkeypatch):
+    async def why_cannot_run(units):
+        return f"{units[0]} is not installed"
+
+    monkeypatch.setattr("nefia.daemon.push.requirements.why_cannot_run", why_cannot_run)
+    with (three.directory("n1") / "nefia.yaml").open("a") as file:
+        file.write("  - {name: web, kind: systemd, unit: web.service}\n")
+    with pytest.raises(InvalidConfiguration, match=r"n2: web\.service is not installed"):
+        await three.check("n1")
+
+
+async def test_services_that_are_slow_to_reread_their_files_cause_no_switchover(three):
+    three.daemons["n1"].refresh_seconds = 8
+    await three.push_script("n1", "second")
+    await trio.sleep(8)
+    assert len(three.leaderships) == 1
+
+
 async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
     machines.witnesses.add("n3")
     await machines.form("n1", "n2", "n3")
@@ -202,7 +221,7 @@ async def test_a_member_cannot_make_others_write_what_was_not_signed(three, monk
     async def forged(*_):
         return Answer(data=b"evil")
 
-    monkeypatch.setattr(three.daemons["n1"].receiver, "_send", forged)
+    monkeypatch.setattr(three.daemons["n1"].receiver.bundles, "send", forged)
     with pytest.raises(NefiaError, match="not those that the operator has signed"):
         await messages.ask(node, "n2", Store(three.signed("n1", 3)), 1)
 

@@ -1,0 +1,103 @@
+"""This node's bundles: on its disk, and on their way to and from other members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from nefia.base.errors import NefiaError, NotFound, Permission
+from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
+from nefia.config.push.store import PushStore, Version
+from nefia.daemon.push import messages
+from nefia.daemon.push.messages import CHUNK_BYTES, Answer, Fetch
+from nefia.node.node import Node
+
+FETCH_SECONDS = 10.0
+"""The time limit for one chunk of a bundle."""
+
+T = TypeVar("T")
+
+
+class Bundles:
+    """The bundles beside `config_path`. `node` raises NefiaError while none runs."""
+
+    def __init__(self, config_path: Path, node: Callable[[], Node]) -> None:
+        self.store = PushStore(config_path)
+        self.offered: dict[bytes, bytes] = {}
+        """The bundles that this node is having checked, by digest. They are not on disk."""
+        self._node = node
+        self._disk = trio.CapacityLimiter(1)
+
+    async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
+        """Run `function` in a thread. One runs at a time, even if its caller was cancelled.
+
+        Raises Permission in place of an OSError, which must not end the daemon.
+        """
+        try:
+            return await trio.to_thread.run_sync(
+                function, *arguments, abandon_on_cancel=True, limiter=self._disk
+            )
+        except OSError as error:
+            raise Permission(str(error)) from None
+
+    def connected(self) -> list[str]:
+        """Return the members to which this node has a connection."""
+        node = self._node()
+        others = node.replica.raft.log.configuration.ids - {node.replica.raft.node_id}
+        return [peer for peer in sorted(others) if node.certificate_of(peer)]
+
+    def may_lead(self, node_id: str) -> bool:
+        """Return whether the member has reported that it is not a witness."""
+        report = self._node().member_health.report_of(node_id)
+        return report is not None and report.may_lead
+
+    async def obtain(self, version: Version, sources: Iterable[str]) -> bytes:
+        """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
+        if data := await self.on_disk(self.stored, version):
+            return data
+        data = await self.fetch(version, sources)
+        await self.on_disk(self.store.keep, version, data)
+        return data
+
+    def stored(self, version: Version) -> bytes | None:
+        data = self.store.bundle(version)
+        return data if data and digest_of(data) == version.digest else None
+
+    async def fetch(self, version: Version, sources: Iterable[str]) -> bytes:
+        """Return a bundle from the first source that has it whole. Raises NotFound."""
+        if data := self.offered.get(version.digest):
+            return data
+        reasons = []
+        for peer in sources:
+            try:
+                return await self._fetch_from(peer, version)
+            except NefiaError as error:
+                reasons.append(f"{peer}: {error.message}")
+        raise NotFound(
+            f"no reachable member has sent the files ({'; '.join(reasons) or 'none is connected'})",
+            hint="start a member that has them, or run nefia config push again",
+        )
+
+    async def _fetch_from(self, peer: str, version: Version) -> bytes:
+        data = b""
+        for offset in range(0, MAX_BUNDLE_BYTES + 1, CHUNK_BYTES):
+            request = Fetch(version.number, version.digest, offset)
+            chunk = (await messages.ask(self._node(), peer, request, FETCH_SECONDS)).data
+            data += chunk
+            if len(chunk) < CHUNK_BYTES:
+                break
+        if await self.on_disk(digest_of, data) != version.digest:
+            raise Permission("its files are not those that the operator has signed")
+        return data
+
+    async def send(self, peer: str, version: Version, offset: int) -> Answer:
+        """Answer a `Fetch`. Raises NotFound and Permission."""
+        if not self.may_lead(peer):
+            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
+        data = self.offered.get(version.digest) or await self.on_disk(self.store.bundle, version)
+        if data is None:
+            raise NotFound("it does not have them")
+        return Answer(data=data[offset:][:CHUNK_BYTES])
