@@ -596,8 +596,9 @@ class Daemon:
             self._node.member_health.update(priority=self._config.priority)
             self._node.limiter.configure(self._config.state_limit)
         await self._open_guard()
-        on_applied()  # The reload replaces the list before its first checkpoint.
-        await self._service_factory.reload(self._config.services, self._guard)
+        await self._service_factory.reload(
+            self._config.services, self._guard, on_replaced=on_applied
+        )
         if self._node is not None:
             self._node.drift_monitor.update(reloaded.alike)
         _log.info("configuration_reloaded", services=len(self._config.services))
