@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from nefia.base.errors import Conflict, InvalidArgument, OutcomeUnknown, Permission, TLSFailed
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    NefiaError,
+    OutcomeUnknown,
+    Permission,
+    ServiceFailed,
+    TLSFailed,
+)
 from nefia.base.text import without_controls
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import line, note
@@ -19,6 +28,9 @@ if TYPE_CHECKING:
 
 PUSH_SECONDS = 120.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
+CALM_SECONDS, WATCH_SECONDS, POLL_SECONDS = 2.0, 15.0, 0.1
+"""After a push, the services are watched until all have run for 2 s, or for 15 s if some start
+slowly."""
 
 
 @click.group(cls=Group)
@@ -75,6 +87,9 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
         raise OutcomeUnknown(
             "the daemon did not finish the check", changed=False, hint="run the command again"
         ) from None
+    except KeyboardInterrupt:
+        note("\nInterrupted. Nothing was changed.")
+        raise
     _show_changes(config, checked)
     if dry_run:
         note("This was a dry run, so nothing was changed.")
@@ -97,6 +112,31 @@ def push(setup: Setup, yes: bool, dry_run: bool) -> None:
     )
     for name, reason in pushed["behind"].items():
         note(without_controls(f"{name} starts no service until it has caught up: {reason}"))
+    _watch_services(setup)
+
+
+def _watch_services(setup: Setup) -> None:
+    """Wait until the leader's services have run for a moment. Raises ServiceFailed if one fails."""
+    began = calm_since = time.monotonic()
+    while (now := time.monotonic()) < calm_since + CALM_SECONDS:
+        try:
+            listed = setup.read("service_list", consistency=None, timeout=None)
+        except NefiaError as error:
+            note(f"The services were not watched: {error.message}.")
+            return
+        unsettled = [s for s in listed["services"] if s["wanted"] and s["state"] != "running"]
+        if failed := [f"{s['name']}: {s['error']}" for s in unsettled if s["failures"]]:
+            raise ServiceFailed(
+                f"on the leader {listed['node_id']}, a service fails: {'; '.join(failed)}",
+                changed=True,
+                hint="later services may wait for it; fix or remove it, and push again",
+            )
+        if unsettled and now > began + WATCH_SECONDS:
+            names = ", ".join(each["name"] for each in unsettled)
+            note(f"Not running yet: {names}. See nefia service list.")
+            return
+        calm_since = now if unsettled else calm_since
+        time.sleep(POLL_SECONDS)
 
 
 def _load_for_push(setup: Setup) -> Config:
@@ -124,6 +164,9 @@ def _show_changes(config: Config, checked: dict[str, Any]) -> None:
 
     nodes: dict[tuple[str, ...], list[str]] = {}
     for name, changes in checked["changes"].items():
+        if name == config.node_id and not changes:
+            line(f"{name}: has these files already, and reloads them")
+            continue
         nodes.setdefault(tuple(changes), []).append(name)
     for changes, names in nodes.items():
         line(without_controls(f"{', '.join(names)}:{'' if changes else ' no file changes'}"))

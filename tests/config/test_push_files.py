@@ -196,6 +196,23 @@ def test_a_write_that_fails_changes_no_file(tmp_path):
     assert not [*tmp_path.glob(".*.push")]
 
 
+@pytest.mark.parametrize(
+    ("source", "conf", "warns"),
+    [
+        ("a", b"ListenPort=1\nMTU=1400", False),
+        ("b", b"ListenPort=1", True),
+        ("a", b"ListenPort=2", True),
+    ],
+)
+def test_a_change_that_strands_a_hubs_clients_is_pointed_out(source, conf, warns):
+    def plan(source, conf):
+        tunnel = {"name": "wg0", "kind": "wireguard", "config": "/wg0.conf", "source": source}
+        return PushPlan(json.dumps({"services": [tunnel]}), {Path("/wg0.conf"): File(conf, 0o600)})
+
+    shown = describe(plan("a", b"ListenPort = 1"), plan(source, conf))
+    assert ("clients need new files" in shown[0]) is warns
+
+
 def test_the_changes_show_no_secrets():
     tunnel = {"name": "wg0", "kind": "wireguard", "config": "/etc/wireguard/wg0.conf"}
     alert = {"action": "alert", "webhook": "https://h/SECRET", "headers": {"X": "SECRET"}}

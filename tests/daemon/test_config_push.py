@@ -52,6 +52,7 @@ async def joined(inviter, directory, *options):
 
 
 async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
+    monkeypatch.setattr("nefia.cli.config.CALM_SECONDS", 0.2)
     async with tls_cluster(formed=False) as cluster:
         for member in cluster.members:
             member.configure(raft=PATIENT)
@@ -110,12 +111,19 @@ async def test_a_push_needs_tls(tmp_path):
 
 @pytest.mark.parametrize(
     ("action", "told"),
-    [("config_check", "Nothing was changed"), ("config_push", "tries to finish the push")],
+    [
+        ("config_check", "Nothing was changed"),
+        ("config_push", "tries to finish the push"),
+        ("other", "app: exit code 1"),
+    ],
 )
-def test_a_lost_answer_says_what_became_of_the_push(tmp_path_factory, action, told):
+def test_a_lost_answer_or_a_failing_service_is_reported(tmp_path_factory, action, told):
     member = Cluster(tmp_path_factory.mktemp("p"), None, new_ca(), timedelta(), 0).members[0]
     (state_dir := member.directory / "state").mkdir(mode=0o700)
     answers = {"status": {"cluster_id": "c"}, action: OutcomeUnknown("the daemon broke off")}
     checked = {"version": 1, "changes": {}, "unreachable": []}
-    with FakeDaemon(state_dir, **{"config_check": checked} | answers):
+    app = {"name": "app", "wanted": True, "state": "waiting", "failures": 1, "error": "exit code 1"}
+    usual = {"config_check": checked, "service_list": {"node_id": "node-1", "services": [app]}}
+    usual["config_push"] = {"version": 1, "installed": ["node-1"], "behind": {}}
+    with FakeDaemon(state_dir, **usual | answers):
         assert told in run("--config", member.setup.config, "config", "push", "--yes").stderr

@@ -35,6 +35,7 @@ _SECRETS = (
     re.compile(r"""(://[^\s?"']+\?)[^\s"']+"""),
 )
 """Each pattern matches a secret within a line, after the text in its group."""
+_HUB_SETTING = re.compile(rb"(?im)^[ \t]*(?:PrivateKey|ListenPort)[ \t]*=[ \t]*([^\s#]+)")
 _PUBLIC_KEY = re.compile(r".\s*PublicKey\s*=\s*\S+\s*", re.IGNORECASE)
 
 
@@ -45,8 +46,23 @@ def describe(before: PushPlan, after: PushPlan) -> list[str]:
     lines = [*_services(old, new)]
     for path, file in after.files.items():
         lines += _file(path, before.files.get(path), file, is_tunnel=path.name in tunnels)
+    if _hub_identity(before) - _hub_identity(after) and tunnels:
+        lines.insert(0, "warning: a hub's address, port or key changes; its clients need new files")
     more = [f"... and {len(lines) - MAX_LINES} more lines"] if len(lines) > MAX_LINES else []
     return [printable(line, MAX_LINE_CHARACTERS) for line in lines[:MAX_LINES]] + more
+
+
+def _hub_identity(plan: PushPlan) -> set[tuple[object, ...]]:
+    """Return what the clients of the plan's tunnels have in their own files."""
+    found: set[tuple[object, ...]] = set()
+    for each in services_in(plan.text):
+        if each.get("kind") == "wireguard":
+            name = Path(str(each.get("config"))).name
+            if dialled := each.get("endpoint") or each.get("source"):
+                found.add((name, str(dialled)))
+            for file in (file for path, file in plan.files.items() if path.name == name):
+                found |= {(name, value) for value in _HUB_SETTING.findall(file.content)}
+    return found
 
 
 def _services(old: dict[Any, Any], new: dict[Any, Any]) -> Iterator[str]:

@@ -224,17 +224,14 @@ class Sender:
         """Send `request` to all members at once, including this node."""
         node = self._node()
         own_id = node.replica.raft.node_id
-        connected = self._bundles.connected()
         answers: dict[str, Answer | NefiaError] = {}
 
         async def ask(name: str) -> None:
             try:
                 if name == own_id:
                     answers[name] = await self._receiver.perform(name, request)
-                elif name in connected:
-                    answers[name] = await messages.ask(node, name, request, STEP_SECONDS)
                 else:
-                    raise PeerUnreachable("it is not reachable")
+                    answers[name] = await self._ask_while_connected(name, request)
             except NefiaError as error:
                 answers[name] = error
 
@@ -242,6 +239,29 @@ class Sender:
             for name in node.replica.raft.log.configuration.ids:
                 nursery.start_soon(ask, name)
         return dict(sorted(answers.items()))
+
+    async def _ask_while_connected(self, name: str, request: Request) -> Answer:
+        """A member that has just lost its power would otherwise cost the whole time limit."""
+        answer: Answer | NefiaError = PeerUnreachable("it is not reachable")
+
+        async def ask() -> None:
+            nonlocal answer
+            try:
+                answer = await messages.ask(self._node(), name, request, STEP_SECONDS)
+            except NefiaError as error:
+                answer = error
+            nursery.cancel_scope.cancel()
+
+        node = self._node()
+        async with trio.open_nursery() as nursery:
+            if node.certificate_of(name):
+                nursery.start_soon(ask)
+            while node.certificate_of(name):  # noqa: ASYNC110 - the mesh has no event for this
+                await trio.sleep(RETRY_SECONDS)
+            nursery.cancel_scope.cancel()
+        if isinstance(answer, NefiaError):
+            raise answer
+        return answer
 
 
 def _pack(running: Config, statement: Statement, salt: bytes) -> bytes:

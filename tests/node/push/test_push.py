@@ -185,6 +185,13 @@ async def test_services_that_are_slow_to_reread_their_files_cause_no_switchover(
     assert len(three.leaderships) == 1
 
 
+async def test_a_member_that_has_just_gone_silent_does_not_hold_up_the_push(three):
+    three.isolate("n3")
+    began = trio.current_time()
+    assert [*(await three.push_script("n1", "second"))["behind"]] == ["n3"]
+    assert trio.current_time() - began < sender.STEP_SECONDS / 2
+
+
 async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
     machines.witnesses.add("n3")
     await machines.form("n1", "n2", "n3")
