@@ -90,7 +90,7 @@ if TYPE_CHECKING:
     from nefia.daemon.statements import Statements
     from nefia.services.interface import Guard
     from nefia.state.application import Host
-    from nefia.tls.rotation import Rotation
+    from nefia.tls.reloader import CredentialsReloader
 
 FIRST_RESTART_SECONDS = 1.0
 MAX_RESTART_SECONDS = 30.0
@@ -194,8 +194,8 @@ class Daemon:
         self._reloader = Reloader()
         self._one_reload = trio.Lock()
         self._started = trio.Event()
-        self._rotation = self._set_up_tls(config.cluster)
-        self._inviter = self._make_inviter() if self._rotation and config.path else None
+        self._credentials = self._set_up_tls(config.cluster)
+        self._inviter = self._make_inviter() if self._credentials and config.path else None
         self._statements = self._make_statements()
         self._certificates = self._make_certificates()
         self._receiver: Receiver | None = None
@@ -212,12 +212,12 @@ class Daemon:
             idle_timeout_ms=config.session_idle_timeout_minutes * 60_000,
         )
 
-    def _set_up_tls(self, cluster: ClusterConfig) -> Rotation | None:
+    def _set_up_tls(self, cluster: ClusterConfig) -> CredentialsReloader | None:
         """Route all traffic between nodes through TLS, if it is enabled. Raises TLSFailed."""
         if not (cluster.enabled and cluster.tls_enabled):
             return None
         from nefia.config.schema.top_level import tls_files
-        from nefia.tls.rotation import Rotation  # Imported late, since it costs time and memory.
+        from nefia.tls.reloader import CredentialsReloader  # Late, since it costs time and memory.
 
         if not cluster.tls_require_names:
             _log.warning(
@@ -225,11 +225,11 @@ class Daemon:
                 meaning="a certificate of the CA that names no node is accepted for any node",
                 hint="give each node a certificate with its name, then remove tls_require_names",
             )
-        rotation = Rotation(
+        reloader = CredentialsReloader(
             tls_files(cluster), cluster.node_id, self._network, self._renew, self._plaintext_refusal
         )
-        self._network = rotation.network
-        return rotation
+        self._network = reloader.network
+        return reloader
 
     def _plaintext_refusal(self) -> bytes:
         """Return the refusal for a peer without TLS: the reason, and this cluster's claim."""
@@ -244,7 +244,7 @@ class Daemon:
         return Inviter(self._config, lambda: self.node)
 
     def _make_statements(self) -> Statements | None:
-        if self._rotation is None or self._config.path is None:
+        if self._credentials is None or self._config.path is None:
             return None
         from nefia.daemon.statements import Statements
 
@@ -259,13 +259,13 @@ class Daemon:
         self._sender = Sender(*parts, self._receiver)
 
     def _make_certificates(self) -> CertificateManager | None:
-        if self._rotation is None or self._statements is None:
+        if self._credentials is None or self._statements is None:
             return None
         from nefia.daemon.certificates import CertificateManager
 
         renews = self._config.cluster.tls_auto_renew
         return CertificateManager(
-            self._rotation, self._statements, lambda: self.node, renews=renews
+            self._credentials, self._statements, lambda: self.node, renews=renews
         )
 
     def _tls_subjects(self) -> list[tuple[Sequence[Action], object]]:
@@ -330,8 +330,8 @@ class Daemon:
         if self._http is not None:  # Before the node, which must not lead if the daemon may exit.
             await nursery.start(self._http.run, self._set_unavailable)
         await nursery.start(self._supervise_node)
-        if self._rotation is not None:
-            nursery.start_soon(self._rotation.run)
+        if self._credentials is not None:
+            nursery.start_soon(self._credentials.run)
         if self._certificates is not None:
             nursery.start_soon(self._certificates.run)
         if self._inviter is not None:
@@ -403,12 +403,12 @@ class Daemon:
         """Return whether a member may send this request: one that clients may forward, or the
         addition of an invited node."""
         params = request.params
-        if self._rotation is None:
+        if self._credentials is None:
             return request.action in PEER_ACTIONS
         if request.action != "add_peer" or not params.invitation:
             is_checked = not overrides_checks(request.action, params)
             return request.action in PEER_ACTIONS and is_checked
-        return self._rotation.vouches(
+        return self._credentials.vouches(
             params.invitation,
             cluster_id=self.node.cluster_id,
             node_id=params.id,
@@ -470,8 +470,8 @@ class Daemon:
             if self._http is not None:
                 self._http.meters.attach(node.replica)
             node.annotate = self._annotate
-            if self._rotation is not None:
-                node.health_events.certificate_due = self._rotation.due
+            if self._credentials is not None:
+                node.health_events.certificate_due = self._credentials.due
             freeze_objects()
             listeners = await self._listen()
             first_run, self._node = self._node is None, node
@@ -540,7 +540,7 @@ class Daemon:
         )
         host = parse_address(cluster.bind_addr)[0]
         is_loopback = host in ("localhost", "::1") or host.startswith("127.")
-        if self._rotation is None and not is_loopback:
+        if self._credentials is None and not is_loopback:
             _log.warning(
                 "no_tls",
                 bind_addr=cluster.bind_addr,
@@ -574,8 +574,8 @@ class Daemon:
     async def _reload(self) -> None:
         """Reload certificates and the keys in `reload.RELOADABLE_KEYS`. Others need a restart."""
         await self._started.wait()
-        if self._rotation is not None:
-            await self._rotation.reload("SIGHUP")
+        if self._credentials is not None:
+            await self._credentials.reload("SIGHUP")
         # A reload that is already waiting will read the same file.
         if not self._one_reload.statistics().tasks_waiting:
             await self._reload_services()
@@ -606,8 +606,8 @@ class Daemon:
 
     def _annotate(self, status: dict[str, Any]) -> None:
         """Add the state of certificates, connection tracking, virtual IPs and the last reload."""
-        if self._rotation is not None:
-            self._rotation.annotate(status)
+        if self._credentials is not None:
+            self._credentials.annotate(status)
         if self._certificates is not None:
             self._certificates.annotate(status)
         warnings = [self._reloader.warning]
