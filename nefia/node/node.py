@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, TypeAlias
 
 import structlog
 import trio
@@ -90,6 +90,17 @@ from nefia.storage.startup import restore
 RELAY_SECONDS = 1.0
 """How long a follower waits for the leader's view before it shows its own."""
 
+Responder: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
+"""Takes a member's id and its request, and returns the answer."""
+
+
+def _at_once(answer: Callable[[str, bytes], bytes]) -> Responder:
+    async def respond(peer: str, request: bytes) -> bytes:
+        return answer(peer, request)
+
+    return respond
+
+
 _log = structlog.get_logger("nefia.node")
 
 
@@ -162,8 +173,6 @@ class Node:
         """The services that run while this node leads. By default there are none."""
         self.annotate: Callable[[dict[str, Any]], None] = lambda status: None
         """Adds the daemon's own fields to a status."""
-        self.responders: dict[bytes, Callable[[str, bytes], Awaitable[bytes]]] = {}
-        """Further protocols between members, by the first byte of their requests."""
         self._settings = settings
         self._store = store
         self._raft = raft
@@ -184,6 +193,7 @@ class Node:
         self._wire_cluster()
         self._wire_placement()
         self._wire_monitors()
+        self._wire_requests()
 
     def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
         # This monitor comes first, because its digest is part of the identity in each handshake.
@@ -283,7 +293,6 @@ class Node:
         self._address_recorder = AddressRecorder(
             replica, clock, mesh, settings, self._reconciler.record_address
         )
-        self.responders[REPORT] = self._address_recorder.answer
 
     def _wire_placement(self) -> None:
         clock, mesh, replica = self._clock, self._mesh, self.replica
@@ -305,6 +314,20 @@ class Node:
         self._digest_checker = DigestChecker(history, self._store.snapshots, self._mesh.ask)
         self.limiter = StateLimiter(history, health, settings.state_limit, settings.memory)
         self.health_events = HealthEvents(history, health, self.limiter, self._store)
+
+    def _wire_requests(self) -> None:
+        self.responders: dict[bytes, Responder] = {
+            b"\x01": lambda _, request: self._log_repair.answer(request),
+            b"\x02": self._digest_checker.answer,
+            b"\x03": _at_once(self.member_health.answer),
+            b"\x04": _at_once(self._snapshot_repair.answer),
+            b"\x05": lambda _, request: self._tail_check.answer(request),
+            REPORT: self._address_recorder.answer,
+            b"\x10": _at_once(self.member_health.answer),
+            b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
+        }
+        """The protocols between members, by the first byte of their requests, which is the tag in
+        their codec. The daemon adds those of a push. Any other request is a forwarded one."""
 
     # Tasks.
 
@@ -587,18 +610,6 @@ class Node:
     async def answer(self, peer: str, request: bytes) -> bytes:
         if refusal := refusal_to(peer, self._raft.log.configuration):
             return refusal
-        if DigestChecker.handles(request):
-            return await self._digest_checker.answer(peer, request)
-        if LogRepair.handles(request):
-            return await self._log_repair.answer(request)
-        if TailCheck.handles(request):
-            return await self._tail_check.answer(request)
-        if SnapshotRepair.handles(request):
-            return self._snapshot_repair.answer(peer, request)
-        if FailoverRecorder.handles(request):
-            return self.failovers.answer(request)
-        if MemberHealth.handles(request):
-            return self.member_health.answer(peer, request)
         if respond := self.responders.get(request[:1]):
             return await respond(peer, request)
         return await self._answer(received_from(peer, request))

@@ -143,11 +143,6 @@ class DigestChecker:
             for node_id, index in sorted(differ.items()):
                 await self._history.record(STATE_DIFFERS, node_id, f"at entry {index}")
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        """Return whether `request` is for `answer`."""
-        return request[:1] == b"\x02"
-
     async def answer(self, peer: str, request: bytes) -> bytes:
         """Compare the digests that `peer` has sent, and return this node's."""
         own, theirs = self._own(), _DIGESTS.decode(request)

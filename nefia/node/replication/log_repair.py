@@ -152,11 +152,6 @@ class LogRepair:
             DataDamaged(f"{peer} has supplied the missing entries; reloading the log")
         )
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        """Return whether `request` is for `answer`."""
-        return request[:1] == b"\x01"
-
     async def answer(self, request: bytes) -> bytes:
         """Return the first requested entries, or none if this log does not have the anchor."""
         wanted, log = _REQUESTS.decode(request), self._replica.raft.log

@@ -113,10 +113,6 @@ class TailCheck:
         entries = tuple(takewhile(lambda entry: entry.term <= self._raft.term, entries))
         return () if why_unsupported(entries, self._raft) else entries
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        return request[:1] == b"\x05"
-
     async def answer(self, request: bytes) -> bytes:
         """Return the first entries after the requested one, if there are any. Raises Malformed."""
         after = _REQUESTS.decode(request)

@@ -188,10 +188,6 @@ class SnapshotRepair:
 
     # Answering.
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        return request[:1] == b"\x04"
-
     def answer(self, peer: str, request: bytes) -> bytes:
         """Say what this node has, and start to send a snapshot if it can. Raises Malformed."""
         wanted, log = _REQUESTS.decode(request), self._raft.log
