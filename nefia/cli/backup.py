@@ -24,7 +24,7 @@ from nefia.tls.keystore import CA_KEY, OPERATOR_KEY, OPERATOR_PIN
 
 if TYPE_CHECKING:
     from nefia.config import Config
-    from nefia.storage.backup.archive import File, Manifest
+    from nefia.storage.backup.archive import ArchivedFile, Manifest
 
 MAX_SECRET_BYTES = 64 * 1024
 """The limit on a file with a passphrase or a key."""
@@ -165,8 +165,8 @@ def _paths_of(config: Config, manifest: Manifest) -> list[Path]:
     return [*dict.fromkeys(Path(os.path.abspath(path)) for path in paths)]
 
 
-def _read(path: Path) -> File:
-    from nefia.storage.backup.archive import MAX_BYTES, File
+def _read(path: Path) -> ArchivedFile:
+    from nefia.storage.backup.archive import MAX_BYTES, ArchivedFile
 
     content, found = read_limited(path, MAX_BYTES), path.stat()
     user = group = ""
@@ -174,7 +174,7 @@ def _read(path: Path) -> File:
         user = "" if found.st_uid == os.geteuid() else pwd.getpwuid(found.st_uid).pw_name
     with suppress(KeyError):
         group = "" if found.st_gid == os.getegid() else grp.getgrgid(found.st_gid).gr_name
-    return File(content, stat.S_IMODE(found.st_mode), user, group)
+    return ArchivedFile(content, stat.S_IMODE(found.st_mode), user, group)
 
 
 def read_limited(path: Path, max_bytes: int) -> bytes:

@@ -11,7 +11,6 @@ import socket
 import time
 from collections.abc import Container, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -38,11 +37,11 @@ from nefia.cli.config import note_lacking
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note
 from nefia.cli.snapshot import confirm, dated, is_terminal, named
-from nefia.tls.keystore import CA_KEY, MODES, OPERATOR_KEY, OPERATOR_PIN, TlsFiles, write_file
+from nefia.tls.keystore import write_file
 
 if TYPE_CHECKING:
     from nefia.config import Config
-    from nefia.storage.backup.archive import Backup, File, Manifest
+    from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest
     from nefia.storage.snapshot.backup import Summary
 
 WILDCARDS = ("0.0.0.0", "::")
@@ -82,12 +81,13 @@ def restore(
     Use it on a bare machine when all nodes are lost. It writes the configuration, the services'
     files, the keys and the state, and overwrites nothing. The old nodes must stay off.
     """
+    from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.snapshot.backup import summarize
 
     backup = _open(file, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)
     _show(file, manifest, summary)
-    files = _with_new_keys(backup, summary) | _with_config(backup, addr)
+    files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
     line(f"Files: {', '.join(map(str, files))}")
     if dry_run:
         line("The backup is valid. Nothing was changed.")
@@ -153,68 +153,7 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
 # The files to write.
 
 
-def _with_new_keys(backup: Backup, summary: Summary) -> dict[Path, File]:
-    """Return the backup's files, with new keys in place of those that cannot or must not be used.
-
-    The lost machine has the node's old key. The cluster's own CA and the operator key are replaced
-    if the backup lacks their private keys, since no other node is left that trusts them.
-    """
-    from nefia.storage.backup.archive import File
-    from nefia.tls import operator_key
-
-    manifest, files = backup.manifest, dict(backup.files)
-    if manifest.tls_files is None:
-        return files
-    directory = Path(manifest.config).parent
-    if directory / OPERATOR_PIN in files and directory / OPERATOR_KEY not in files:
-        line("The backup has no operator key, so the new cluster gets a new one.")
-        files |= {directory / n: File(new, MODES[n]) for n, new in operator_key.new_files().items()}
-    tls = TlsFiles(*map(Path, manifest.tls_files))
-    not_before_s = summary.info.place.configuration.not_before(manifest.node_id)
-    now = datetime.fromtimestamp(max(time.time(), not_before_s), UTC)
-    try:
-        issued = _issue(files, tls, manifest.node_id, now)
-    except ValueError as error:
-        raise DataDamaged(f"the backup's certificates cannot be used: {error}") from None
-    if not issued:  # The operator may have put a newer certificate from the other CA in place.
-        for path in filter(os.path.exists, {tls.cert, tls.key, tls.ca}):
-            del files[path]
-    return files | issued
-
-
-def _issue(
-    files: Mapping[Path, File], tls: TlsFiles, node_id: str, now: datetime
-) -> dict[Path, File]:
-    """Return a new certificate and key, or nothing if another CA issues them. Raises ValueError."""
-    from nefia.storage.backup.archive import File
-    from nefia.tls import certificates, own_ca
-
-    cas = certificates.parse_certificates(files[tls.ca].content)
-    old = certificates.parse_certificates(files[tls.cert].content)[0]
-    if (issuer := own_ca.own_issuer(old, cas)) is None:
-        return {}
-    new, key_path = dict[Path, File](), tls.ca.with_name(CA_KEY)
-    key = files[key_path].content if key_path in files else b""
-    public = certificates.private_key(key).public_key() if key else None
-    if signer := next((ca for ca in cas if ca.public_key() == public), None):
-        pair = certificates.KeyPair(own_ca.pem_of(signer), key)
-    elif own_ca.belongs_on_member(issuer):
-        line("The backup has no CA key, so the new cluster gets a new CA.")
-        name = f"{own_ca.CLUSTER_CA_PREFIX}{node_id}"[: certificates.MAX_NAME_CHARACTERS]
-        pair = certificates.make_ca(name, certificates.CA_LIFETIME, now)
-        new |= {tls.ca: File(pair.certificate, 0o644), key_path: File(pair.key, 0o600)}
-    else:
-        return {}
-    if sum(map(own_ca.belongs_on_member, cas)) > 1:  # A rotation was under way.
-        new[tls.ca] = File(pair.certificate, 0o644)
-    lifetime = own_ca.lifetime_of(certificates.describe(old))
-    own = certificates.make_node(pair, node_id, lifetime, now)
-    if tls.cert == tls.key:
-        return new | {tls.key: File(own.certificate + own.key, 0o600)}
-    return new | {tls.cert: File(own.certificate, 0o644), tls.key: File(own.key, 0o600)}
-
-
-def _with_config(backup: Backup, addr: str | None) -> dict[Path, File]:
+def _with_config(backup: Backup, addr: str | None) -> dict[Path, ArchivedFile]:
     """Return nefia.yaml without the old nodes, and with this machine's address."""
     from attrs import evolve
 
@@ -253,7 +192,7 @@ def _is_local(host: str) -> bool:
 
 
 def _require_bare(
-    setup: Setup, manifest: Manifest, files: Mapping[Path, File], addr: str | None
+    setup: Setup, manifest: Manifest, files: Mapping[Path, ArchivedFile], addr: str | None
 ) -> None:
     """Raise unless this machine can take the files without losing anything."""
     from nefia.config import place_of_config
@@ -284,7 +223,7 @@ def _require_bare(
             )
 
 
-def _is_taken(path: Path, file: File, manifest: Manifest) -> bool:
+def _is_taken(path: Path, file: ArchivedFile, manifest: Manifest) -> bool:
     """Return whether something else is at `path`. The package's empty nefia.yaml does not count."""
     from nefia.config.parsing.writer import has_only_comments
 
@@ -342,7 +281,7 @@ def _require_off(summary: Summary) -> None:
 
 
 def _install(
-    setup: Setup, backup: Backup, summary: Summary, files: Mapping[Path, File]
+    setup: Setup, backup: Backup, summary: Summary, files: Mapping[Path, ArchivedFile]
 ) -> tuple[Config, str]:
     """Write the files and the data directory. After a failure, nothing of either is left.
 
@@ -351,12 +290,12 @@ def _install(
     import trio
 
     from nefia.daemon.runtime import make_state_dir
-    from nefia.storage.backup.archive import File
+    from nefia.storage.backup.archive import ArchivedFile
 
     journal, left = Path(backup.manifest.config).with_name(JOURNAL), _journaled(backup.manifest)
     digests = left | {_digest(file.content) for file in files.values()}
     with ExitStack() as undo:
-        _write(journal, File(b"\n".join(sorted(digests)), 0o600), undo)
+        _write(journal, ArchivedFile(b"\n".join(sorted(digests)), 0o600), undo)
         for path, file in files.items():
             _write(path, file, undo, left)
         config = setup.load_from(Path(backup.manifest.config))
@@ -376,7 +315,7 @@ def _install(
     return config, cluster_id
 
 
-def _write(path: Path, file: File, undo: ExitStack, left: Container[bytes] = ()) -> None:
+def _write(path: Path, file: ArchivedFile, undo: ExitStack, left: Container[bytes] = ()) -> None:
     """Write a file unless it is there. One that a killed restore has `left` may lack its owner."""
     try:
         for directory in reversed(path.parents):

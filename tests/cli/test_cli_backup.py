@@ -233,7 +233,7 @@ def test_a_corrupt_file_changes_nothing(machine: Machine) -> None:
 def test_other_archives_are_refused(machine: Machine) -> None:
     machine.lose()
     backup = archive.unpack(pyrage.decrypt(machine.file.read_bytes(), [machine.identity]), "")
-    outside = {machine.etc / "../escaped": archive.File(b"", 0o600)}
+    outside = {machine.etc / "../escaped": archive.ArchivedFile(b"", 0o600)}
     for packed, words in (
         (b"a letter", "is not a backup of nefia"),
         (archive.pack(evolve(backup, files={}), 0), "is not a backup of nefia"),

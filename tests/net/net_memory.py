@@ -64,7 +64,7 @@ class _Pipe:
 
 @define(eq=False)
 class MemoryStream(Stream):
-    """Who is cut off learns nothing, neither data nor that the other side has ended."""
+    """A partitioned node learns nothing, neither data nor that the other side has ended."""
 
     outgoing: _Pipe
     incoming: _Pipe

@@ -39,7 +39,7 @@ async def test_messages_arrive_both_ways_and_in_order(
 
 
 async def test_a_peer_is_asked_who_it_is_by_now(autojump_clock: MockClock, meshes: Meshes) -> None:
-    """Its settings change with a reload, its clock by itself; no lane is made anew for that."""
+    """Its settings change with a reload, its clock by itself; no lane reconnects for that."""
     one, two = await meshes.connected("one", "two")
     two.me = evolve(two.me, settings="reloaded", utc_ms=7)
     await trio.sleep(REFRESH_SECONDS + 1)

@@ -180,7 +180,7 @@ async def test_nobody_knows_that_peer(pair: Pair, autojump_clock: MockClock) -> 
 async def test_a_new_one_ends_the_old(
     pair: Pair, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    """One at a time is taken in: the leader has begun anew, or there is another."""
+    """One at a time is taken in: the leader has restarted it, or there is another."""
     pair.sink.pause_seconds = 1.0
     ended: list[NefiaError] = []
 

@@ -282,7 +282,7 @@ def judge(case: Case, path: Path) -> str:
     return "gap"
 
 
-def mend(case: Case, path: Path) -> None:
+def repair(case: Case, path: Path) -> None:
     """Fill the gaps of a damaged log from another that is sound, some entries at a time."""
     sound = case.stored
     log = LogFiles(path)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember
 from nefia.state.records import Record
-from nefia.storage.snapshot.backup import opened, verify
+from nefia.storage.snapshot.backup import opened, summarize
 from nefia.storage.snapshot.format import FORMAT_1_KINDS
 from tests import ROOT
 from tests.state.state_driver import Driver
@@ -33,7 +33,7 @@ FORMAT_1 = ROOT / "fixtures" / "snapshots" / "format-1.snapshot"
 
 
 def test_format_1_can_be_read() -> None:
-    info = verify(FORMAT_1)
+    info = summarize(FORMAT_1).info
     assert info.described == described(90)
     assert {each.kind for each in info.kinds} == FORMAT_1_KINDS
     with opened(FORMAT_1) as (_, records):

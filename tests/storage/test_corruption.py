@@ -25,8 +25,8 @@ from tests.storage.corruption import (
     judge,
     lay_out,
     make_case,
-    mend,
     random_bits,
+    repair,
     sectors,
     small_segments,
     sweep,
@@ -63,14 +63,14 @@ def test_no_corruption_is_taken_for_anything_else(case: Case, tmp_path: Path, ki
 
 
 def test_gaps_can_be_filled(case: Case, tmp_path: Path) -> None:
-    mended = 0
+    repaired = 0
     for _, damage in Random(1).sample(list(sectors(case, Random(1))), 25):
         log = lay_out(damage(case.files), tmp_path / "damaged")
         if judge(case, log) == "gap":
             with small_segments():
-                mend(case, log)
-            mended += 1
-    assert mended > 2
+                repair(case, log)
+            repaired += 1
+    assert repaired > 2
 
 
 def test_a_corrupt_end_is_told_from_one_that_was_never_written(tmp_path: Path) -> None:

@@ -207,7 +207,7 @@ async def test_a_failed_sync_of_what_comes_in_is_never_believed(
         patched.setattr(files, "sync", fail)
         with pytest.raises(DiskFailed):
             await store.adopt(info)
-    assert await store.stage(info) == 0, "it is begun anew, in another file"
+    assert await store.stage(info) == 0, "it restarts, in another file"
     await store.add_staged(data)
     await store.adopt(info)
     assert await contents(store, info) == state(50)
@@ -265,7 +265,7 @@ def test_what_a_disk_has_lost_is_told_from_a_disk_that_fails(
 async def test_what_cannot_be_read_of_a_snapshot_is_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else the node would begin anew for ever, and a leader offer it again and again."""
+    """Else the node would restart for ever, and a leader offer it again and again."""
     store = await opened(tmp_path)
     info = await make(store, 5)
     reader = await store.reader(info)

@@ -355,12 +355,12 @@ async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
     await one_by_one(place, 9)
     place.spoil(4, 5)
     store = await place.open()
-    healing = RepairState(5, term=1, index=9)
+    repair_state = RepairState(5, term=1, index=9)
     for _ in range(2):  # what is behind the gap stays, whatever happens to the node
         stored = await contents(store)
         assert (stored.tail, stored.last_index) == (commands(1, 3), 3)
         assert stored.corruption == Gap(4, place=(9, 1), behind=(6, 1))
-        await store.write(Write(1, hard_state=HardState(2, "node-1", repair=healing)))
+        await store.write(Write(1, hard_state=HardState(2, "node-1", repair=repair_state)))
         store = await reopened(place, store)
     await store.fill(commands(4, 4))
     assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
@@ -369,7 +369,7 @@ async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
     for _ in range(2):
         stored = await contents(store)
         assert (stored.tail, stored.corruption) == (commands(1, 9), None)
-        assert stored.hard_state == HardState(2, "node-1", repair=healing)
+        assert stored.hard_state == HardState(2, "node-1", repair=repair_state)
         store = await reopened(place, store)
     await store.close()
 

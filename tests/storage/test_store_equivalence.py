@@ -72,8 +72,8 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
     """What a node, or its leader, does with a log that may have a gap."""
     first, last, gap = stored.first_index, stored.last_index, stored.corruption
     term = stored.hard_state.term + 1
-    healing = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
-    write: Write | None = Write(1, HardState(term, repair=healing))
+    repair_state = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
+    write: Write | None = Write(1, HardState(term, repair=repair_state))
     fill: tuple[Entry, ...] = ()
     match random.randrange(6):
         case 0 if isinstance(gap, Gap):

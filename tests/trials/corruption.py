@@ -248,7 +248,7 @@ def surviving(cluster: Cluster, last_index: int) -> set[int]:
     for daemon in cluster.daemons:
         for path in snapshots_of(daemon):
             with suppress(NefiaError):
-                held.update(range(1, backup.verify(path).place.index + 1))
+                held.update(range(1, backup.summarize(path).info.place.index + 1))
         log = data_dir(daemon) / DIRECTORY
         _, runs = replay_set_aside(log, read_identity(log))  # This works without state files.
         for run in (runs.log, *runs.behind):

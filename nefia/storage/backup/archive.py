@@ -24,7 +24,7 @@ MANIFEST, SNAPSHOT, FILES = "manifest.json", "snapshot", "files"
 
 
 @frozen
-class File:
+class ArchivedFile:
     """A file's content and permissions. An empty `user` or `group` is that of nefia itself."""
 
     content: bytes = field(repr=False)
@@ -53,13 +53,13 @@ class Manifest:
 class Backup:
     manifest: Manifest
     snapshot: bytes = field(repr=False)
-    files: Mapping[Path, File]
+    files: Mapping[Path, ArchivedFile]
 
 
 def pack(backup: Backup, now_s: int) -> bytes:
     members = {
-        MANIFEST: File(msgspec.json.encode(backup.manifest), 0o600),
-        SNAPSHOT: File(backup.snapshot, 0o600),
+        MANIFEST: ArchivedFile(msgspec.json.encode(backup.manifest), 0o600),
+        SNAPSHOT: ArchivedFile(backup.snapshot, 0o600),
     } | {f"{FILES}{path}": file for path, file in backup.files.items()}
     packed = BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
@@ -91,14 +91,16 @@ def unpack(packed: bytes, where: str) -> Backup:
     return Backup(manifest, snapshot, files)
 
 
-def _members(packed: bytes) -> dict[str, File]:
+def _members(packed: bytes) -> dict[str, ArchivedFile]:
     members = {}
     with tarfile.open(fileobj=BytesIO(packed), mode="r:") as archive:
         for header in archive:
             if not header.isfile() or header.issparse():
                 raise ValueError(f"{header.name} is not a plain file")
             content = packed[header.offset_data : header.offset_data + header.size]
-            members[header.name] = File(content, header.mode & 0o777, header.uname, header.gname)
+            members[header.name] = ArchivedFile(
+                content, header.mode & 0o777, header.uname, header.gname
+            )
     return members
 
 

@@ -1,4 +1,7 @@
-"""Backups: a snapshot saved as one file, with its metadata followed by its data."""
+"""A snapshot saved as one file, with its metadata followed by its data.
+
+`nefia snapshot save` writes such a file. The archive of `nefia backup` (`storage.backup`) has one.
+"""
 
 from __future__ import annotations
 
@@ -123,16 +126,8 @@ def replacing(target: Path, parts: Iterable[bytes]) -> Iterator[Path]:
         raise
 
 
-def verify(path: Path) -> SnapshotInfo:
-    """Read and check a backup file or a snapshot's directory. Raises the errors of `save`."""
-    with opened(path) as (info, records):
-        for _ in records:
-            pass
-    return info
-
-
 def summarize(source: Path | bytes) -> Summary:
-    """Like `verify`, but also return what a restore shows."""
+    """Read and check a whole snapshot, as `opened` finds it. Raises the errors of `save`."""
     peers, last_token, utc_ms = [], 0, 0
     with opened(source) as (info, records):
         for _, record in records:

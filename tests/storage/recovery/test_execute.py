@@ -213,7 +213,7 @@ async def with_snapshot(config: Config, index: int, term: int) -> None:
 
 
 async def test_a_snapshot_that_the_log_does_not_reach_counts(tmp_path: Path) -> None:
-    """Else the next start would begin the log anew behind it, without the new configuration."""
+    """Else the next start would restart the log behind it, without the new configuration."""
     config = await survivor(tmp_path, "a", 20)
     await with_snapshot(config, 500, TERM + 1)
     before = state_of(config)
@@ -348,9 +348,9 @@ async def test_a_recovery_that_fails_leaves_a_node_that_is_repaired(
     with pytest.raises(DiskFailed):
         await act.recover(config, act.RecoveryRequest(lost=("b", "c")), plan_only=False)
     stored = LogFiles(config.cluster.data_dir / DIRECTORY).load(0)
-    healing = stored.hard_state.repair
-    assert healing is not None
-    assert healing.has_amnesia
+    repair_state = stored.hard_state.repair
+    assert repair_state is not None
+    assert repair_state.has_amnesia
 
 
 async def test_a_snapshot_is_enough_where_the_log_is_gone(tmp_path: Path) -> None:
