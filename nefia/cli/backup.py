@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import grp
 import os
 import pwd
-import stat
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -166,15 +164,14 @@ def _paths_of(config: Config, manifest: Manifest) -> list[Path]:
 
 
 def _read(path: Path) -> ArchivedFile:
+    from nefia.config.service_files import File
     from nefia.storage.backup.archive import MAX_BYTES, ArchivedFile
 
-    content, found = read_limited(path, MAX_BYTES), path.stat()
-    user = group = ""
+    content, uid, user = read_limited(path, MAX_BYTES), path.stat().st_uid, ""
     with suppress(KeyError):  # An id without a name means nothing on another machine.
-        user = "" if found.st_uid == os.geteuid() else pwd.getpwuid(found.st_uid).pw_name
-    with suppress(KeyError):
-        group = "" if found.st_gid == os.getegid() else grp.getgrgid(found.st_gid).gr_name
-    return ArchivedFile(content, stat.S_IMODE(found.st_mode), user, group)
+        user = "" if uid == os.geteuid() else pwd.getpwuid(uid).pw_name
+    copy = File.read(path)  # Its mode is safe in the open directories that a restore creates.
+    return ArchivedFile(content, copy.mode, user, copy.group)
 
 
 def read_limited(path: Path, max_bytes: int) -> bytes:

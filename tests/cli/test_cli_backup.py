@@ -8,6 +8,7 @@ import os
 import shutil
 import socket
 import tarfile
+import tempfile
 import threading
 import time
 from base64 import b64encode
@@ -120,9 +121,17 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+def open_directory():
+    """A directory that all users reach, as /etc is. pytest's own are private."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+@pytest.fixture
+def machine(open_directory: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     own, other = free_ports(2)
-    made = Machine(tmp_path / "m", other, pyrage.x25519.Identity.generate())
+    made = Machine(open_directory / "m", other, pyrage.x25519.Identity.generate())
     addresses = {"address": f"127.0.0.1:{own}", "other": f"127.0.0.1:{other}"}
     (made.etc / "bin").mkdir(parents=True)
     (made.etc / "bin/app.sh").write_text("sleep 1000\n")
@@ -356,6 +365,14 @@ def test_a_file_keeps_its_group(machine: Machine, monkeypatch: pytest.MonkeyPatc
         machine.refuses(lambda: machine.restore("--yes"), "app.sh belonged to :daemon")
     assert machine.restore("--yes").exit_code == 0
     assert (machine.etc / "bin/app.sh").group() == "daemon"
+
+
+def test_a_file_stays_as_private_as_its_directory(machine: Machine) -> None:
+    (machine.etc / "bin/app.sh").chmod(0o755)
+    (machine.etc / "bin").chmod(0o700)
+    machine.lose()
+    assert machine.restore("--yes").exit_code == 0
+    assert (machine.etc / "bin/app.sh").stat().st_mode & 0o777 == 0o700
 
 
 def test_at_another_address(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
