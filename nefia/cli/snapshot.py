@@ -114,8 +114,11 @@ def _catch_up(setup: Setup, timeout: float | None) -> str:
 
 
 def _leaders_last_index(setup: Setup, timeout: float | None) -> int:
+    """Return an index that covers every acknowledged change."""
     # Only a leader that has a quorum answers a linearizable read.
     setup.read("history", consistency="linearizable", limit=1, timeout=timeout)
+    if (status := setup.ask("status", timeout=timeout))["is_leader"]:
+        return int(status["applied_index"])  # A node without a cluster has no `members`.
     view = setup.ask("members", timeout=timeout)
     for member in view["members"]:
         if member["id"] == view["source"] and member["state"] == "Leader":

@@ -100,7 +100,7 @@ def follower(*, applied_index: int = 4, **status: Any) -> dict[str, Answer]:
     return {
         "history": {"events": []},
         "members": {"members": [leader], "source": "node-2"},
-        "status": {"applied_index": applied_index, **status},
+        "status": {"applied_index": applied_index, "is_leader": False, **status},
     }
 
 

@@ -25,7 +25,7 @@ from attrs import define, evolve
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from nefia.base.errors import DiskFailed, NoLeader, RecoveryRefused
+from nefia.base.errors import DiskFailed, NoLeader, NotInitialized, RecoveryRefused
 from nefia.cli.framework import Setup
 from nefia.raft.configuration import Configuration, Member, RevokedKey
 from nefia.raft.entries import SnapshotMeta
@@ -446,6 +446,12 @@ def test_a_node_that_is_behind_replaces_no_backup(
     first = machine.file.read_bytes()
     assert "may be newer" in machine.back_up(**answers).stderr
     assert machine.file.read_bytes() == first
+
+
+def test_a_node_without_a_cluster_is_never_behind(machine: Machine) -> None:
+    machine.back_up()
+    answers = follower(is_leader=True) | {"members": NotInitialized("it runs without a cluster")}
+    assert machine.back_up(**answers).exit_code == 0
 
 
 def test_a_backup_waits_for_an_election(machine: Machine) -> None:
