@@ -153,10 +153,6 @@ class FailoverRecorder:
         if serves and raft.leader_id not in (None, raft.node_id) and math.isfinite(raft.heard_at):
             self._see(raft.term, raft.leader_id or "", raft.heard_at)
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        return request[:1] == b"\x11"
-
     def answer(self, request: bytes) -> bytes:
         """Raises Malformed."""
         return _ANSWERS.encode(self._last_seen(_REQUESTS.decode(request).term))

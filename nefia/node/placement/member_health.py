@@ -236,10 +236,6 @@ class MemberHealth:
             self._sending.discard(peer)
             self._wake.set()
 
-    @staticmethod
-    def handles(request: bytes) -> bool:
-        return request[:1] in (b"\x03", b"\x10")
-
     def answer(self, peer: str, request: bytes) -> bytes:
         """Store the report of `peer` and return this node's. Raises Malformed."""
         received = _CODEC.decode(request)
