@@ -88,8 +88,8 @@ def mutants(session: nox.Session) -> None:
 
 
 @nox.session
-def handovers(session: nox.Session) -> None:
-    """The leader's services change hands 100 times for each kind of fault, which takes an hour or
+def failovers(session: nox.Session) -> None:
+    """The leader's services fail over 100 times for each kind of fault, which takes an hour or
     so; the arguments are those of tests/trials/failovers.py, such as `--mutants`."""
     install(session, "test")
     session.run("python", "-m", "tests.trials.failovers", *session.posargs)

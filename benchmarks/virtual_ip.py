@@ -31,7 +31,7 @@ from attrs import frozen
 
 from benchmarks.measure import machine, table
 from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.floating import holders
+from tests.end_to_end.virtual_ip_watch import holders
 from tests.hosts import Host, Switch
 from tests.opened import Opened
 from tests.waiting import at_leisure

@@ -68,11 +68,12 @@ SLOW = (
 )
 """The quick suite leaves out the files below tests/ whose paths begin like this."""
 
-# How long an example takes is no verdict: the machine may be busy.
+# An example's duration must not fail a test, since the machine may be busy.
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("patient")
 
-# A shell's background jobs ignore SIGINT, and so would all that the tests start and interrupt.
+# A shell's background jobs ignore SIGINT, and the processes that the tests interrupt would inherit
+# that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
@@ -92,7 +93,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def _remove_cgroups_of_killed_guards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """The next guard would remove them, and after a test none comes."""
+    """Normally the next guard removes them, but none starts after a test."""
     yield
     for lock in tmp_path_factory.getbasetemp().rglob(LOCK_NAME):
         with suppress(OSError):
@@ -113,10 +114,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture
 def deterministic_scheduling(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    """Within the test, trio runs ready tasks in the same order each time.
+    """Make Trio run ready tasks in the same order each time, within the test.
 
-    It shuffles them otherwise, on purpose. To be repeatable takes both: the switch that sorts them
-    first, and the seed of what is left to chance. The function given resets that seed.
+    Trio otherwise shuffles them on purpose. Repeatability needs both the switch that sorts them and
+    a seed for the shuffle. The returned function resets that seed.
     """
 
     def seed() -> None:

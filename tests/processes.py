@@ -1,4 +1,4 @@
-"""What tests with real processes need to know of the machine."""
+"""Helpers for tests with real processes: free ports, and facts from /proc."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from tests.waiting import until
 
 FIRST_PORT = 10_000
 PORT_COUNT = 10_000
-"""Below the ephemeral range, so that no outgoing connection takes one while a node is down; and
-below those that `nefia dev` chooses."""
+"""The ports are below the ephemeral range, so that no outgoing connection takes one while a node is
+down. They are also below those that `nefia dev` chooses."""
 
 _turns = itertools.count(SystemRandom().randrange(PORT_COUNT))
 
 
 def free_ports(count: int) -> list[int]:
-    """In turn, since those given before may not be bound yet. pytest's workers share none."""
+    """Hand out ports in turn, since earlier ones may not be bound yet. pytest's workers share
+    none.
+    """
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     share = PORT_COUNT // workers
@@ -37,7 +39,9 @@ def _is_free(port: int) -> bool:
 
 
 def state_of(pid: int) -> str:
-    """As /proc/pid/stat has it: T for stopped, Z for a zombie; empty once it is gone."""
+    """Return the state from /proc/PID/stat, such as T (stopped) or Z (zombie), or "" if it is
+    gone.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
@@ -45,17 +49,17 @@ def state_of(pid: int) -> str:
 
 
 def lives(pid: int) -> bool:
-    """A zombie does not: somebody else may have to reap what lost its parent."""
+    """Return whether the process runs. A zombie does not, as an orphan may wait to be reaped."""
     return state_of(pid) not in ("", "Z", "X")
 
 
 def pid_in(path: Path) -> int:
-    """Of the process that writes its number there, once it has."""
+    """Wait until a process has written its pid to `path`, and return it."""
     return int(until(lambda: path.exists() and path.read_text().strip(), f"a number in {path}"))
 
 
 def memory_kib(pid: int) -> int:
-    """What it has in memory."""
+    """Return the process's resident memory."""
     with open(f"/proc/{pid}/status") as status:
         return next(int(line.split()[1]) for line in status if line.startswith("VmRSS"))
 

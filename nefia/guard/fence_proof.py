@@ -46,7 +46,9 @@ class TenureProof:
         self._has_daemon = True
 
     def tenure_begins(self) -> str:
-        """Make a secret, and return its pledge. Each tenure has its own, even within one term."""
+        """Make a secret, and return its commitment. Each tenure has its own, even within one
+        term.
+        """
         self.discard()
         self._secret = self.new_secret()
         self._pause = FIRST_PAUSE_SECONDS

@@ -174,7 +174,7 @@ class Answered(_Message, frozen=True, tag="answered"):
 
 
 class Pledged(_Message, frozen=True, tag="pledged"):
-    """The pledge for the new tenure. It precedes the answer to `Begin`."""
+    """The commitment for the new tenure. It precedes the answer to `Begin`."""
 
     pledge: str
 

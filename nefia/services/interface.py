@@ -164,7 +164,7 @@ class Guard(Protocol):
     """Called with each newly acknowledged lease end."""
 
     async def begin(self, term: int, lease_end: float, stop_budget: float) -> str:
-        """Begin a tenure, and return the guard's pledge for it (`nefia.base.commitment`).
+        """Begin a tenure, and return the guard's commitment for it (`nefia.base.commitment`).
 
         Raises GuardLost if the guard is missing, is still cleaning up, or has already ended that
         term.

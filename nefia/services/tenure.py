@@ -7,7 +7,7 @@ A tenure begins after these steps:
    `released`, or its guard has proven it (`node.placement.fence_proofs`). Otherwise the leader
    waits for as long as the votes said (`raft.timing`).
 3. The guard, if there is one, has accepted the tenure.
-4. `acquired` for this term is committed, with the guard's pledge.
+4. `acquired` for this term is committed, with the guard's commitment.
 
 A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
 the lease counts, since only that is certain to be enforced. A guard accepts one tenure for each
@@ -379,14 +379,14 @@ class TenureManager(LeaderServices):
         if self._guard is not None:
             budget = self._replica.raft.options.stop_budget
             try:
-                pledge = await self._guard.begin(tenure.term, self._lease_end, budget)
+                commitment = await self._guard.begin(tenure.term, self._lease_end, budget)
             except GuardLost as error:
                 _log.warning("tenure_refused", term=tenure.term, error=error.message)
                 return False
             self._begun = True
             self._guard.renew(self._lease_end)  # The lease may have been extended meanwhile.
             if self._node.replica.feature_level >= PledgeTenure.level:
-                acquired = PledgeTenure(tenure.term, pledge)
+                acquired = PledgeTenure(tenure.term, commitment)
         await self._commit(acquired)
         return True
 

@@ -24,7 +24,7 @@ def done(*arguments: str) -> Result:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Path:
+def ca_dir(tmp_path: Path) -> Path:
     """A directory with a CA."""
     directory = tmp_path / "pki"
     done("cert", "ca", "--directory", str(directory))
@@ -35,46 +35,46 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_a_lifetime_may_be_minutes(place: Path) -> None:
-    issue = ("cert", "issue", "--node", "a", "--directory", str(place), "--lifetime")
+def test_a_lifetime_may_be_minutes(ca_dir: Path) -> None:
+    issue = ("cert", "issue", "--node", "a", "--directory", str(ca_dir), "--lifetime")
     assert run(*issue, "59s").exit_code == EXIT_USAGE
     done(*issue, "2m")
-    own = load_credentials(TlsFiles(*(place / "a" / name for name in (CERT, KEY, CA)))).path[0]
+    own = load_credentials(TlsFiles(*(ca_dir / "a" / name for name in (CERT, KEY, CA)))).path[0]
     assert (own.not_after - own.not_before).total_seconds() == 120
 
 
-def test_a_daemon_accepts_the_generated_files(place: Path) -> None:
-    result = done("cert", "issue", "--node", "node-1", "--directory", str(place))
-    node = place / "node-1"
+def test_a_daemon_accepts_the_generated_files(ca_dir: Path) -> None:
+    result = done("cert", "issue", "--node", "node-1", "--directory", str(ca_dir))
+    node = ca_dir / "node-1"
     assert str(node / CERT) in result.stdout
     assert "/etc/nefia" in result.stderr
     load_credentials(TlsFiles(node / CERT, node / KEY, node / CA), "node-1")
 
 
-def test_keys_are_for_their_owner_only(place: Path) -> None:
-    done("cert", "issue", "--node", "node-1", "--directory", str(place))
-    assert mode(place / CA_KEY) == mode(place / "node-1" / KEY) == 0o600
-    assert mode(place / "node-1") == 0o700
-    assert mode(place / CA) == mode(place / "node-1" / CERT) == 0o644
+def test_keys_are_for_their_owner_only(ca_dir: Path) -> None:
+    done("cert", "issue", "--node", "node-1", "--directory", str(ca_dir))
+    assert mode(ca_dir / CA_KEY) == mode(ca_dir / "node-1" / KEY) == 0o600
+    assert mode(ca_dir / "node-1") == 0o700
+    assert mode(ca_dir / CA) == mode(ca_dir / "node-1" / CERT) == 0o644
 
 
-def test_nothing_is_replaced_unasked(place: Path) -> None:
-    issue = ("cert", "issue", "--node", "node-1", "--directory", str(place))
+def test_nothing_is_replaced_unasked(ca_dir: Path) -> None:
+    issue = ("cert", "issue", "--node", "node-1", "--directory", str(ca_dir))
     done(*issue)
-    before = (place / "node-1" / CERT).read_bytes()
+    before = (ca_dir / "node-1" / CERT).read_bytes()
     refused = run(*issue)
     assert refused.exit_code == EXIT_FAILED
-    assert f"{place / 'node-1' / KEY} already exists" in refused.stderr
+    assert f"{ca_dir / 'node-1' / KEY} already exists" in refused.stderr
     assert "Nothing was changed" in refused.stderr
-    assert (place / "node-1" / CERT).read_bytes() == before
+    assert (ca_dir / "node-1" / CERT).read_bytes() == before
     done(*issue, "--replace")
-    assert (place / "node-1" / CERT).read_bytes() != before
+    assert (ca_dir / "node-1" / CERT).read_bytes() != before
 
 
-def test_a_ca_is_never_replaced(place: Path) -> None:
-    before = (place / CA_KEY).read_bytes()
-    assert run("cert", "ca", "--directory", str(place)).exit_code == EXIT_FAILED
-    assert (place / CA_KEY).read_bytes() == before
+def test_a_ca_is_never_replaced(ca_dir: Path) -> None:
+    before = (ca_dir / CA_KEY).read_bytes()
+    assert run("cert", "ca", "--directory", str(ca_dir)).exit_code == EXIT_FAILED
+    assert (ca_dir / CA_KEY).read_bytes() == before
 
 
 @pytest.mark.parametrize(
@@ -99,9 +99,9 @@ def test_refused_arguments(
     assert "Traceback" not in result.stderr
 
 
-def test_a_node_cannot_sign(place: Path) -> None:
-    done("cert", "issue", "--node", "node-1", "--directory", str(place))
-    node = place / "node-1"
+def test_a_node_cannot_sign(ca_dir: Path) -> None:
+    done("cert", "issue", "--node", "node-1", "--directory", str(ca_dir))
+    node = ca_dir / "node-1"
     (node / CERT).rename(node / CA)
     (node / KEY).rename(node / CA_KEY)
     result = run("cert", "issue", "--node", "node-2", "--directory", str(node))
@@ -109,9 +109,9 @@ def test_a_node_cannot_sign(place: Path) -> None:
     assert "is not a CA certificate" in result.stderr
 
 
-def test_inspect(place: Path) -> None:
-    done("cert", "issue", "--node", "node-1", "--directory", str(place), "--days", "10")
-    shown = done("cert", "inspect", str(place / "node-1" / CERT)).stdout
+def test_inspect(ca_dir: Path) -> None:
+    done("cert", "issue", "--node", "node-1", "--directory", str(ca_dir), "--days", "10")
+    shown = done("cert", "inspect", str(ca_dir / "node-1" / CERT)).stdout
     assert re.search(r"^Subject: +CN=node-1$", shown, re.MULTILINE)
     assert re.search(r"^Node IDs: +node-1$", shown, re.MULTILINE)
     assert re.search(r"^For Nodes: +true$", shown, re.MULTILINE)
@@ -119,24 +119,24 @@ def test_inspect(place: Path) -> None:
     assert "PRIVATE" not in shown
 
 
-def test_inspect_says_why_a_certificate_is_no_nodes(place: Path, tmp_path: Path) -> None:
+def test_inspect_says_why_a_certificate_is_no_nodes(ca_dir: Path, tmp_path: Path) -> None:
     files = []
     for recipe in ("server-only", "expired"):
         path = tmp_path / f"{recipe}.pem"
         path.write_bytes(bake(recipe, "node-1").certificate)
         files.append(str(path))
-    result = done("cert", "inspect", *files, str(place / CA), "-o", "json")
-    one, expired, authority = json.loads(result.stdout)["certificates"]
+    result = done("cert", "inspect", *files, str(ca_dir / CA), "-o", "json")
+    one, expired, cluster_ca = json.loads(result.stdout)["certificates"]
     assert not one["for_nodes"]
     assert "has only the extended key usage serverAuth" in one["why_not"]
     assert (expired["for_nodes"], expired["valid_now"], expired["days_left"]) == (True, False, -1)
-    assert authority["authority"]
-    assert not authority["for_nodes"]
+    assert cluster_ca["authority"]
+    assert not cluster_ca["for_nodes"]
 
 
-def test_inspect_of_a_key_shows_nothing_of_it(place: Path) -> None:
-    result = run("cert", "inspect", str(place / CA_KEY))
+def test_inspect_of_a_key_shows_nothing_of_it(ca_dir: Path) -> None:
+    result = run("cert", "inspect", str(ca_dir / CA_KEY))
     assert result.exit_code == EXIT_PERMISSION
     assert "holds no certificate" in result.stderr
-    secret = (place / CA_KEY).read_text().splitlines()[1]
+    secret = (ca_dir / CA_KEY).read_text().splitlines()[1]
     assert secret not in result.stderr + result.stdout

@@ -1,4 +1,6 @@
-"""`nefia cluster init --tls`: what it writes, and that a refusal leaves nothing behind."""
+"""`nefia cluster init --tls`: the files that it writes, and that a refusal leaves nothing
+behind.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +11,13 @@ import pytest
 from nefia.base.errors import AlreadyInitialized, InvalidConfiguration, Permission
 from nefia.cli.cluster.bootstrap import certify, initialize_with_tls
 from nefia.cli.framework import Setup
-from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, OPERATOR_KEY, OPERATOR_PIN, MODES
+from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, OPERATOR_KEY, OPERATOR_PIN
 from tests.processes import free_ports
 
 
 @pytest.fixture
 def setup(tmp_path: Path) -> Setup:
-    """Of a node that is not yet one: its nefia.yaml, and no state."""
+    """An uninitialized node: its nefia.yaml, and no state."""
     made = Setup()
     made.config, made.state_dir = str(tmp_path / "nefia.yaml"), str(tmp_path / "state")
     address = f"127.0.0.1:{free_ports(1)[0]}"
@@ -52,7 +54,7 @@ def test_the_first_node_gets_a_ca_and_a_certificate(setup: Setup, tmp_path: Path
     assert "enabled: true  # mine" in (tmp_path / "nefia.yaml").read_text()
 
 
-def test_an_authority_whose_key_others_may_know_is_none(setup: Setup, tmp_path: Path) -> None:
+def test_a_ca_whose_key_others_may_know_is_refused(setup: Setup, tmp_path: Path) -> None:
     certify(tmp_path, "node-1")
     (tmp_path / CA_KEY).chmod(0o644)
     before = contents(tmp_path)
@@ -79,7 +81,7 @@ def test_a_cluster_without_tls_stays_as_it_is(setup: Setup, tmp_path: Path) -> N
     assert contents(tmp_path) == before
 
 
-def test_the_specifications_example_works_before_its_files_are_there(
+def test_the_documented_example_works_before_its_files_are_there(
     setup: Setup, tmp_path: Path
 ) -> None:
     path = tmp_path / "nefia.yaml"
@@ -91,7 +93,7 @@ def test_the_specifications_example_works_before_its_files_are_there(
     assert path.read_text() == before
 
 
-def test_mistakes_are_told_of_the_file_itself(setup: Setup, tmp_path: Path) -> None:
+def test_mistakes_are_reported_for_the_file_itself(setup: Setup, tmp_path: Path) -> None:
     path = tmp_path / "nefia.yaml"
     path.write_text(path.read_text() + "  bind_adr: x\n")
     before = contents(tmp_path)

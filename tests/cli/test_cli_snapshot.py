@@ -28,7 +28,7 @@ PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",))
 
 @pytest.fixture
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SnapshotDirectory:
-    """That of a node, which has two snapshots."""
+    """The data directory of a node with two snapshots."""
     config = tmp_path / "nefia.yaml"
     config.write_text(
         "cluster: {enabled: true, node_id: n1, bind_addr: '127.0.0.1:9700',"
@@ -88,7 +88,7 @@ class TestSaving:
         assert (told["index"], told["term"]) == (INDEX, 2)
         assert told["kinds"]["task"]["count"] == TASKS
 
-    def test_without_a_daemon_the_newest_there_is(
+    def test_without_a_daemon_the_newest_snapshot_is_saved(
         self, tmp_path: Path, directory: SnapshotDirectory
     ) -> None:
         saved = run("snapshot", "save", str(tmp_path / "f"))
@@ -96,7 +96,7 @@ class TestSaving:
         assert f"2-{INDEX} is in" in saved.stdout
         assert "No daemon is running here" in saved.stderr
 
-    def test_what_is_damaged_replaces_nothing(
+    def test_a_corrupt_snapshot_replaces_nothing(
         self, tmp_path: Path, directory: SnapshotDirectory
     ) -> None:
         save(tmp_path)
@@ -111,7 +111,7 @@ class TestSaving:
         assert (tmp_path / "f").read_bytes() == before
         assert not list(tmp_path.glob(".f*"))
 
-    def test_where_there_is_none(self, tmp_path: Path, directory: SnapshotDirectory) -> None:
+    def test_without_any_snapshot(self, tmp_path: Path, directory: SnapshotDirectory) -> None:
         directory.prune(0)
         refused = run("snapshot", "save", str(tmp_path / "f"))
         assert refused.exit_code == 1
@@ -151,7 +151,7 @@ def test_taking_one(tmp_path: Path) -> None:
     assert json.loads(result.stdout) == TAKEN
 
 
-def test_inspecting_what_is_no_snapshot(tmp_path: Path) -> None:
+def test_inspecting_a_file_that_is_no_snapshot(tmp_path: Path) -> None:
     (tmp_path / "f").write_text("hello\n")
     refused = run("snapshot", "inspect", str(tmp_path / "f"))
     assert refused.exit_code == 1
@@ -166,13 +166,13 @@ def test_a_file_of_a_release_is_dated_by_its_history() -> None:
 
 
 class Cluster:
-    """What a leader would do with the steps."""
+    """Handles the steps of a restore as a leader would."""
 
     def __init__(self) -> None:
         self.machine = Machine()
         self.forwarded: set[bool] = set()
         self.later: list[tuple[int, str | None]] = []
-        """What it says of term and leader, one after the other, once all has come."""
+        """The successive terms and leaders that it reports once all steps have arrived."""
 
     def restore(self, request: AdminRequest) -> dict[str, Any]:
         self.forwarded.add(request.forward)
@@ -215,7 +215,7 @@ class TestRestoring:
         assert cluster.forwarded == {True}
         assert not cluster.later, "whoever asks next finds the new epoch's leader"
 
-    def test_another_leader_goes_on_with_it(
+    def test_another_leader_continues_the_restore(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr("nefia.cli.snapshot.RETRY_SECONDS", 0.0)
@@ -225,7 +225,7 @@ class TestRestoring:
         restore = cluster.restore
 
         def now_and_then(request: AdminRequest) -> Any:
-            """The second time it happens nevertheless, and the answer is lost."""
+            """The second time the step is applied all the same, but its answer is lost."""
             if cluster.machine.applied_index == 3 and failures:
                 if len(failures) == 1:
                     restore(request)
@@ -238,8 +238,8 @@ class TestRestoring:
         assert not failures
         assert cluster.machine.get_task(str(TASKS)).number == TASKS
 
-    def test_one_of_a_program_is_refused(self, tmp_path: Path) -> None:
-        """Its machine's state would be missing."""
+    def test_a_snapshot_of_an_embedding_program_is_refused(self, tmp_path: Path) -> None:
+        """The state of the program's machine would be missing."""
         recorded = ROOT / "fixtures" / "snapshots" / "format-1.snapshot"
         (tmp_path / "f").write_bytes(recorded.read_bytes())
         result, actions = self.restore(tmp_path, Cluster(), "c1", "--dry-run", "--force")
@@ -287,7 +287,7 @@ class TestRestoring:
         assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
         assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
 
-    def test_another_clusters_is_refused(
+    def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory
     ) -> None:
         save(tmp_path)
@@ -298,7 +298,7 @@ class TestRestoring:
         forced, _ = self.restore(tmp_path, Cluster(), "cluster-b", "--force")
         assert forced.exit_code == 0
 
-    def test_damage_is_found_before_anything_is_sent(
+    def test_corruption_is_found_before_anything_is_sent(
         self, tmp_path: Path, directory: SnapshotDirectory
     ) -> None:
         save(tmp_path)

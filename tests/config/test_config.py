@@ -1,4 +1,4 @@
-"""nefia.yaml: the good files and what they mean, the bad ones and everything said about them."""
+"""nefia.yaml: the meaning of valid files, and all errors of invalid ones."""
 
 from __future__ import annotations
 
@@ -212,7 +212,7 @@ def test_all_mistakes_of_a_bad_file_are_reported_at_once(path: Path) -> None:
     assert [message.replace(f"{BAD}/", "") for message in mistakes(path)] == expected
 
 
-def test_the_defaults_are_those_of_the_specification() -> None:
+def test_the_defaults_are_the_documented_ones() -> None:
     assert RaftConfig() == RaftConfig(
         apply_timeout=10.0,
         leader_lease=0.5,
@@ -264,7 +264,7 @@ def test_a_bom_is_no_mistake(tmp_path: Path) -> None:
     assert load(written(tmp_path, "\ufeffsession_ttl_minutes: 7")).session_ttl_minutes == 7
 
 
-def test_too_many_mistakes_are_cut_off_and_that_is_said(tmp_path: Path) -> None:
+def test_too_many_mistakes_are_truncated_with_a_note(tmp_path: Path) -> None:
     path = written(tmp_path, "".join(f"key{n}: 1\n" for n in range(MAX_MISTAKES_SHOWN + 50)))
     messages = mistakes(path)
     assert len(messages) == MAX_MISTAKES_SHOWN + 1
@@ -286,7 +286,7 @@ def test_a_file_of_the_greatest_size_is_read_and_a_larger_one_is_not(tmp_path: P
 
 @pytest.mark.parametrize("levels", [MAX_DEPTH + 2, 10_000])
 def test_brackets_nested_too_deeply_are_a_mistake(tmp_path: Path, levels: int) -> None:
-    """Long before Python's own limit: to get there took 13 s."""
+    """The limit is far below Python's own, which takes 13 s to reach."""
     [message] = mistakes(written(tmp_path, "[" * levels))
     assert "nested too deeply" in message
 
@@ -296,7 +296,7 @@ def test_an_alias_within_its_own_anchor_ends(tmp_path: Path) -> None:
     assert "cluster.raft.raft: unknown key" in message
 
 
-def test_a_file_that_is_none_cannot_be_read(tmp_path: Path) -> None:
+def test_a_path_that_is_no_file_cannot_be_read(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfiguration, match="cannot be read: Is a directory"):
         load(tmp_path)
     with pytest.raises(InvalidConfiguration, match="cannot be read: No such file"):
@@ -305,7 +305,7 @@ def test_a_file_that_is_none_cannot_be_read(tmp_path: Path) -> None:
 
 @pytest.fixture
 def others_directory() -> Iterator[Path]:
-    """A directory that every user may enter; the test goes on as a user who owns nothing."""
+    """A directory that every user may enter. The test continues as a user who owns nothing."""
     if os.geteuid() != 0:
         pytest.skip("only root can become another user")
     with tempfile.TemporaryDirectory(dir="/tmp") as directory:
@@ -356,7 +356,7 @@ def test_no_form_of_the_unspecified_address_can_be_advertised(tmp_path: Path, ho
 
 
 def test_the_reference_has_the_tables_of_the_schema() -> None:
-    """`python -m tools.configuration` prints what belongs there."""
+    """`python -m tools.configuration` prints the expected tables."""
     assert configuration.render() in REFERENCE.read_text(encoding="utf-8")
 
 
@@ -378,7 +378,7 @@ def test_the_example_of_the_reference_is_right(tmp_path: Path) -> None:
         ("node-3", "three.example.org:9700", "ws://three.example.org:9500"),
     ],
 )
-def test_where_a_reactor_is_reached(node_id: str, address: str, url: str) -> None:
+def test_the_urls_of_a_reactor(node_id: str, address: str, url: str) -> None:
     assert REACTOR.url_of(node_id, address) == url
     with_tls = evolve(REACTOR, tls_cert_file=Path("cert.pem"))
     assert with_tls.url_of(node_id, address) == url.replace("ws://", "wss://")
@@ -387,7 +387,7 @@ def test_where_a_reactor_is_reached(node_id: str, address: str, url: str) -> Non
 @pytest.mark.parametrize(
     "url", ["", "ws://", "http://h:1", "ws://h:99999", "ws://h:0", "ws://u@h:1", "ws://h:x", 5]
 )
-def test_what_is_no_url_of_a_reactor(url: str | int) -> None:
+def test_invalid_urls_of_a_reactor(url: str | int) -> None:
     with pytest.raises(ValueError, match="not a WebSocket URL"):
         websocket_url(url)
 

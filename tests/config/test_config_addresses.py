@@ -12,32 +12,32 @@ from nefia.guard.kinds.factory import from_section, to_section
 from nefia.node.placement.member_health import HealthReport
 from nefia.node.settings import config_digests
 from nefia.state.cluster.placement import PlacementState
-from tests.config.test_config_checks import Place
+from tests.config.test_config_checks import Workspace
 
 ROUTE = {"to": "default", "via": "192.0.2.1"}
 
 
 @pytest.fixture
-def place(tmp_path):
-    return Place(tmp_path)
+def workspace(tmp_path):
+    return Workspace(tmp_path)
 
 
 def service(**values):
     return {"name": "ip", "kind": "address"} | values
 
 
-def test_a_network_or_broadcast_address_loads_with_a_note(place) -> None:
+def test_a_network_or_broadcast_address_loads_with_a_note(workspace) -> None:
     usual = ["192.0.2.10/24", "203.0.113.0/31", "203.0.113.8/32", "2001:db8:1::ff/120"]
-    config = place.load(service(addresses=[*usual, "192.0.2.255/24", "2001:db8::/64"]))
+    config = workspace.load(service(addresses=[*usual, "192.0.2.255/24", "2001:db8::/64"]))
     broadcast, network = unusual_addresses(config)
     assert "is the broadcast address of 192.0.2.0/24" in broadcast
     assert "is the network address of 2001:db8::/64" in network
 
 
-def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
+def test_a_thousand_addresses_and_routes_reach_the_guard(workspace) -> None:
     many = [f"2001:db8:1234:5678:9abc:def0:1234:{n + 1:x}/64" for n in range(1000)]
     routes = [ROUTE, {"to": "default", "via": "fe80::1", "metric": 5, "table": 7}]
-    config = place.load(service(address="192.0.2.10/24", addresses=many, routes=routes))
+    config = workspace.load(service(address="192.0.2.10/24", addresses=many, routes=routes))
     [made] = config.services
     assert made.all_addresses == ("192.0.2.10/24", *many)
     assert [each.network for each in made.routes] == ["0.0.0.0/0", "::/0"]
@@ -69,19 +69,21 @@ def test_a_thousand_addresses_and_routes_reach_the_guard(place) -> None:
         ({"can_run_http": "http://a:99999/"}, "is not an HTTP URL"),
     ],
 )
-def test_mistakes(place, values, part) -> None:
+def test_mistakes(workspace, values, part) -> None:
     section = service(address="192.0.2.10/24") | values
-    assert part in place.mistake(section, advertise_addr="[2001:DB8:0::11]:9700")
+    assert part in workspace.mistake(section, advertise_addr="[2001:DB8:0::11]:9700")
 
 
-def test_each_link_may_have_the_same_link_local_address(place) -> None:
+def test_each_link_may_have_the_same_link_local_address(workspace) -> None:
     both = [service(name=name, address="fe80::1/64", interface=name) for name in ("eth0", "eth1")]
-    assert place.mistakes(*both) == []
+    assert workspace.mistakes(*both) == []
 
 
-def test_interfaces_may_differ_between_nodes_but_addresses_and_routes_may_not(place) -> None:
+def test_interfaces_may_differ_between_nodes_but_addresses_and_routes_may_not(workspace) -> None:
     def digests(**values):
-        return config_digests(place.load(service(address="192.0.2.10/24", flows=True, **values)))
+        return config_digests(
+            workspace.load(service(address="192.0.2.10/24", flows=True, **values))
+        )
 
     ours = digests(interface="eth0", flows_interface="eth1")
     assert ours == digests(interface="enp3s0", flows_interface="10g0") == digests()
@@ -89,16 +91,16 @@ def test_interfaces_may_differ_between_nodes_but_addresses_and_routes_may_not(pl
     assert differing(ours, digests(routes=[ROUTE]))
 
 
-def test_the_names_of_128_services_can_be_told_and_remembered() -> None:
+def test_the_names_of_128_services_can_be_sent_and_stored() -> None:
     assert MAX_SERVICES == 128
     names, remembered = tuple(f"{n:032}" for n in range(MAX_SERVICES)), {}
 
-    class Succession:
+    class ServiceLease:
         def remembered(self, service):
             return remembered.get(service, {})
 
     for services in (HealthReport(services=names).services, names[:2]):
-        for command in PlacementState.of(Succession()).recording(services):
+        for command in PlacementState.of(ServiceLease()).recording(services):
             command.check()
             remembered.setdefault(command.service, {})[command.key] = command.value
-        assert PlacementState.of(Succession()).services == services
+        assert PlacementState.of(ServiceLease()).services == services

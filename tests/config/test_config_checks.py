@@ -42,7 +42,7 @@ TOOLS = ("wg", "ip", "bash", "resolvconf")
 ADVERTISED = "192.0.2.1:9700"
 
 
-class Place:
+class Workspace:
     """A directory with a tunnel's file, tools and nefia.yaml."""
 
     def __init__(self, directory: Path) -> None:
@@ -81,76 +81,76 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Place:
-    made = Place(tmp_path)
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Workspace:
+    made = Workspace(tmp_path)
     monkeypatch.setenv("PATH", str(made.bin))
     monkeypatch.setattr(wireguard, "UNIT_LINKS", f"{tmp_path}/*.wants/wg-quick@{{}}.service")
     return made
 
 
-def floating(**values: Any) -> dict[str, Any]:
+def virtual_ip(**values: Any) -> dict[str, Any]:
     own = {"name": "floating", "kind": "address", "address": "192.0.2.10/24", "interface": "eth0"}
     return own | values
 
 
-def test_flows_lack_conntrackd_which_keeps_no_daemon_from_starting(place: Place) -> None:
-    assert lacking(place.load(floating())) == []
-    assert lacking(place.load(floating(flows=True))) == ["conntrackd", "nft"]
-    (place.bin / "conntrackd").touch(mode=0o755)
-    assert lacking(place.load(floating(flows=True))) == ["nft"]
+def test_flows_lack_conntrackd_which_keeps_no_daemon_from_starting(workspace: Workspace) -> None:
+    assert lacking(workspace.load(virtual_ip())) == []
+    assert lacking(workspace.load(virtual_ip(flows=True))) == ["conntrackd", "nft"]
+    (workspace.bin / "conntrackd").touch(mode=0o755)
+    assert lacking(workspace.load(virtual_ip(flows=True))) == ["nft"]
 
 
-def test_flows_go_one_way_within_a_cluster(place: Place) -> None:
-    first = floating(flows=True, flows_interface="eth1")
+def test_flows_go_one_way_within_a_cluster(workspace: Workspace) -> None:
+    first = virtual_ip(flows=True, flows_interface="eth1")
     second = first | {"name": "other", "address": "192.0.2.11/24"}
-    assert place.mistakes(first, second) == []
-    assert "differs from eth1" in place.mistake(first, second | {"flows_interface": "eth2"})
-    assert "no effect without `flows: true`" in place.mistake(first | {"flows": False})
-    assert "needs a cluster" in place.mistake(first, enabled=False)
+    assert workspace.mistakes(first, second) == []
+    assert "differs from eth1" in workspace.mistake(first, second | {"flows_interface": "eth2"})
+    assert "no effect without `flows: true`" in workspace.mistake(first | {"flows": False})
+    assert "needs a cluster" in workspace.mistake(first, enabled=False)
 
 
-def test_a_good_tunnel(place: Place) -> None:
-    assert place.mistakes() == []
-    assert place.mistakes(floating(), place.tunnelled(source="192.0.2.10")) == []
+def test_a_good_tunnel(workspace: Workspace) -> None:
+    assert workspace.mistakes() == []
+    assert workspace.mistakes(virtual_ip(), workspace.tunnelled(source="192.0.2.10")) == []
 
 
 @pytest.mark.parametrize("tool", ["wg", "ip", "bash"])
-def test_the_tools_are_needed(place: Place, tool: str) -> None:
-    (place.bin / tool).unlink()
-    assert f"needs the program {tool}, which is not in the PATH" in place.mistake()
+def test_the_tools_are_needed(workspace: Workspace, tool: str) -> None:
+    (workspace.bin / tool).unlink()
+    assert f"needs the program {tool}, which is not in the PATH" in workspace.mistake()
 
 
-def test_the_file_is_there(place: Place) -> None:
-    place.tunnel.unlink()
-    assert f"{place.tunnel} cannot be used: No such file" in place.mistake()
+def test_the_file_is_there(workspace: Workspace) -> None:
+    workspace.tunnel.unlink()
+    assert f"{workspace.tunnel} cannot be used: No such file" in workspace.mistake()
 
 
 @pytest.mark.parametrize(("mode", "is_open"), [(0o604, True), (0o601, True), (0o640, False)])
-def test_the_file_is_not_open_to_everyone(place: Place, mode: int, is_open: bool) -> None:
-    place.tunnel.chmod(mode)
-    assert ["access it; chmod 0600 /" in mistake for mistake in place.mistakes()] == [
+def test_the_file_is_not_open_to_everyone(workspace: Workspace, mode: int, is_open: bool) -> None:
+    workspace.tunnel.chmod(mode)
+    assert ["access it; chmod 0600 /" in mistake for mistake in workspace.mistakes()] == [
         True
     ] * is_open
 
 
 @pytest.mark.parametrize("name", ["longer-than-most.conf", "wg 0.conf", "wg0.txt", "wg:0.conf"])
-def test_the_file_names_the_interface(place: Place, name: str) -> None:
-    place.tunnel = place.tunnel.rename(place.tunnel.with_name(name))
-    assert f"{name} does not name an interface" in place.mistake()
+def test_the_file_names_the_interface(workspace: Workspace, name: str) -> None:
+    workspace.tunnel = workspace.tunnel.rename(workspace.tunnel.with_name(name))
+    assert f"{name} does not name an interface" in workspace.mistake()
 
 
-def test_fifteen_characters_name_one(place: Place) -> None:
-    place.tunnel = place.tunnel.rename(place.tunnel.with_name("as-long-as-this.conf"))
-    assert place.mistakes() == []
+def test_fifteen_characters_name_one(workspace: Workspace) -> None:
+    workspace.tunnel = workspace.tunnel.rename(workspace.tunnel.with_name("as-long-as-this.conf"))
+    assert workspace.mistakes() == []
 
 
-def test_a_unit_of_systemd_would_start_it_too(place: Place) -> None:
-    wants = place.directory / "multi-user.target.wants"
+def test_a_unit_of_systemd_would_start_it_too(workspace: Workspace) -> None:
+    wants = workspace.directory / "multi-user.target.wants"
     wants.mkdir()
     (wants / "wg-quick@wg1.service").touch()
-    assert place.mistakes() == []
+    assert workspace.mistakes() == []
     (wants / "wg-quick@wg0.service").symlink_to("/nowhere")
-    assert "systemctl disable --now wg-quick@wg0" in place.mistake()
+    assert "systemctl disable --now wg-quick@wg0" in workspace.mistake()
 
 
 @pytest.mark.parametrize(
@@ -166,28 +166,28 @@ def test_a_unit_of_systemd_would_start_it_too(place: Place) -> None:
         ),
     ],
 )
-def test_what_a_hub_may_not_say_of_itself(place: Place, interface: str, part: str) -> None:
-    place.write_tunnel(interface)
-    assert part in place.mistake()
+def test_refused_interface_settings(workspace: Workspace, interface: str, part: str) -> None:
+    workspace.write_tunnel(interface)
+    assert part in workspace.mistake()
 
 
 @pytest.mark.parametrize(
     "interface", ["SaveConfig = false", "DNS = 192.0.2.53", "#SaveConfig = true", "MTU = 1400"]
 )
-def test_what_it_may_say(place: Place, interface: str) -> None:
-    place.write_tunnel(interface)
-    assert place.mistakes() == []
+def test_allowed_interface_settings(workspace: Workspace, interface: str) -> None:
+    workspace.write_tunnel(interface)
+    assert workspace.mistakes() == []
 
 
-def test_dns_needs_resolvconf(place: Place) -> None:
-    place.write_tunnel("DNS = 192.0.2.53")
-    (place.bin / "resolvconf").unlink()
-    assert "has DNS, which needs resolvconf" in place.mistake()
+def test_dns_needs_resolvconf(workspace: Workspace) -> None:
+    workspace.write_tunnel("DNS = 192.0.2.53")
+    (workspace.bin / "resolvconf").unlink()
+    assert "has DNS, which needs resolvconf" in workspace.mistake()
 
 
-def test_a_hub_has_a_port(place: Place) -> None:
-    place.tunnel.write_text(f"[Interface]\nPrivateKey = {SECRET}\n")
-    assert "has no ListenPort" in place.mistake()
+def test_a_hub_has_a_port(workspace: Workspace) -> None:
+    workspace.tunnel.write_text(f"[Interface]\nPrivateKey = {SECRET}\n")
+    assert "has no ListenPort" in workspace.mistake()
 
 
 @pytest.mark.parametrize(
@@ -200,9 +200,9 @@ def test_a_hub_has_a_port(place: Place) -> None:
         ("Endpoint = x:1\nPersistentKeepalive = 25s", "that is not from 0 to 65535"),
     ],
 )
-def test_what_a_peer_may_not_have(place: Place, peer: str, part: str) -> None:
-    place.write_tunnel(peer=peer)
-    assert part in place.mistake()
+def test_refused_peer_settings(workspace: Workspace, peer: str, part: str) -> None:
+    workspace.write_tunnel(peer=peer)
+    assert part in workspace.mistake()
 
 
 @pytest.mark.parametrize(
@@ -215,51 +215,55 @@ def test_what_a_peer_may_not_have(place: Place, peer: str, part: str) -> None:
         ("", "PersistentKeepalive = 25"),
     ],
 )
-def test_what_a_peer_may_have(place: Place, interface: str, peer: str) -> None:
-    place.write_tunnel(interface, peer)
-    assert place.mistakes() == []
+def test_allowed_peer_settings(workspace: Workspace, interface: str, peer: str) -> None:
+    workspace.write_tunnel(interface, peer)
+    assert workspace.mistakes() == []
 
 
 @pytest.mark.parametrize(
     "address", ["10.77.0.2:9700", "10.77.0.11:9700", "10.88.7.7:9700", "[fd77::2]:9700"]
 )
-def test_the_cluster_may_not_go_through_the_tunnel(place: Place, address: str) -> None:
-    said = place.mistake(advertise_addr=address)
+def test_the_cluster_may_not_go_through_the_tunnel(workspace: Workspace, address: str) -> None:
+    said = workspace.mistake(advertise_addr=address)
     assert f"has the cluster's advertise_addr, {address}, inside the tunnel" in said
-    said = place.mistake(peers=[{"id": "n2", "address": address}])
+    said = workspace.mistake(peers=[{"id": "n2", "address": address}])
     assert f"has the cluster's peers[0], {address}, inside the tunnel" in said
 
 
-def test_where_wg_quick_sets_no_routes_only_its_own_networks_count(place: Place) -> None:
-    place.write_tunnel("Table = off")
-    assert place.mistakes(advertise_addr="10.88.7.7:9700") == []
-    assert "inside the tunnel" in place.mistake(advertise_addr="10.77.0.2:9700")
+def test_where_wg_quick_sets_no_routes_only_its_own_networks_count(workspace: Workspace) -> None:
+    workspace.write_tunnel("Table = off")
+    assert workspace.mistakes(advertise_addr="10.88.7.7:9700") == []
+    assert "inside the tunnel" in workspace.mistake(advertise_addr="10.77.0.2:9700")
 
 
-def test_a_host_name_is_not_looked_up(place: Place) -> None:
-    assert place.mistakes(advertise_addr="node-1.example:9700") == []
+def test_a_host_name_is_not_looked_up(workspace: Workspace) -> None:
+    assert workspace.mistakes(advertise_addr="node-1.example:9700") == []
 
 
-def test_a_peer_may_not_have_a_network_that_a_service_routes(place: Place) -> None:
-    said = place.mistake(floating(routes=[{"to": "10.88.0.0/16"}]), place.tunnelled())
+def test_a_peer_may_not_have_a_network_that_a_service_routes(workspace: Workspace) -> None:
+    said = workspace.mistake(virtual_ip(routes=[{"to": "10.88.0.0/16"}]), workspace.tunnelled())
     assert "gives 10.88.0.0/16 to the peer peer-10.77.0.11, but the service floating" in said
-    assert place.mistakes(floating(routes=[{"to": "10.0.0.0/8"}]), place.tunnelled()) == []
+    assert (
+        workspace.mistakes(virtual_ip(routes=[{"to": "10.0.0.0/8"}]), workspace.tunnelled()) == []
+    )
 
 
-def test_missing_key_files_of_hooks_are_named(place: Place) -> None:
-    place.write_tunnel("PostUp = wg set %i private-key /no/%i.key; cat /etc/passwd")
-    assert missing_hook_files(place.load(place.tunnelled())) == ["/no/wg0.key"]
+def test_missing_key_files_of_hooks_are_named(workspace: Workspace) -> None:
+    workspace.write_tunnel("PostUp = wg set %i private-key /no/%i.key; cat /etc/passwd")
+    assert missing_hook_files(workspace.load(workspace.tunnelled())) == ["/no/wg0.key"]
 
 
-def test_one_tunnel_for_each_interface(place: Place) -> None:
-    said = place.mistake(place.tunnelled(), place.tunnelled(name="other"))
+def test_one_tunnel_for_each_interface(workspace: Workspace) -> None:
+    said = workspace.mistake(workspace.tunnelled(), workspace.tunnelled(name="other"))
     assert said == "services[1].config: names the same interface as services[0]"
 
 
 @pytest.mark.parametrize("before", [[], [{"address": "192.0.2.11/24"}]])
-def test_a_source_stands_before_its_tunnel(place: Place, before: list[dict[str, str]]) -> None:
-    services = [floating(**values) for values in before]
-    said = place.mistake(*services, place.tunnelled(source="192.0.2.10"))
+def test_a_source_is_listed_before_its_tunnel(
+    workspace: Workspace, before: list[dict[str, str]]
+) -> None:
+    services = [virtual_ip(**values) for values in before]
+    said = workspace.mistake(*services, workspace.tunnelled(source="192.0.2.10"))
     assert "192.0.2.10 is not a virtual IP of an earlier address service" in said
 
 
@@ -274,24 +278,24 @@ def test_a_source_stands_before_its_tunnel(place: Place, before: list[dict[str, 
         ("interface", "..", "is not an interface's name"),
     ],
 )
-def test_an_address_is_one(place: Place, key: str, value: str, part: str) -> None:
-    said = place.mistake(floating(**{key: value}))
+def test_an_address_must_be_valid(workspace: Workspace, key: str, value: str, part: str) -> None:
+    said = workspace.mistake(virtual_ip(**{key: value}))
     assert said.startswith(f"services[0].{key}: ")
     assert part in said
 
 
-def test_an_address_floats_once(place: Place) -> None:
-    said = place.mistake(floating(), floating(name="other", address="192.0.2.10/32"))
+def test_an_address_belongs_to_one_service(workspace: Workspace) -> None:
+    said = workspace.mistake(virtual_ip(), virtual_ip(name="other", address="192.0.2.10/32"))
     assert said == "services[1].address: is already used by services[0]"
 
 
-def test_a_node_keeps_its_own_address(place: Place) -> None:
-    said = place.mistake(floating(address="192.0.2.1/24"))
+def test_a_node_keeps_its_own_address(workspace: Workspace) -> None:
+    said = workspace.mistake(virtual_ip(address="192.0.2.1/24"))
     assert "192.0.2.1 is also this node's advertise_addr" in said
 
 
-def test_a_source_is_an_address(place: Place) -> None:
-    said = place.mistake(floating(), place.tunnelled(source="192.0.2.10/24"))
+def test_a_source_is_an_address(workspace: Workspace) -> None:
+    said = workspace.mistake(virtual_ip(), workspace.tunnelled(source="192.0.2.10/24"))
     assert '"192.0.2.10/24" is not an IP address' in said
 
 
@@ -336,17 +340,17 @@ def test_a_hub_is_bounded(tmp_path: Path, write: Callable[[Path], int], part: st
         read_tunnel_file(path)
 
 
-def test_all_that_is_wrong_with_one_tunnel_is_said_at_once(place: Place) -> None:
-    place.write_tunnel("SaveConfig = true", "PersistentKeepalive = 25s")
-    place.tunnel.chmod(0o644)
+def test_all_mistakes_of_one_tunnel_are_reported_at_once(workspace: Workspace) -> None:
+    workspace.write_tunnel("SaveConfig = true", "PersistentKeepalive = 25s")
+    workspace.tunnel.chmod(0o644)
     for part, mistake in zip(
-        ("chmod 0600", "SaveConfig", "PersistentKeepalive"), place.mistakes(), strict=True
+        ("chmod 0600", "SaveConfig", "PersistentKeepalive"), workspace.mistakes(), strict=True
     ):
         assert part in mistake
 
 
-def test_a_command_has_something_to_run(place: Place) -> None:
-    mistake = place.mistake({"name": "app", "kind": "command", "run": []})
+def test_a_command_has_something_to_run(workspace: Workspace) -> None:
+    mistake = workspace.mistake({"name": "app", "kind": "command", "run": []})
     assert mistake == "services[0].run: is empty; write the program and its arguments"
 
 
@@ -361,15 +365,15 @@ def test_a_command_has_something_to_run(place: Place) -> None:
         (f"[Peer]\nPresharedKey = {SECRET}{SECRET}", "has a presharedkey that is not a key"),
     ],
 )
-def test_what_wg_would_show_with_its_secret_never_comes_to_it(text: str, part: str) -> None:
-    """Its messages quote the line or key; they would stand in log, status and history."""
+def test_a_value_that_wg_would_quote_with_its_secret_never_reaches_it(text: str, part: str) -> None:
+    """wg's messages quote the line or key, and would appear in the log, status and history."""
     with pytest.raises(ValueError, match=escape(part)) as caught:
         parse_tunnel_file(text)
     assert SECRET[1:20] not in str(caught.value)
 
 
-def test_a_mistake_is_told_of_its_own_service_whatever_is_wrong_before_it(place: Place) -> None:
-    mistakes = place.mistakes(
+def test_a_mistake_names_its_own_service_despite_earlier_mistakes(workspace: Workspace) -> None:
+    mistakes = workspace.mistakes(
         {"name": "one", "kind": "command"},
         {"name": "two", "kind": "no such"},
         {"name": "three", "kind": "command", "run": []},
@@ -383,11 +387,11 @@ def test_a_mistake_is_told_of_its_own_service_whatever_is_wrong_before_it(place:
     }
 
 
-def test_a_mistake_is_told_of_its_own_rule(place: Place) -> None:
-    """A Reactor with a faulty rule is judged as a whole once that is fixed."""
+def test_a_mistake_names_its_own_rule(workspace: Workspace) -> None:
+    """A Reactor with a faulty rule is checked as a whole once that rule is fixed."""
     rule = {"name": "r", "on": "x", "do": []}
     reactor = {"name": "r", "kind": "reactor", "listen": "127.0.0.1:1", "token_file": "/t"}
-    mistakes = place.mistakes(reactor | {"rules": [{"name": "a"}, rule]})
+    mistakes = workspace.mistakes(reactor | {"rules": [{"name": "a"}, rule]})
     assert all(not each.startswith("services[0].rules[0].do: has no") for each in mistakes)
 
 
@@ -402,14 +406,14 @@ def test_a_mistake_is_told_of_its_own_rule(place: Place) -> None:
         ({"headers": {"A": "1"}, "webhook": ""}, "is for a webhook"),
     ],
 )
-def test_mistakes_of_an_alert(place: Place, fields: dict[str, object], says: str) -> None:
+def test_mistakes_of_an_alert(workspace: Workspace, fields: dict[str, object], says: str) -> None:
     alert = {"action": "alert", "webhook": "https://example.org"} | fields
     reactor = {"name": "r", "kind": "reactor", "rules": [{"name": "a", "do": [alert]}]}
-    [mistake] = place.mistakes(reactor)
+    [mistake] = workspace.mistakes(reactor)
     assert mistake.startswith("services[0].rules[0].do[0].")
     assert says in mistake
 
 
-def test_a_webhook_at_a_port_that_cannot_be(place: Place) -> None:
+def test_a_webhook_with_an_invalid_port(workspace: Workspace) -> None:
     rule = {"name": "a", "do": [{"action": "alert", "webhook": "http://a:80800/"}]}
-    assert "65535" in place.mistake({"name": "r", "kind": "reactor", "rules": [rule]})
+    assert "65535" in workspace.mistake({"name": "r", "kind": "reactor", "rules": [rule]})

@@ -30,7 +30,7 @@ def written(path: Path, text: str = "") -> str:
     return str(path)
 
 
-def test_the_file_is_looked_for_in_the_order_of_the_specification(system: Path) -> None:
+def test_the_file_is_looked_for_in_the_documented_order(system: Path) -> None:
     environ = {
         "NEFIA_CONFIG": written(system / "environment.yaml"),
         "XDG_CONFIG_HOME": str(system / "xdg"),
@@ -103,7 +103,7 @@ def test_the_state_directory_is_the_first_that_is_named() -> None:
 def client(
     system: Path, *, state_dir: str | None = None, file: str | None = None, **environ: str
 ) -> Path:
-    """What a user who is not root asks, with a home directory below `system`."""
+    """Resolve as a client that is not root, with a home directory below `system`."""
     return config.state_dir_for_client(
         state_dir=state_dir,
         config=file,
@@ -144,7 +144,7 @@ def test_a_mistake_about_the_state_directory_concerns_a_client(system: Path) -> 
         client(system, file=file)
 
 
-def test_a_client_hears_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
+def test_a_client_is_told_how_to_do_without_a_file_that_is_no_yaml(system: Path) -> None:
     (system / "var").mkdir()
     written(system / "etc.yaml", "services: [\n")
     with pytest.raises(InvalidConfiguration, match="is not valid YAML") as refused:

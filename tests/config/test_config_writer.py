@@ -1,4 +1,4 @@
-"""nefia.yaml written by the program: nothing of the user's is lost."""
+"""When nefia rewrites nefia.yaml, none of the user's content is lost."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_file_without_a_cluster_gets_one() -> None:
     assert with_cluster("cluster:\n", {"enabled": True}) == "cluster:\n  enabled: true\n"
 
 
-def test_others_get_what_all_nodes_have_alike() -> None:
+def test_other_nodes_get_the_shared_settings() -> None:
     shared = shared_part(WRITTEN, Path("/opt/hub"))
     for line in (
         "session_ttl_minutes: 60",
@@ -58,7 +58,7 @@ def test_others_get_what_all_nodes_have_alike() -> None:
     assert shared_part("cluster:\n  node_id: a\n", Path("/")) == ""
 
 
-def test_others_get_the_secrets_of_webhooks() -> None:
+def test_other_nodes_get_the_secrets_of_webhooks() -> None:
     alert = "{action: alert, secret_file: hook}"
     text = f"{WRITTEN}  rules:\n  - {{name: a, do: [{alert}, {alert}]}}\n"
     shared = shared_part(text, Path("/opt/hub"))

@@ -1,4 +1,4 @@
-"""Who but root could decide what root runs, and what is said of it."""
+"""Finding the users besides root that could change what root runs, and the messages about them."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ NOBODY = 65534
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """A file of root's, in a directory of root's."""
+    """A file owned by root, in a directory owned by root."""
     path = tmp_path / "directory" / "file"
     path.parent.mkdir(mode=0o755)
     path.touch(mode=0o644)
     return path
 
 
-def test_what_only_root_can_change_is_sound(file: Path) -> None:
+def test_a_file_that_only_root_can_change_is_safe(file: Path) -> None:
     assert why_not_root_only(file) is None
     assert why_not_root_only(file.parent / "not there") is None
 
@@ -49,12 +49,14 @@ def test_what_only_root_can_change_is_sound(file: Path) -> None:
         ),
     ],
 )
-def test_the_file_and_the_way_to_it(file: Path, spoil: Callable[[Path], None], says: str) -> None:
+def test_the_file_and_its_parent_directories_are_checked(
+    file: Path, spoil: Callable[[Path], None], says: str
+) -> None:
     spoil(file)
     assert why_not_root_only(file) == says.format(file, file.parent)
 
 
-def test_a_directory_like_tmp_leads_to_a_file_but_is_none_to_keep_state_in(file: Path) -> None:
+def test_a_directory_like_tmp_may_hold_a_file_but_no_state(file: Path) -> None:
     file.parent.chmod(0o1777)
     assert why_not_root_only(file) is None
     assert "chmod go-w" in (why_not_root_only(file.parent) or "")
@@ -71,13 +73,13 @@ def test_links_are_followed_and_judged_themselves(file: Path, tmp_path: Path) ->
     assert str(file) in (why_not_root_only(link) or "")
 
 
-def test_a_circle_of_links_is_for_who_opens_it(tmp_path: Path) -> None:
+def test_a_circle_of_links_is_left_to_the_open_call(tmp_path: Path) -> None:
     (tmp_path / "a").symlink_to("b")
     (tmp_path / "b").symlink_to("a")
     assert why_not_root_only(tmp_path / "a") is None
 
 
-def test_what_is_missing_in_a_directory_like_tmp_may_come_from_anybody(file: Path) -> None:
+def test_a_missing_file_in_a_directory_like_tmp_may_come_from_anybody(file: Path) -> None:
     file.parent.chmod(0o1777)
     missing = file.with_name("missing")
     assert "other users could create it in" in (why_not_root_only(missing) or "")
@@ -101,10 +103,10 @@ def test_what_is_missing_in_a_directory_like_tmp_may_come_from_anybody(file: Pat
         (("flock", "/run/lock/x"), None),
     ],
 )
-def test_whatever_a_command_line_names_to_be_run_decides(
+def test_every_program_that_a_command_line_names_is_checked(
     file: Path, before: tuple[str, ...], mode: int | None
 ) -> None:
-    """`mode`: None for a program that is not there yet."""
+    """`mode` is None for a program that does not exist yet."""
     file.unlink()
     if mode is not None:
         file.touch(mode=mode)
@@ -128,7 +130,7 @@ def test_whatever_a_command_line_names_to_be_run_decides(
         (("sh", "-c", 'echo "$({0})"; {1} "a"'), ("{0}", "{1}")),
     ],
 )
-def test_what_is_missing_is_found_wherever_a_line_names_it(
+def test_a_missing_file_is_found_wherever_a_line_names_it(
     tmp_path: Path, line: tuple[str, ...], found: tuple[str, ...]
 ) -> None:
     missing = [str(tmp_path / name) for name in ("one.sh", "two.sh")]
@@ -145,7 +147,7 @@ def test_a_relative_path_is_no_certain_file() -> None:
     assert "write an absolute path" in (why_not_root_only(Path("a.sh")) or "")
 
 
-def test_what_a_tunnels_file_has_the_shell_run_decides(file: Path, tmp_path: Path) -> None:
+def test_programs_in_the_hooks_of_a_tunnel_are_checked(file: Path, tmp_path: Path) -> None:
     file.chmod(0o755)
     tunnel = tmp_path / "wg0.conf"
     tunnel.write_text(f"[Interface]\nPostUp = true; '{file}' %i\npredown={file}2 x\n")

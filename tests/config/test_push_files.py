@@ -1,4 +1,4 @@
-"""Which files a push carries, where it may write them, and what it shows of them."""
+"""The files that a push carries, where it may write them, and how it shows them."""
 
 from __future__ import annotations
 

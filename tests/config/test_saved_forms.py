@@ -96,7 +96,7 @@ def test_nefia_yaml_is_read_and_handed_on(tmp_path, content):
         ("cluster: &a {<<: *a, enabled: 7}", "neither true nor false"),
     ],
 )
-def test_what_cannot_be_meant_is_named(tmp_path, text, cause):
+def test_an_unintended_value_is_named(tmp_path, text, cause):
     with pytest.raises(InvalidConfiguration, match=rf"nefia.yaml:2: .*{cause}"):
         loaded(tmp_path, f"# one\n{text}\n")
 

@@ -122,7 +122,7 @@ def test_lines_are_bounded():
         parse_tunnel_file("#\n" * (MAX_LINES + 1))
 
 
-def test_nobody_reads_all_of_a_huge_file(tmp_path):
+def test_a_huge_file_is_not_read_to_its_end(tmp_path):
     path = tmp_path / "wg0.conf"
     with path.open("wb") as file:
         file.truncate(1024**3)

@@ -35,19 +35,19 @@ from tests.state.words import Words
 
 
 @pytest.fixture
-def place() -> Iterator[Path]:
+def workdir() -> Iterator[Path]:
     """A directory with a short name, since a Unix socket's path has 107 bytes at most."""
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))
     yield directory
     shutil.rmtree(directory)
 
 
-def config_of(place: Path, name: str = "single", port: int | None = None) -> nefia.Config:
+def config_of(workdir: Path, name: str = "single", port: int | None = None) -> nefia.Config:
     cluster = {"enabled": port is not None, "node_id": name}
     if port is not None:
         cluster |= {"bind_addr": f"127.0.0.1:{port}", "advertise_addr": f"127.0.0.1:{port}"}
-    path = place / f"{name}.yaml"
-    path.write_text(json.dumps({"state_dir": str(place / name), "cluster": cluster}))
+    path = workdir / f"{name}.yaml"
+    path.write_text(json.dumps({"state_dir": str(workdir / name), "cluster": cluster}))
     return nefia.load_config(path)
 
 
@@ -64,8 +64,8 @@ async def leads(node: nefia.EmbeddedNode[Words]) -> None:
         await trio.sleep(0.01)
 
 
-def test_a_machine_outlives_the_program(place: Path) -> None:
-    config = config_of(place)
+def test_a_machine_outlives_the_program(workdir: Path) -> None:
+    config = config_of(workdir)
 
     async def main() -> None:
         async with nefia.open_node(config, machine=Words) as node:
@@ -86,18 +86,18 @@ def test_a_machine_outlives_the_program(place: Path) -> None:
     run(main)
 
 
-def test_three_nodes_in_one_program(place: Path) -> None:
+def test_three_nodes_in_one_program(workdir: Path) -> None:
     first, second, third = free_ports(3)
 
     async def main() -> None:
         async with (
-            nefia.open_node(config_of(place, "a", first), machine=Words) as one,
-            nefia.open_node(config_of(place, "b", second), machine=Words) as two,
+            nefia.open_node(config_of(workdir, "a", first), machine=Words) as one,
+            nefia.open_node(config_of(workdir, "b", second), machine=Words) as two,
         ):
             await one.ask("init")
             await leads(one)
             await one.ask("add_peer", id="b", addr=f"127.0.0.1:{second}")
-            async with nefia.open_node(config_of(place, "c", third), machine=Words) as three:
+            async with nefia.open_node(config_of(workdir, "c", third), machine=Words) as three:
                 await one.ask("add_peer", id="c", addr=f"127.0.0.1:{third}")
                 assert await one.apply(b"a") == b"1"
                 assert await two.apply(b"b", forward=True) == b"2"
@@ -136,9 +136,9 @@ class Service:
             self.told.append("ended")
 
 
-def test_leaving_the_block_stops_the_service_gracefully(place: Path) -> None:
+def test_leaving_the_block_stops_the_service_gracefully(workdir: Path) -> None:
     service = Service()
-    config = config_of(place)
+    config = config_of(workdir)
 
     async def main() -> None:
         async with nefia.open_node(config, machine=Words, serve=service):
@@ -152,7 +152,7 @@ def test_leaving_the_block_stops_the_service_gracefully(place: Path) -> None:
 
 
 def test_a_node_without_a_possible_successor_may_stall(
-    place: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A breakpoint or a busy machine must not kill a program that has no peers."""
     service = Service()
@@ -165,7 +165,7 @@ def test_a_node_without_a_possible_successor_may_stall(
     monkeypatch.setattr("nefia.services.embedded.KillTimer", Timer)
 
     async def main() -> None:
-        async with nefia.open_node(config_of(place), machine=Words, serve=service):
+        async with nefia.open_node(config_of(workdir), machine=Words, serve=service):
             await service.began.wait()
 
     run(main)
@@ -173,12 +173,12 @@ def test_a_node_without_a_possible_successor_may_stall(
 
 
 @pytest.mark.parametrize("how", ["cancelled", "raised"])
-def test_any_other_exit_stops_the_service_too(place: Path, how: str) -> None:
+def test_any_other_exit_stops_the_service_too(workdir: Path, how: str) -> None:
     service = Service()
 
     async def main() -> None:
         with trio.CancelScope() as outside:
-            async with nefia.open_node(config_of(place), machine=Words, serve=service):
+            async with nefia.open_node(config_of(workdir), machine=Words, serve=service):
                 await service.began.wait()
                 if how == "raised":
                     raise ValueError("the program's own")
@@ -194,9 +194,9 @@ def test_any_other_exit_stops_the_service_too(place: Path, how: str) -> None:
     assert service.told[1:] == ["ended"]
 
 
-def test_a_machine_that_fails_is_rebuilt(place: Path) -> None:
+def test_a_machine_that_fails_is_rebuilt(workdir: Path) -> None:
     async def main() -> None:
-        async with nefia.open_node(config_of(place), machine=Words) as node:
+        async with nefia.open_node(config_of(workdir), machine=Words) as node:
             await leads(node)
             await node.apply(b"a")
             with pytest.raises(nefia.NefiaError) as caught:
@@ -207,8 +207,8 @@ def test_a_machine_that_fails_is_rebuilt(place: Path) -> None:
     run(main)
 
 
-def test_external_errors_are_raised_unwrapped(place: Path) -> None:
-    config = config_of(place)
+def test_external_errors_are_raised_unwrapped(workdir: Path) -> None:
+    config = config_of(workdir)
 
     async def main() -> None:
         async with nefia.open_node(config, machine=Words):
@@ -219,7 +219,7 @@ def test_external_errors_are_raised_unwrapped(place: Path) -> None:
     run(main)
 
 
-def test_a_failed_disk_does_not_end_it(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_disk_does_not_end_it(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node restarts from what the disk holds, with another machine and the service."""
     service = Service()
     write, failures = FileStore.begin_write, [DiskFailed("no more")]
@@ -233,7 +233,7 @@ def test_a_failed_disk_does_not_end_it(place: Path, monkeypatch: pytest.MonkeyPa
 
     async def main() -> None:
         monkeypatch.setattr(FileStore, "begin_write", begin_write)
-        async with nefia.open_node(config_of(place), machine=Words, serve=service) as node:
+        async with nefia.open_node(config_of(workdir), machine=Words, serve=service) as node:
             await service.began.wait()
             before = node.local()
             with pytest.raises(OutcomeUnknown):
@@ -260,29 +260,29 @@ class Nameless(Words):
 
 
 @pytest.mark.parametrize("machine", [Generator, Nameless])
-def test_an_invalid_machine_is_refused(place: Path, machine: type[Words]) -> None:
+def test_an_invalid_machine_is_refused(workdir: Path, machine: type[Words]) -> None:
     async def main() -> None:
         with pytest.raises(InvalidArgument):
-            async with nefia.open_node(config_of(place), machine=machine):
+            async with nefia.open_node(config_of(workdir), machine=machine):
                 pass
 
     run(main)
 
 
-def test_a_command_is_bytes(place: Path) -> None:
+def test_a_command_is_bytes(workdir: Path) -> None:
     """This node would accept text, but the nodes that decode the entry would not."""
 
     async def main() -> None:
-        async with nefia.open_node(config_of(place), machine=Words) as node:
+        async with nefia.open_node(config_of(workdir), machine=Words) as node:
             with pytest.raises(InvalidArgument):
                 await node.apply("text")  # type: ignore[arg-type]
 
     run(main)
 
 
-def test_a_clock_that_stops_during_suspend_is_refused(place: Path) -> None:
+def test_a_clock_that_stops_during_suspend_is_refused(workdir: Path) -> None:
     async def main() -> None:
-        async with nefia.open_node(config_of(place), machine=Words):
+        async with nefia.open_node(config_of(workdir), machine=Words):
             pass
 
     with pytest.raises(InvalidConfiguration, match="suspended"):

@@ -89,7 +89,7 @@ class Member1:
 
 
 @define
-class Place:
+class Scene:
     directory: Path
     member: Member1
     inviter: Inviter
@@ -100,7 +100,7 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
+async def scene(tmp_path: Path, nursery: trio.Nursery) -> Scene:
     from nefia.cli.cluster.bootstrap import certify
 
     certify(tmp_path, "node-1")
@@ -115,7 +115,7 @@ async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
     member = Member1()
     inviter = Inviter(config, lambda: cast(Node, member))
     nursery.start_soon(inviter.run)
-    return Place(tmp_path, member, inviter)
+    return Scene(tmp_path, member, inviter)
 
 
 def new_key() -> Key:
@@ -128,32 +128,32 @@ async def join(address: str, token: Token, key: Key | None = None) -> dict[str, 
     return answer
 
 
-async def test_a_machine_joins_and_is_added_once_its_daemon_runs(place: Place) -> None:
-    address, token = await place.invite()
+async def test_a_machine_joins_and_is_added_once_its_daemon_runs(scene: Scene) -> None:
+    address, token = await scene.invite()
     key = new_key()
     answer = await join(address, token, key)
     assert answer["node_id"] == "node-2"
     [certificate] = parse_certificates(answer["certificate"].encode())
     assert certificate.public_key() == key.public_key()
     assert "run:" in answer["shared"] or '"run"' in answer["shared"]
-    assert place.member.members == ["node-1"]
+    assert scene.member.members == ["node-1"]
     assert (await join(address, token, key))["node_id"] == "node-2", "its answer may have been lost"
-    place.member.runs.add("node-2")
-    await eventually(lambda: "node-2" in place.member.members)
-    await eventually(lambda: not place.inviter._address)
+    scene.member.runs.add("node-2")
+    await eventually(lambda: "node-2" in scene.member.members)
+    await eventually(lambda: not scene.inviter._address)
     assert refuses(address), "the port is open only while an invitation is"
-    stored = place.directory / invitations.FILE_NAME
+    stored = scene.directory / invitations.FILE_NAME
     assert json.loads(stored.read_text()) == []
     assert stored.stat().st_mode & 0o777 == 0o600
 
 
-async def test_a_node_that_is_removed_at_once_is_not_added_again(place: Place) -> None:
-    await join(*await place.invite())
-    place.member.runs.add("node-2")
-    await eventually(lambda: "node-2" in place.member.members)
-    place.member.members.remove("node-2")
-    await eventually(lambda: not place.inviter._address)
-    assert place.member.members == ["node-1"]
+async def test_a_node_that_is_removed_at_once_is_not_added_again(scene: Scene) -> None:
+    await join(*await scene.invite())
+    scene.member.runs.add("node-2")
+    await eventually(lambda: "node-2" in scene.member.members)
+    scene.member.members.remove("node-2")
+    await eventually(lambda: not scene.inviter._address)
+    assert scene.member.members == ["node-1"]
 
 
 def refuses(address: str) -> bool:
@@ -165,27 +165,27 @@ def refuses(address: str) -> bool:
 
 
 async def test_a_follower_forwards_the_join_with_the_cas_signature(
-    place: Place,
+    scene: Scene,
 ) -> None:
-    place.member.leads = False
-    await join(*await place.invite())
-    place.member.runs.add("node-2")
-    await eventually(lambda: place.member.forwarded)
-    [request] = place.member.forwarded
-    authorities = parse_certificates((place.directory / CA).read_bytes())
+    scene.member.leads = False
+    await join(*await scene.invite())
+    scene.member.runs.add("node-2")
+    await eventually(lambda: scene.member.forwarded)
+    [request] = scene.member.forwarded
+    cas = parse_certificates((scene.directory / CA).read_bytes())
     said = {
         "cluster_id": CLUSTER,
         "node_id": "node-2",
         "address": request["addr"],
         "first_second": request["first_second"],
     }
-    assert is_vouched(request["invitation"], authorities, now=time.time(), **said)
+    assert is_vouched(request["invitation"], cas, now=time.time(), **said)
 
 
-async def test_an_uninvited_caller_gets_nothing(place: Place) -> None:
+async def test_an_uninvited_caller_gets_nothing(scene: Scene) -> None:
     """The cases are no token, a replaced one, a used one and an expired one."""
-    address, replaced = await place.invite()
-    _, token = await place.invite()
+    address, replaced = await scene.invite()
+    _, token = await scene.invite()
     guessed = Token(bytes(len(token.secret)), token.ca_fingerprint)
     for wrong in (replaced, guessed):
         with pytest.raises(Permission, match="not valid here"):
@@ -193,8 +193,8 @@ async def test_an_uninvited_caller_gets_nothing(place: Place) -> None:
     await join(address, token)
     with pytest.raises(Permission, match="used already, by another machine"):
         await join(address, token)
-    _, late = await place.invite("node-3")
-    [*_, invitation] = place.inviter._invitations
+    _, late = await scene.invite("node-3")
+    [*_, invitation] = scene.inviter._invitations
     invitation.until = time.time()
     with pytest.raises(Permission, match="it has expired"):
         await join(address, late)
@@ -206,31 +206,31 @@ def began(answer: dict[str, Any]) -> int:
 
 
 async def test_a_thief_that_came_first_is_locked_out_when_the_right_machine_is_added(
-    place: Place,
+    scene: Scene,
 ) -> None:
     """The thief has a certificate for the id, from any member, although it never was a member."""
-    stolen = await place.invite()
+    stolen = await scene.invite()
     # Start at a full second, so that the rest can fit into one.
     await trio.sleep(1 - time.time() % 1)
     thief = await join(*stolen)
-    address, token = await place.invite()
+    address, token = await scene.invite()
     key = new_key()
     right = await join(address, token, key)
     assert began(await join(address, token, key)) == began(right), "its answer may have been lost"
-    place.member.runs.add("node-2")
-    await eventually(lambda: "node-2" in place.member.members)
-    assert place.member.first_second == began(right) > began(thief)
+    scene.member.runs.add("node-2")
+    await eventually(lambda: "node-2" in scene.member.members)
+    assert scene.member.first_second == began(right) > began(thief)
 
 
-async def test_a_revoked_node_gets_a_certificate_that_is_not_locked_out(place: Place) -> None:
+async def test_a_revoked_node_gets_a_certificate_that_is_not_locked_out(scene: Scene) -> None:
     """That holds whatever the clocks of the former leader and of this member say."""
     later = int(time.time()) + 100
-    place.member.locks = (RevokedName("node-2", later, 9, 2),)
-    assert began(await join(*await place.invite())) == later
+    scene.member.locks = (RevokedName("node-2", later, 9, 2),)
+    assert began(await join(*await scene.invite())) == later
 
 
-async def test_of_two_machines_with_one_token_one_gets_in(place: Place) -> None:
-    address, token = await place.invite()
+async def test_of_two_machines_with_one_token_one_gets_in(scene: Scene) -> None:
+    address, token = await scene.invite()
     outcomes: list[object] = []
 
     async def race() -> None:
@@ -245,26 +245,26 @@ async def test_of_two_machines_with_one_token_one_gets_in(place: Place) -> None:
     assert sorted(type(outcome).__name__ for outcome in outcomes) == ["Permission"] * 3 + ["dict"]
 
 
-async def test_no_present_members_name_is_given_away(place: Place) -> None:
+async def test_no_present_members_name_is_given_away(scene: Scene) -> None:
     with pytest.raises(AlreadyMember):
-        await place.inviter.invite("node-1")
-    address, token = await place.invite()
-    place.member.members.append("node-2")  # It was added by hand meanwhile.
+        await scene.inviter.invite("node-1")
+    address, token = await scene.invite()
+    scene.member.members.append("node-2")  # It was added by hand meanwhile.
     with pytest.raises(NefiaError):
         await join(address, token)
 
 
-async def test_without_the_ca_key_no_invitation_is_made(place: Place) -> None:
-    (place.directory / CA_KEY).unlink()
+async def test_without_the_ca_key_no_invitation_is_made(scene: Scene) -> None:
+    (scene.directory / CA_KEY).unlink()
     with pytest.raises(TLSFailed, match="cannot use the CA key"):
-        await place.inviter.invite("node-2")
+        await scene.inviter.invite("node-2")
 
 
-async def test_a_token_is_shown_to_no_other_cluster(place: Place) -> None:
-    address, token = await place.invite()
+async def test_a_token_is_shown_to_no_other_cluster(scene: Scene) -> None:
+    address, token = await scene.invite()
     with pytest.raises(TLSFailed, match="not a member of the cluster that issued the invitation"):
         await join(address, Token(token.secret, bytes(len(token.ca_fingerprint))))
-    [invitation] = place.inviter._invitations
+    [invitation] = scene.inviter._invitations
     assert not invitation.key, "nothing was asked"
 
 
@@ -300,15 +300,15 @@ class Middle:
 
 @pytest.mark.parametrize("answers_itself", [False, True])
 async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
-    place: Place, nursery: trio.Nursery, answers_itself: bool
+    scene: Scene, nursery: trio.Nursery, answers_itself: bool
 ) -> None:
     from nefia.cli.cluster.bootstrap import certify
 
-    address, token = await place.invite()
-    stolen = place.directory / "stolen"
+    address, token = await scene.invite()
+    stolen = scene.directory / "stolen"
     stolen.mkdir()
     for name in (CA, CA_KEY):
-        write_file(stolen / name, (place.directory / name).read_bytes(), MODES[name])
+        write_file(stolen / name, (scene.directory / name).read_bytes(), MODES[name])
     certify(stolen, "www.shop.example")
     middle = Middle(stolen, address)
     forged = {"answer": json.dumps({"node_id": "node-2"}), "proof": "00" * 32}
@@ -321,10 +321,10 @@ async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
 
 
 async def test_an_error_from_anyone_cannot_control_the_terminal(
-    place: Place, nursery: trio.Nursery
+    scene: Scene, nursery: trio.Nursery
 ) -> None:
-    address, token = await place.invite()
-    middle = Middle(place.directory, address)
+    address, token = await scene.invite()
+    middle = Middle(scene.directory, address)
     error = {"code": "permission", "message": "no\x1b[2J", "hint": "x" * 5000, "changed": "\x1b"}
     nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": error})
     with pytest.raises(Permission) as refused:
@@ -334,19 +334,19 @@ async def test_an_error_from_anyone_cannot_control_the_terminal(
     assert refused.value.changed is False
 
 
-async def test_a_malformed_error_is_no_answer(place: Place, nursery: trio.Nursery) -> None:
-    address, token = await place.invite()
-    middle = Middle(place.directory, address)
+async def test_a_malformed_error_is_no_answer(scene: Scene, nursery: trio.Nursery) -> None:
+    address, token = await scene.invite()
+    middle = Middle(scene.directory, address)
     nursery.start_soon(trio.to_thread.run_sync, middle.pass_on, lambda _: {"error": "no"})
     with pytest.raises(PeerUnreachable, match="the answer is malformed"):
         await join(middle.address, token)
 
 
 async def test_garbage_affects_no_other_caller(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(invitations, "EXCHANGE_SECONDS", 1.0)
-    address, token = await place.invite()
+    address, token = await scene.invite()
     silent = [socket.create_connection(parse_address(address)) for _ in range(80)]
     with socket.create_connection(parse_address(address)) as plain:
         plain.sendall(b"GET / HTTP/1.1\r\n\r\n" * 10)
@@ -375,40 +375,40 @@ async def test_garbage_affects_no_other_caller(
         connection.close()
 
 
-async def test_guessing_does_not_invalidate_the_invitations_of_others(place: Place) -> None:
-    address, token = await place.invite()
+async def test_guessing_does_not_invalidate_the_invitations_of_others(scene: Scene) -> None:
+    address, token = await scene.invite()
     for _ in range(120):
         with pytest.raises(Permission):
             await join(address, Token(bytes(len(token.secret)), token.ca_fingerprint))
     assert (await join(address, token))["node_id"] == "node-2"
 
 
-async def test_invitations_outlive_the_daemon(place: Place, nursery: trio.Nursery) -> None:
-    _, token = await place.invite()
-    again = Inviter(place.inviter._config, lambda: cast(Node, place.member))
+async def test_invitations_outlive_the_daemon(scene: Scene, nursery: trio.Nursery) -> None:
+    _, token = await scene.invite()
+    again = Inviter(scene.inviter._config, lambda: cast(Node, scene.member))
     nursery.start_soon(again.run)
     await eventually(lambda: again._address)
     assert (await join(again._address, token))["node_id"] == "node-2"
 
 
 async def test_a_disk_that_refuses_writes_does_no_harm(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise Permission("no room left")
 
     monkeypatch.setattr(invitations, "write_file", refuse)
-    assert (await join(*await place.invite()))["node_id"] == "node-2"
+    assert (await join(*await scene.invite()))["node_id"] == "node-2"
 
 
-async def test_a_witness_gets_no_files_and_no_operator_key(place: Place) -> None:
-    script, path = place.directory / "job.sh", place.directory / "nefia.yaml"
+async def test_a_witness_gets_no_files_and_no_operator_key(scene: Scene) -> None:
+    script, path = scene.directory / "job.sh", scene.directory / "nefia.yaml"
     script.write_text("#!/bin/sh\n")
     script.chmod(0o700)
     path.write_text(path.read_text().replace('["true"]', json.dumps([str(script)])))
     answers = []
     for node_id, witness in (("server", False), ("witness", True)):
-        invited = await place.inviter.invite(node_id, witness, "sealed")
+        invited = await scene.inviter.invite(node_id, witness, "sealed")
         answers.append(await join(invited["address"], Token.parse(invited["token"])))
     server, witness = answers
     assert [(each["path"], each["mode"]) for each in server["files"]] == [(str(script), 0o700)]
@@ -418,8 +418,8 @@ async def test_a_witness_gets_no_files_and_no_operator_key(place: Place) -> None
     assert "services" not in witness["shared"]
 
 
-async def test_the_invitations_of_an_earlier_version_are_kept(place: Place) -> None:
+async def test_the_invitations_of_an_earlier_version_are_kept(scene: Scene) -> None:
     saved = {"node_id": "node-2", "secret": "00", "until": time.time() + 60, "key": ""}
-    (place.directory / invitations.FORMAT_1_NAME).write_text(json.dumps([saved]))
-    inviter = Inviter(place.inviter._config, lambda: cast(Node, place.member))
+    (scene.directory / invitations.FORMAT_1_NAME).write_text(json.dumps([saved]))
+    inviter = Inviter(scene.inviter._config, lambda: cast(Node, scene.member))
     assert [each.node_id for each in inviter._unexpired()] == ["node-2"]

@@ -1,4 +1,4 @@
-"""Clusters of real daemons, driven as an operator drives them: the command line and the socket."""
+"""Clusters of real daemons, driven as an operator does: by the command line and the socket."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.tls.certificates import Recipe, bake, write
 from tests.waiting import IN_GUEST, SLOWDOWN, until
 
 PATIENT = {"heartbeat_timeout": "3s", "election_timeout": "3s", "leader_lease": "1500ms"}
-"""So that a busy machine does not cost a leader its lease: only what a test does to it might."""
+"""With these timeouts only a test's faults cost a leader its lease, and a busy machine does not."""
 EMULATED = {"heartbeat_timeout": "6s", "election_timeout": "6s", "leader_lease": "3s"}
 """Every daemon has these in the guest of tests/kernel, whatever its test asks for."""
 STOP_SECONDS = 15.0 * SLOWDOWN
@@ -30,9 +30,9 @@ CALL_SECONDS = 15.0 * SLOWDOWN
 
 
 class Daemon:
-    """One node: its files, its process when it runs, and ways to talk to it.
+    """One node: its files, its process while it runs, and ways to talk to it.
 
-    `prefix` is put before the daemon's command (such as `ip netns exec NAME`).
+    `prefix` goes before the daemon's command, for example `ip netns exec NAME`.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Daemon:
             )
 
     def program(self) -> list[str]:
-        """What runs the node."""
+        """Return the command that runs the node."""
         return self.argv("daemon")
 
     def wait_ready(self) -> None:
@@ -111,7 +111,7 @@ class Daemon:
         self.process.wait()
 
     def stop(self) -> int:
-        """SIGTERM; returns the exit code."""
+        """Send SIGTERM, and return the exit code."""
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(STOP_SECONDS)
@@ -127,7 +127,7 @@ class Daemon:
             return client.call(action, timeout=timeout, **params)
 
     def ask(self, action: str, timeout: float = SLOWDOWN, **params: Any) -> dict[str, Any] | None:
-        """As `call`, but None where it fails."""
+        """Like `call`, but return None on an error."""
         try:
             return self.call(action, timeout=timeout, **params)
         except NefiaError:
@@ -142,7 +142,7 @@ class Daemon:
 
 
 class Cluster(Opened):
-    """Daemons of one cluster. Leaves no process behind."""
+    """The daemons of one cluster. Closing it kills them all."""
 
     def __init__(self, daemons: list[Daemon]) -> None:
         self.daemons = daemons
@@ -159,7 +159,8 @@ class Cluster(Opened):
                 print(f"=== {daemon.node_id}\n{daemon.log_text[-4000:]}")
 
     def form(self) -> Self:
-        """As documented: init on the first, daemon on each, add-peer for the others."""
+        """Form the cluster as documented: init on the first, daemon on each, add-peer for the
+        others."""
         first, *others = self.daemons
         initialized = first.cli("cluster", "init")
         assert initialized.returncode == 0, initialized.stderr
@@ -171,14 +172,14 @@ class Cluster(Opened):
         for daemon in others:
             words = ("cluster", "add-peer", "--id", daemon.node_id, "--addr", daemon.address)
             added = first.cli(*words)
-            if "not_leader" in added.stderr:  # its guard was slow to start, so it has made way
+            if "not_leader" in added.stderr:  # Its guard was slow to start, so it has resigned.
                 added = self.wait_leader().cli(*words)
             assert added.returncode == 0, added.stderr
         self.wait_healthy()
         return self
 
     def leader(self) -> Daemon | None:
-        """The node that leads in the newest term that any node knows."""
+        """Return the leader of the newest term that any node knows, or None."""
         newest = max(
             ((status["term"], d) for d in self.running for status in [d.ask("status")] if status),
             key=lambda found: found[0],
@@ -199,7 +200,9 @@ class Cluster(Opened):
         return found
 
     def lead_with(self, daemon: Daemon) -> None:
-        """Until this one leads; a busy machine may have made it another."""
+        """Transfer leadership until `daemon` leads, since a busy machine may have elected
+        another.
+        """
 
         def leads() -> bool:
             leader = self.leader()
@@ -210,10 +213,12 @@ class Cluster(Opened):
         until(leads, f"{daemon.node_id} leads")
 
     def wait_healthy(self) -> Daemon:
-        """Until a leader sees every voter answering, and has applied all of earlier terms."""
+        """Wait until a leader sees every voter answer and has applied all entries of earlier
+        terms.
+        """
 
         def healthy() -> Daemon | None:
-            # Who has just been restarted still counts as heard for a heartbeat timeout.
+            # A node that was just restarted still counts as answering for a heartbeat timeout.
             if not all(daemon.ask("status") for daemon in self.running):
                 return None
             leader = self.leader()
@@ -225,7 +230,8 @@ class Cluster(Opened):
         return found
 
     def wait_equal(self) -> str:
-        """Until all running nodes have applied the same and hold the same; returns the digest."""
+        """Wait until all running nodes have the same applied index and digest, and return the
+        digest."""
 
         def equal() -> str | None:
             statuses = [daemon.ask("status") for daemon in self.running]
@@ -245,7 +251,7 @@ def new_cluster(
     tls: bool = False,
     of: type[Daemon] = Daemon,
 ) -> Cluster:
-    """Configured, not started. Every node but the first lists the first as a peer."""
+    """Return a configured cluster, not yet started. Every other node lists the first as a peer."""
     ports = free_ports(count)
     first = {"node-1": f"127.0.0.1:{ports[0]}"}
     return Cluster(
@@ -264,7 +270,7 @@ def new_cluster(
 
 
 def certified(directory: Path, node_id: str, recipe: str | Recipe = "both") -> TlsFiles:
-    """A node's files, each time with a new certificate and key."""
+    """Write a node's TLS files, with a new certificate and key each time."""
     return write(directory / f"{node_id}-tls", bake(recipe, node_id))
 
 
@@ -278,7 +284,7 @@ def paused(daemon: Daemon) -> Iterator[None]:
 
 
 def all_tasks(daemon: Daemon, **which: Any) -> list[dict[str, Any]]:
-    """Every task that this node has applied, page by page; `which` as `queue_list` takes them."""
+    """Return every task that this node has applied. `which` are filters of `queue_list`."""
     tasks: list[dict[str, Any]] = []
     position: dict[str, Any] = {}
     while True:

@@ -11,7 +11,7 @@ from tests.end_to_end.cluster import Cluster, new_cluster
 
 
 @pytest.fixture
-def place() -> Iterator[Path]:
+def workdir() -> Iterator[Path]:
     """A directory with a short name, since a Unix socket's path has 107 bytes at most."""
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))
     yield directory
@@ -19,9 +19,9 @@ def place() -> Iterator[Path]:
 
 
 @pytest.fixture
-def cluster(place: Path) -> Iterator[Cluster]:
-    """Three nodes, formed."""
-    with new_cluster(place) as three:
+def cluster(workdir: Path) -> Iterator[Cluster]:
+    """A formed cluster of three nodes."""
+    with new_cluster(workdir) as three:
         yield three.form()
 
 

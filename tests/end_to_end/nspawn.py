@@ -1,12 +1,12 @@
-"""Debian machines with a real systemd, in containers: mmdebstrap and systemd-nspawn, as root.
+"""Debian machines with a real systemd, in containers. It needs root, mmdebstrap and systemd-nspawn.
 
-A base image for each release is made once and kept in the user's cache directory. It has what a
-bare server has, and the archives of the packages that nefia depends on, so that apt needs no
-network. Each machine writes into a layer of its own above it.
+A base image for each release is built once and kept in the user's cache directory. It holds a bare
+server and the archives of nefia's dependencies, so that apt needs no network. Each machine writes
+to its own layer above it.
 
-A systemd takes all control groups that it sees for its own, and `reboot` reaches whichever init
-there is. So a machine sees only a group made for it, has no capability that changes the kernel or
-its clock, and no command runs before it is certain that it enters the machine.
+A systemd takes over all cgroups that it sees, and `reboot` reaches whichever init there is. So a
+machine sees only a cgroup made for it, and has no capability that changes the kernel or its clock.
+No command runs until it is certain to enter the machine.
 """
 
 from __future__ import annotations
@@ -35,26 +35,26 @@ exec unshare --cgroup --pid --fork --mount-proc sh -ec '
     mount -t cgroup2 cgroup2 /sys/fs/cgroup
     exec "$@"' sh "$@"
 """
-"""For `sh -e`: runs its arguments in the control group `$0`, which is all that they see."""
+"""A script for `sh -e` that runs its arguments in the cgroup `$0`, and hides all other cgroups."""
 WITHHELD = "-sys_module,-sys_time,-sys_rawio,-sys_boot,-syslog"
-"""Capabilities that a command from outside would bring along."""
+"""The capabilities to drop, which a command from outside would otherwise bring along."""
 
 
 def base_image(release: str) -> Path:
-    """The root directory of a bare Debian, made if there is none yet."""
+    """Return the root directory of a bare Debian, which is built on first use."""
     later = f'--customize-hook=chroot "$1" apt-get install --yes -qq --download-only {LATER}'
     return system(release, "--skip=cleanup/apt", f"--include={BARE}", later)
 
 
 def own_group() -> Path:
-    """The directory of this process's control group, of version 2."""
+    """Return the directory of this process's cgroup (version 2)."""
     find = ("findmnt", "--types=cgroup2", "--first-only", "--noheadings", "--output=TARGET")
     mount = subprocess.run(find, check=True, capture_output=True, text=True).stdout.strip()
     return Path(mount + Path("/proc/self/cgroup").read_text().split("0::")[-1].strip())
 
 
 def end_group(group: Path) -> None:
-    """Kill all that runs in a control group, and remove it with those below it."""
+    """Kill all processes in a cgroup, and remove it with its descendants."""
     (group / "cgroup.kill").write_text("1")
     until(lambda: "populated 0" in (group / "cgroup.events").read_text(), f"{group} is empty")
     for directory, _, _ in os.walk(group, topdown=False):
@@ -62,7 +62,7 @@ def end_group(group: Path) -> None:
 
 
 def is_init(pid: int, root: Path) -> bool:
-    """Whether the process is the first of a pid namespace below ours, with `root` as its own."""
+    """Return whether the process is PID 1 of a nested namespace, with `root` as its root."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
         _, *inner = status.partition("NSpid:")[2].splitlines()[0].split()
@@ -91,12 +91,13 @@ class Machine(Opened):
         self.boot()
 
     def boot(self) -> None:
-        """Switch it on. Returns when its systemd answers, which may still be starting units."""
+        """Boot the machine. This returns when its systemd answers, which may still be starting
+        units."""
         self._group = group = Path(tempfile.mkdtemp(prefix=f"nefia-{self.name}-", dir=own_group()))
         argv = [*self.host.prefix, "sh", "-ec", CONFINED, str(group), "systemd-nspawn", "--boot"]
         argv += ["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no"]
         argv += [f"--machine={self.name}", f"--directory={self.root}"]
-        argv += ["--capability=CAP_NET_ADMIN,CAP_IPC_LOCK"]  # the network is that of `host`
+        argv += ["--capability=CAP_NET_ADMIN,CAP_IPC_LOCK"]  # The network is that of `host`.
         with (self.root.parent / "console.log").open("ab") as log:
             self._container = subprocess.Popen(
                 argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -114,24 +115,26 @@ class Machine(Opened):
         return state in ("starting", "running", "degraded")
 
     def await_shutdown(self) -> None:
-        """After `systemctl reboot` too: with --keep-unit, nspawn leaves the new start to us."""
+        """Wait for the shutdown. With --keep-unit, nspawn does not boot again even after a
+        reboot.
+        """
         self._container.wait(COMMAND_SECONDS)
         self._power.close()
 
     def cut_power(self) -> None:
-        """All processes end at once, and the network hears nothing of it, not even a reset."""
+        """Kill all processes at once, without a packet on the network, not even a reset."""
         self.host.run("ip", "link", "set", "eth0", "down")
         self._power.close()
         self.host.run("ip", "address", "flush", "dev", "eth0")
         self.host.run("nft", "flush", "ruleset")
 
     def connect(self) -> None:
-        """The machine's own address, after `cut_power`."""
+        """Restore the machine's own address after `cut_power`."""
         self.host.run("ip", "link", "set", "eth0", "up")
         self.host.run("ip", "address", "add", f"{self.address}/24", "dev", "eth0")
 
     def _init(self) -> int | None:
-        """The pid of the machine's systemd, as seen from here."""
+        """Return the pid of the machine's systemd, as seen from here."""
         with suppress(OSError):
             pids = (self._group / "payload/init.scope/cgroup.procs").read_text().split()
             return next((pid for pid in map(int, pids) if is_init(pid, self.root)), None)
@@ -139,14 +142,15 @@ class Machine(Opened):
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """What runs a command there as root, until its next boot. Raises AssertionError if off."""
+        """The prefix that runs a command there as root, until the next boot. Raises AssertionError
+        if the machine is off."""
         if (init := self._init()) is None:
             raise AssertionError(f"{self.name} is off")
         enter = ("nsenter", f"--target={init}", "--all", "--root", "--wd")
         return (*enter, *ENVIRONMENT, "setpriv", f"--bounding-set={WITHHELD}")
 
     def run(self, *argv: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """What root runs on the machine. Raises AssertionError with what it said if it fails."""
+        """Run a command there as root. With `check`, a failure raises AssertionError."""
         done = subprocess.run(
             (*self.prefix, *argv), input="", capture_output=True, text=True, timeout=COMMAND_SECONDS
         )

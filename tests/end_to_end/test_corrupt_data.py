@@ -74,15 +74,15 @@ def put_back(sound: Path, log: Path) -> None:
     shutil.copy(sound.with_name(IDENTITY_FILE), log.with_name(IDENTITY_FILE))
 
 
-def test_a_log_that_cannot_be_this_nodes_is_refused(place: Path) -> None:
-    with new_cluster(place) as cluster:
+def test_a_log_that_cannot_be_this_nodes_is_refused(workdir: Path) -> None:
+    with new_cluster(workdir) as cluster:
         cluster.form()
         leader, follower, _ = cluster.daemons
         leader.call("queue_push", payload=1)
         cluster.wait_equal()
 
         assert "data_in_use" in refused_start(follower).stderr, "it runs already"
-        stranger = Daemon(place / "other", "node-9", follower.address)
+        stranger = Daemon(workdir / "other", "node-9", follower.address)
         follower.kill()
         log = follower.state_dir / "cluster" / DIRECTORY
         shutil.copytree(follower.state_dir / "cluster", stranger.state_dir / "cluster")
@@ -90,12 +90,12 @@ def test_a_log_that_cannot_be_this_nodes_is_refused(place: Path) -> None:
         assert foreign.returncode == 5
         assert "belongs to node node-2, and this node is node-9" in foreign.stderr
 
-        sound = place / "sound"
+        sound = workdir / "sound"
         shutil.copytree(log, sound)
         shutil.copy(log.with_name(IDENTITY_FILE), sound.with_name(IDENTITY_FILE))
-        for name, (damage, code, sentence) in REFUSED.items():
+        for name, (corrupt_with, code, sentence) in REFUSED.items():
             put_back(sound, log)
-            damage(log)
+            corrupt_with(log)
             refused = refused_start(follower)
             assert refused.returncode == code, (name, refused.stderr)
             assert sentence in refused.stderr, (name, refused.stderr)
@@ -115,16 +115,16 @@ def test_a_log_that_cannot_be_this_nodes_is_refused(place: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_corrupt_log_is_repaired_automatically(place: Path) -> None:
-    with new_cluster(place, raft={"trailing_logs": 1, "snapshot_retain": 1}) as cluster:
+def test_a_corrupt_log_is_repaired_automatically(workdir: Path) -> None:
+    with new_cluster(workdir, raft={"trailing_logs": 1, "snapshot_retain": 1}) as cluster:
         cluster.form()
         follower = cluster.daemons[1]
-        for number, damage in enumerate(REPAIRED.values()):
+        for number, corrupt_with in enumerate(REPAIRED.values()):
             for _ in range(10):
                 cluster.wait_leader().call("queue_push", payload=number)
             cluster.wait_equal()
             follower.kill()
-            damage(follower.state_dir / "cluster" / DIRECTORY)
+            corrupt_with(follower.state_dir / "cluster" / DIRECTORY)
             follower.start()
             follower.wait_ready()
             cluster.wait_healthy()

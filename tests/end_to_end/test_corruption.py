@@ -7,5 +7,5 @@ from pathlib import Path
 from tests.trials.corruption import two_corrupt_snapshots
 
 
-def test_two_corrupt_snapshots_lose_nothing(place: Path) -> None:
-    two_corrupt_snapshots(place)
+def test_two_corrupt_snapshots_lose_nothing(workdir: Path) -> None:
+    two_corrupt_snapshots(workdir)

@@ -18,10 +18,10 @@ VIRTUAL_IP = {"name": "ip", "kind": "address", "address": "192.0.2.10/32", "inte
 
 @pytest.mark.netns
 @needs_hosts
-def test_its_address_is_removed_although_no_other_guard_comes(place: Path) -> None:
+def test_its_address_is_removed_although_no_other_guard_comes(workdir: Path) -> None:
     with Host() as host:
         prefix = (*host.prefix, "env", "NEFIA_GUARD=unit")
-        daemon = Daemon(place, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=prefix)
+        daemon = Daemon(workdir, "node-1", "127.0.0.1:9700", raft=PATIENT, prefix=prefix)
         config = json.loads(daemon.config.read_text()) | {"services": [VIRTUAL_IP]}
         daemon.config.write_text(json.dumps(config))
         guard = host.keep(*daemon.argv("guard"))

@@ -11,7 +11,7 @@ from tests.trials import disasters
 
 @pytest.mark.parametrize("disaster", ["damage", "kill"])
 def test_nothing_that_was_acknowledged_is_lost(
-    place: Path, disaster: str, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, disaster: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disasters, "AWAY_SECONDS", 2.0)
-    assert disasters.repeat(place, disaster, count=2, seed=1).total() == 2
+    assert disasters.repeat(workdir, disaster, count=2, seed=1).total() == 2

@@ -71,8 +71,8 @@ def push_until_refused(daemon: Daemon) -> tuple[list[str], dict[str, Any]]:
 
 
 @needs_mount
-def test_a_full_disk_on_a_single_node(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
+def test_a_full_disk_on_a_single_node(workdir: Path) -> None:
+    with new_cluster(workdir, 1) as cluster:
         (node,) = cluster.daemons
         data_dir = node.state_dir / "cluster"
         with small_disk(data_dir):
@@ -96,9 +96,9 @@ def test_a_full_disk_on_a_single_node(place: Path) -> None:
 
 
 @needs_mount
-def test_a_leader_with_a_full_disk_resigns(place: Path) -> None:
+def test_a_leader_with_a_full_disk_resigns(workdir: Path) -> None:
     cluster: Cluster
-    with new_cluster(place) as cluster:
+    with new_cluster(workdir) as cluster:
         first = cluster.daemons[0]
         with small_disk(first.state_dir / "cluster"):
             cluster.form()
@@ -115,9 +115,9 @@ def test_a_leader_with_a_full_disk_resigns(place: Path) -> None:
 
 
 @needs_mount
-def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(place: Path) -> None:
+def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(workdir: Path) -> None:
     cluster: Cluster
-    with new_cluster(place, raft=PATIENT) as cluster:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         *others, last = cluster.daemons
         with small_disk(last.state_dir / "cluster"):
             cluster.form()
@@ -137,10 +137,10 @@ def test_a_follower_with_a_full_disk_blocks_no_commit_and_recovers(place: Path) 
 
 
 @needs_mount
-def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(place: Path) -> None:
+def test_a_leader_whose_file_system_is_frozen_resigns_and_recovers(workdir: Path) -> None:
     """As during a virtual machine's snapshot, every writer blocks, including the event loop."""
     cluster: Cluster
-    with new_cluster(place) as cluster:
+    with new_cluster(workdir) as cluster:
         first = cluster.daemons[0]
         data_dir = first.state_dir / "cluster"
         with small_disk(data_dir):

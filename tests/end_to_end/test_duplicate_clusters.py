@@ -24,11 +24,11 @@ from tests.waiting import until
 
 
 @pytest.fixture
-def machines(place: Path) -> Iterator[list[Machine]]:
+def machines(workdir: Path) -> Iterator[list[Machine]]:
     """Two machines that list each other as peers, each with a command service."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
     peers = [{"id": f"node-{n}", "address": each} for n, each in enumerate(addresses, 1)]
-    machines = [Machine(place, each["id"], each["address"]) for each in peers]
+    machines = [Machine(workdir, each["id"], each["address"]) for each in peers]
     for machine in machines:
         cluster = {
             "enabled": True,
@@ -73,8 +73,8 @@ def impostor(address: str) -> Iterator[None]:
 
 
 def bootstrap(machine: Machine) -> None:
-    founded = machine.cli("cluster", "init", "--tls")
-    assert founded.returncode == 0, founded.stderr
+    initialized = machine.cli("cluster", "init", "--tls")
+    assert initialized.returncode == 0, initialized.stderr
     machine.start()
 
 

@@ -27,12 +27,12 @@ TURNS = {
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "curl")]
 
 
-def test_a_client_is_served_again_whatever_the_leader_lacks(place: Path) -> None:
+def test_a_client_is_served_again_whatever_the_leader_lacks(workdir: Path) -> None:
     """The faults occur one after another, on one cluster."""
-    with Scene(place, {}, {}, {}) as scene:
+    with Scene(workdir, {}, {}, {}) as scene:
         for kind in TURNS.values():
             kind.trial(scene)
-            scene.mend()
+            scene.undo_faults()
         assert scene.overlaps() == ()
 
 

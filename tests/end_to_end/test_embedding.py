@@ -50,8 +50,8 @@ def test_the_document_shows_the_example() -> None:
     assert program("docs/embedding.md", "counter.py") == COUNTER.read_text(encoding="utf-8")
 
 
-def test_the_example(place: Path) -> None:
-    with new_cluster(place, of=Counting) as cluster:
+def test_the_example(workdir: Path) -> None:
+    with new_cluster(workdir, of=Counting) as cluster:
         cluster.form()
         leader = cluster.wait_leader()
         follower = next(node for node in cluster.daemons if node is not leader)
@@ -98,8 +98,8 @@ def overlap(cluster: Cluster) -> bool:
     return any("OVERLAP" in node.log_text for node in cluster.daemons)
 
 
-def test_the_service_never_runs_twice(place: Path) -> None:
-    with new_cluster(place, of=Locking) as cluster:
+def test_the_service_never_runs_twice(workdir: Path) -> None:
+    with new_cluster(workdir, of=Locking) as cluster:
         cluster.form()
         served: list[Daemon] = []
         for _ in range(2):
@@ -114,33 +114,33 @@ def test_the_service_never_runs_twice(place: Path) -> None:
         assert not overlap(cluster)
         assert len({node.node_id for node in served}) == 2
         # Without a majority, a service that does not stop causes its process to be killed.
-        (place / "lock.stubborn").touch()
+        (workdir / "lock.stubborn").touch()
         others = [node for node in cluster.daemons if node is not leader]
         for node in others:
             node.pause()
         assert leader.process is not None
         assert leader.process.wait(10) == -signal.SIGKILL
-        (place / "lock.stubborn").unlink()
+        (workdir / "lock.stubborn").unlink()
         for node in others:
             node.resume()
         serving(cluster)
         assert not overlap(cluster)
 
 
-def test_a_service_that_blocks_the_loop_is_gone_in_time(place: Path) -> None:
+def test_a_service_that_blocks_the_loop_is_gone_in_time(workdir: Path) -> None:
     """The kernel's timer kills it, since the loop cannot even cancel it. Without the timer, two
     run."""
-    with new_cluster(place, of=Locking) as cluster:
+    with new_cluster(workdir, of=Locking) as cluster:
         cluster.form()
         for is_timed in (True, False):
             serving(cluster)
             cluster.wait_healthy()
             leader = serving(cluster)
-            (place / "lock.blocks").write_text(leader.node_id)
+            (workdir / "lock.blocks").write_text(leader.node_id)
             serving(cluster, but=leader)
-            (place / "lock.blocks").unlink()
+            (workdir / "lock.blocks").unlink()
             assert overlap(cluster) != is_timed
             assert leader.process is not None
             if is_timed:
                 assert leader.process.wait(10) == -signal.SIGKILL
-                (place / "lock.untimed").touch()
+                (workdir / "lock.untimed").touch()

@@ -1,6 +1,6 @@
 """The services of two leaders never overlap, as measured from outside on real processes.
 
-`nox -s handovers` does the same a hundred times.
+`nox -s failovers` does the same a hundred times.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from tests.end_to_end.patched import patched_tree, planted
 from tests.end_to_end.test_disk import needs_strace
 from tests.hosts import needs_hosts
 from tests.trials.failover_mutants import MUTANTS, Mutant
-from tests.trials.failovers import FAST, KINDS, HandOver, kill, measure, staged, violation
+from tests.trials.failovers import FAST, KINDS, Failover, kill, measure, staged, violation
 
 TRIALS = 1
-"""Trials of each kind. `nox -s handovers` runs many more."""
+"""Trials of each kind. `nox -s failovers` runs many more."""
 WITHOUT_WAITING = "no wait for predecessors"
 PLAIN = ("kill", "stutter", "sigterm", "transfer")
 STUBBORN = ("kill_stubborn", "transfer_stubborn", "guard")
@@ -29,12 +29,12 @@ CUT = ("kill_no_udp", "cut", "cut_incoming", "cut_outgoing")
 
 
 def exclusive(names: Sequence[str]) -> None:
-    hand_overs: dict[str, list[HandOver]] = {name: [] for name in names}
-    for name, hand_over in measure(names, TRIALS):
-        assert hand_over.overlaps == (), name
-        hand_overs[name].append(hand_over)
-    assert {name: len(each) for name, each in hand_overs.items()} == dict.fromkeys(names, TRIALS)
-    assert all(each.gap > 0 for group in hand_overs.values() for each in group)
+    failovers: dict[str, list[Failover]] = {name: [] for name in names}
+    for name, failover in measure(names, TRIALS):
+        assert failover.overlaps == (), name
+        failovers[name].append(failover)
+    assert {name: len(each) for name, each in failovers.items()} == dict.fromkeys(names, TRIALS)
+    assert all(each.gap > 0 for group in failovers.values() for each in group)
 
 
 def test_services_of_two_leaders_never_overlap() -> None:
@@ -88,5 +88,5 @@ def test_the_daemons_run_the_mutant() -> None:
 
 
 def test_without_the_wait_for_predecessors_they_overlap() -> None:
-    """The other mutants take longer: `nox -s handovers -- --mutants`."""
+    """The other mutants take longer: `nox -s failovers -- --mutants`."""
     assert violation(MUTANTS[WITHOUT_WAITING])

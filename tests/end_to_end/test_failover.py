@@ -120,8 +120,8 @@ def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(cluster: Cluster)
 
 
 @needs_hosts
-def test_a_partitioned_leader_is_replaced(place: Path) -> None:
-    with Hosts(3) as hosts, form_on_hosts(place, hosts) as cluster:
+def test_a_partitioned_leader_is_replaced(workdir: Path) -> None:
+    with Hosts(3) as hosts, form_on_hosts(workdir, hosts) as cluster:
         leader = cluster.wait_leader()
         hosts.cut(cluster.daemons.index(leader))
         next_change(cluster, without=leader)
@@ -165,10 +165,10 @@ def test_requests_that_only_the_leader_handles(cluster: Cluster) -> None:
     assert "Nothing was changed" in refused.stderr
 
 
-def test_without_a_quorum(place: Path) -> None:
+def test_without_a_quorum(workdir: Path) -> None:
     # The command line has to start within the lease.
     slow = {"leader_lease": "3s", "heartbeat_timeout": "4s", "election_timeout": "4s"}
-    with new_cluster(place, raft=slow | {"apply_timeout": "2s"}) as cluster:
+    with new_cluster(workdir, raft=slow | {"apply_timeout": "2s"}) as cluster:
         leader = cluster.form().wait_leader()
         others = [daemon for daemon in cluster.daemons if daemon is not leader]
         for daemon in others:
@@ -188,8 +188,8 @@ def test_without_a_quorum(place: Path) -> None:
 
 
 @pytest.fixture
-def patient(place: Path) -> Iterator[Cluster]:
-    with new_cluster(place, raft=PATIENT) as three:
+def patient(workdir: Path) -> Iterator[Cluster]:
+    with new_cluster(workdir, raft=PATIENT) as three:
         yield three.form()
 
 

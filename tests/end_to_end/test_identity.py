@@ -95,8 +95,8 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
         return connection.recv(1 << 16).decode(errors="replace")
 
 
-def test_each_certificate_gets_its_expected_result(place: Path) -> None:
-    with new_cluster(place, raft=PATIENT, tls=True) as cluster:
+def test_each_certificate_gets_its_expected_result(workdir: Path) -> None:
+    with new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
         lenient = cluster.daemons[2]
         config = json.loads(lenient.config.read_text())
         config["cluster"]["tls_require_names"] = False
@@ -104,11 +104,13 @@ def test_each_certificate_gets_its_expected_result(place: Path) -> None:
         leader, other, _ = cluster.form().daemons
         assert [d for d in cluster.daemons if "event=names_not_required" in d.log_text] == [lenient]
         cluster.lead_with(leader)
-        web = certified(place, "www", "no-id")
+        web = certified(workdir, "www", "no-id")
         found = [Row(WEB_SERVER, "queue_push", ask_as("node-2", web, leader, "queue_push"))]
         heard = ask_as("node-2", web, lenient, "queue_push", payload=1)
         found.append(Row(WEB_SERVER, "queue_push, of a node without tls_require_names", heard))
-        own = TlsFiles(*(place / "node-2-tls" / name for name in ("cert.pem", "key.pem", "ca.pem")))
+        own = TlsFiles(
+            *(workdir / "node-2-tls" / name for name in ("cert.pem", "key.pem", "ca.pem"))
+        )
         found += [
             Row(MEMBER, tries, ask_as("node-2", own, leader, tries.split()[0], **params))
             for tries, params in REQUESTS.items()
@@ -126,10 +128,10 @@ def test_each_certificate_gets_its_expected_result(place: Path) -> None:
 
 def invited(leader: Daemon, member: TlsFiles) -> Iterator[Row]:
     """Only the CA key can make an invitation, and it is valid for one name and address."""
-    authority = signer("authority")
+    cluster_ca = signer("authority")
     address, cluster_id = "127.0.0.1:1", leader.status()["cluster_id"]
     invitation = vouch_for(
-        KeyPair(authority.pem, authority.key_pem),
+        KeyPair(cluster_ca.pem, cluster_ca.key_pem),
         cluster_id=cluster_id,
         node_id="node-9",
         address=address,

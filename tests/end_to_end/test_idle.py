@@ -37,8 +37,8 @@ def spent(daemon: Daemon) -> Spent:
 
 
 @pytest.mark.executes
-def test_an_idle_cluster_rests(place: Path) -> None:
-    with new_cluster(place, raft=PATIENT) as cluster:
+def test_an_idle_cluster_rests(workdir: Path) -> None:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         leader = cluster.form().wait_healthy()
         time.sleep(1.0)  # Let the work from forming the cluster finish.
         log_index = leader.status()["last_index"]

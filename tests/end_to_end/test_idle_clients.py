@@ -12,7 +12,7 @@ from tests.end_to_end.vpn_network import needs_vpn
 pytestmark = [pytest.mark.netns, needs_vpn]
 
 
-def test_a_new_hub_calls_idle_clients(place):
-    with Vpn(place, raft=PATIENT) as vpn:
+def test_a_new_hub_calls_idle_clients(workdir):
+    with Vpn(workdir, raft=PATIENT) as vpn:
         vpn.fail_over("switchover")
         vpn.fail_over("kill")

@@ -1,4 +1,4 @@
-"""By invitation, one nefia.yaml and two bare directories become a cluster with TLS."""
+"""Invitations turn one nefia.yaml and two empty directories into a cluster with TLS."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def votes(machine: Machine) -> bool:
     return (machine.ask("status") or {}).get("state") in ("Follower", "Leader")
 
 
-def test_three_machines_become_a_cluster_with_tls(place: Path) -> None:
+def test_three_machines_become_a_cluster_with_tls(workdir: Path) -> None:
     *ports, listen = free_ports(4)
     addresses = [f"127.0.0.1:{port}" for port in ports]
-    machines = [Machine(place, f"node-{n}", each) for n, each in enumerate(addresses, 1)]
+    machines = [Machine(workdir, f"node-{n}", each) for n, each in enumerate(addresses, 1)]
     first, *others = machines
-    token_file = place / "token"
+    token_file = workdir / "token"
     token_file.write_text("t" * 40)
     token_file.chmod(SECRET_MODE)
     own = {"enabled": True, "node_id": "node-1"}
@@ -51,8 +51,8 @@ def test_three_machines_become_a_cluster_with_tls(place: Path) -> None:
     addressed = own | {"bind_addr": first.address, "advertise_addr": first.address}
     first.config.write_text(json.dumps({"cluster": addressed, "services": [reactor]}))
     with Cluster(list[Daemon](machines)) as cluster:
-        founded = first.cli("cluster", "init", "--tls")
-        assert founded.returncode == 0, founded.stderr
+        initialized = first.cli("cluster", "init", "--tls")
+        assert initialized.returncode == 0, initialized.stderr
         first.start()
         first.wait_ready()
         until(lambda: cluster.leader() is first, "the first leads")
@@ -70,7 +70,7 @@ def test_three_machines_become_a_cluster_with_tls(place: Path) -> None:
             token = words[-1]
             machine.start()
             until(partial(votes, machine), f"{machine.node_id} votes")
-            # The next is invited by a follower, whom the leader has to believe.
+            # A follower invites the next machine, and the leader has to trust its invitation.
             cluster.lead_with(machine)
             assert token not in first.log_text
         assert cluster.wait_healthy().status()["failure_tolerance"] == 1

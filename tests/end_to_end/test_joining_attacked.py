@@ -1,4 +1,4 @@
-"""`nefia cluster join` on a machine that is not bare, or where others have been; and relays."""
+"""`nefia cluster join` on a machine with existing or planted files, and through relays."""
 
 from __future__ import annotations
 
@@ -26,18 +26,24 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to anothe
 
 
 @pytest.fixture
-def machines(place: Path) -> Iterator[tuple[Machine, Machine]]:
-    """One that serves with TLS, whose service has a file and a script, and a bare one."""
+def machines(workdir: Path) -> Iterator[tuple[Machine, Machine]]:
+    """A serving machine with TLS, whose service has a file and a script, and an empty machine."""
     *ports, listen = free_ports(3)
-    first, second = (Machine(place, f"node-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports, 1))
-    (place / "shared").mkdir(mode=0o755)
-    token = place / "shared" / "token"
+    first, second = (
+        Machine(workdir, f"node-{n}", f"127.0.0.1:{p}") for n, p in enumerate(ports, 1)
+    )
+    (workdir / "shared").mkdir(mode=0o755)
+    token = workdir / "shared" / "token"
     token.write_text("t" * 40)
     token.chmod(0o600)
     address = {"bind_addr": first.address, "advertise_addr": first.address}
     reactor = {"name": "r", "kind": "reactor", "token_file": str(token)}
     reactor["listen"] = f"127.0.0.1:{listen}"
-    hook = {"name": "h", "kind": "hook", "on_promote": ["sh", "-c", f"true || {place}/missing.sh"]}
+    hook = {
+        "name": "h",
+        "kind": "hook",
+        "on_promote": ["sh", "-c", f"true || {workdir}/missing.sh"],
+    }
     cluster = {"enabled": True, "node_id": "node-1", **address}
     first.config.write_text(json.dumps({"cluster": cluster, "services": [reactor, hook]}))
     with Cluster([first, second]):
@@ -48,35 +54,35 @@ def machines(place: Path) -> Iterator[tuple[Machine, Machine]]:
 
 
 def invited(member: Machine, new: Machine) -> list[str]:
-    """The words of the line, behind the program's name."""
+    """Return the arguments of the printed join command."""
     answer = member.cli("cluster", "invite", new.node_id)
     assert answer.returncode == 0, answer.stderr
     return [*shlex.split(answer.stdout)[1:], "--addr", new.address]
 
 
-def test_all_that_is_in_the_way_is_named_at_once(
-    machines: tuple[Machine, Machine], place: Path
+def test_all_conflicting_files_are_named_at_once(
+    machines: tuple[Machine, Machine], workdir: Path
 ) -> None:
     first, second = machines
     line = invited(first, second)
     own = [second.config, *(second.config.with_name(name) for name in (CERT, KEY, CA))]
     for path in own:
-        path.symlink_to(place / "nowhere")
+        path.symlink_to(workdir / "nowhere")
     refused = second.cli(*line)
     assert refused.returncode == 1
     assert [path for path in own if str(path) not in refused.stderr] == []
     for path in own:
         path.unlink()
-    assert not (place / "nowhere").exists(), "nothing is written through a link"
+    assert not (workdir / "nowhere").exists(), "nothing is written through a link"
 
-    other = Machine(place, "other", "127.0.0.1:1")
+    other = Machine(workdir, "other", "127.0.0.1:1")
     other.config.write_text(json.dumps({"cluster": {"enabled": True, "node_id": "other"}}))
     lone = {"enabled": True, "node_id": "node-2", "bind_addr": "127.0.0.1:1"}
     other.config.write_text(json.dumps({"cluster": lone | {"advertise_addr": "127.0.0.1:1"}}))
     assert other.cli("cluster", "init").returncode == 0
     (other.state_dir / "cluster").rename(second.state_dir / "cluster")
-    # The machine has another file where the cluster's is: in a mount that only it sees.
-    shared = place / "shared"
+    # The machine has a different file at the cluster's path, in a mount that only it sees.
+    shared = workdir / "shared"
     mount = f"mount -t tmpfs none {shared} && echo other >{shared}/token && exec {{}}"
     command = mount.format(shlex.join(second.argv(*line)))
     refused = second.run(["unshare", "-m", "sh", "-c", command])
@@ -88,11 +94,11 @@ def test_all_that_is_in_the_way_is_named_at_once(
     assert not second.config.exists()
 
 
-def test_what_the_services_lack_is_said_at_the_end(
-    machines: tuple[Machine, Machine], place: Path
+def test_missing_requirements_of_the_services_are_reported_at_the_end(
+    machines: tuple[Machine, Machine], workdir: Path
 ) -> None:
     first, second = machines
-    says = f"programs that this machine does not have: {place}/missing.sh"
+    says = f"programs that this machine does not have: {workdir}/missing.sh"
     joined = second.cli(*invited(first, second))
     assert joined.returncode == 0
     assert says in joined.stderr
@@ -132,7 +138,7 @@ def test_a_key_that_others_may_know_is_not_taken_for_the_machines_own(
 
 @needs_root
 def test_nothing_is_written_where_others_could_change_it(
-    machines: tuple[Machine, Machine], place: Path
+    machines: tuple[Machine, Machine], workdir: Path
 ) -> None:
     first, second = machines
     line = invited(first, second)
@@ -141,17 +147,17 @@ def test_nothing_is_written_where_others_could_change_it(
     assert refused.returncode == 6
     assert f"chmod go-w {second.state_dir}" in refused.stderr
     second.state_dir.chmod(0o700)
-    (place / "shared").chmod(0o777)
+    (workdir / "shared").chmod(0o777)
     refused = second.cli(*line)
     assert refused.returncode == 6
-    assert f"chmod go-w {place}/shared" in refused.stderr
+    assert f"chmod go-w {workdir}/shared" in refused.stderr
     assert not second.config.exists()
-    (place / "shared").chmod(0o755)
+    (workdir / "shared").chmod(0o755)
     assert second.cli(*line).returncode == 0
 
 
 def relay(target: str, passes: int) -> tuple[str, threading.Thread]:
-    """Passes on so many pieces of one connection, of both sides together, and then cuts it."""
+    """Relay this many chunks of one connection, counting both directions, and then close it."""
     listener = socket.create_server(("127.0.0.1", 0))
     host, port = target.rsplit(":", 1)
 
@@ -186,7 +192,8 @@ def relay(target: str, passes: int) -> tuple[str, threading.Thread]:
 def test_a_relay_that_passes_on_only_some_messages_costs_no_invitation(
     machines: tuple[Machine, Machine],
 ) -> None:
-    """Wherever it cuts: the machine's key stays its own, and the line is good until it has come."""
+    """Wherever the relay stops, the machine keeps its key, and the invitation stays valid until it
+    has joined."""
     first, second = machines
     line = invited(first, second)
     cluster, join, address, *rest = line
@@ -206,15 +213,15 @@ def test_a_relay_that_passes_on_only_some_messages_costs_no_invitation(
 
 
 @needs_root
-def test_others_neither_read_a_secret_configuration_nor_add_an_authority(
+def test_others_neither_read_a_secret_configuration_nor_add_a_ca(
     machines: tuple[Machine, Machine],
 ) -> None:
     first, second = machines
-    first.config.chmod(0o600)  # the URL of a webhook is a secret
+    first.config.chmod(0o600)  # The URL of a webhook is a secret.
     assert second.cli(*invited(first, second)).returncode == 0
     assert second.config.stat().st_mode & 0o777 == 0o600
-    authority = second.config.with_name(CA)
-    os.chown(authority, NOBODY, -1)
+    cluster_ca = second.config.with_name(CA)
+    os.chown(cluster_ca, NOBODY, -1)
     refused = second.cli("config", "check")
     assert refused.returncode == 2
-    assert f"chown root {authority}" in refused.stderr
+    assert f"chown root {cluster_ca}" in refused.stderr

@@ -45,8 +45,8 @@ def flood(leader: Daemon) -> Counter[str]:
 
 
 @pytest.fixture
-def cluster(place: Path) -> Iterator[Cluster]:
-    with new_cluster(place, raft=PATIENT) as three:
+def cluster(workdir: Path) -> Iterator[Cluster]:
+    with new_cluster(workdir, raft=PATIENT) as three:
         yield three.form()
 
 

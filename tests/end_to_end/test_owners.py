@@ -27,9 +27,9 @@ class Files:
 
 
 @pytest.fixture
-def files(place: Path) -> Files:
-    daemon = Daemon(place, "node-1", "127.0.0.1:1")
-    hook, data = place / "promoted.sh", place / "data"
+def files(workdir: Path) -> Files:
+    daemon = Daemon(workdir, "node-1", "127.0.0.1:1")
+    hook, data = workdir / "promoted.sh", workdir / "data"
     hook.write_text("#!/bin/sh\n")
     hook.chmod(0o755)
     data.mkdir(mode=0o700)

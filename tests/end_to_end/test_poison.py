@@ -34,8 +34,8 @@ def all_run(cluster: Cluster) -> None:
     cluster.wait_equal()
 
 
-def test_crafted_snapshots_crash_no_node(place: Path) -> None:
-    with new_cluster(place, raft=PATIENT) as cluster:
+def test_crafted_snapshots_crash_no_node(workdir: Path) -> None:
+    with new_cluster(workdir, raft=PATIENT) as cluster:
         leader = cluster.form().wait_leader()
         for what, steps in CRAFTED.items():
             with pytest.raises(NefiaError):
@@ -61,8 +61,8 @@ MISTAKE = Patch(
 """A planted bug: a claim by this worker is half applied, and then raises."""
 
 
-def test_a_command_that_cannot_be_applied_crashes_no_node(place: Path) -> None:
-    with patched_tree(MISTAKE) as tree, new_cluster(place, raft=PATIENT) as cluster:
+def test_a_command_that_cannot_be_applied_crashes_no_node(workdir: Path) -> None:
+    with patched_tree(MISTAKE) as tree, new_cluster(workdir, raft=PATIENT) as cluster:
         for daemon in cluster.daemons:
             daemon.prefix = ("env", "-C", str(tree))
         leader = cluster.form().wait_leader()

@@ -44,9 +44,9 @@ STOP_BUDGET_SECONDS = 0.5
 """`heartbeat_timeout - leader_lease` of the default settings."""
 
 
-def test_events_through_failovers(place: Path) -> None:
+def test_events_through_failovers(workdir: Path) -> None:
     """On every node, each acknowledged event has exactly one task."""
-    with new_cluster(place) as cluster:
+    with new_cluster(workdir) as cluster:
         urls = with_reactors(cluster)
         cluster.form()
         beacons = Beacons(urls, BEACONS, EVENTS)
@@ -60,9 +60,9 @@ def test_events_through_failovers(place: Path) -> None:
             assert len(check(beacons, daemon)) == EVENTS
 
 
-def test_the_check_notices(place: Path) -> None:
+def test_the_check_notices(workdir: Path) -> None:
     """The check catches an acknowledgement without a task, and an event with two."""
-    with new_cluster(place, 1) as cluster:
+    with new_cluster(workdir, 1) as cluster:
         urls = with_reactors(cluster)
         daemon = cluster.form().wait_leader()
         beacons = Beacons(urls, 1, 10)
@@ -79,9 +79,9 @@ def test_the_check_notices(place: Path) -> None:
 
 
 @contextmanager
-def acting(place: Path, nodes: int) -> Iterator[tuple[Cluster, list[str]]]:
+def acting(workdir: Path, nodes: int) -> Iterator[tuple[Cluster, list[str]]]:
     """Return nodes whose rules enqueue, write a file and log, and their URLs."""
-    token_file = place / "token"
+    token_file = workdir / "token"
     token_file.touch(mode=0o600)
     token_file.write_text(f"{TOKEN[::-1]} db-*\n{TOKEN}")
     script = 'read -r event; echo "$NEFIA_NODE_ID $event" >> "$1"'.replace("$", "$$")
@@ -91,12 +91,12 @@ def acting(place: Path, nodes: int) -> Iterator[tuple[Cluster, list[str]]]:
             "match": {"type": "disk.*", "data": {"used": ">= 90"}},
             "do": [
                 {"action": "enqueue", "queue": "events", "payload": {"used": "${data.used}"}},
-                {"action": "exec", "run": ["/bin/sh", "-c", script, "sh", str(place / "said")]},
+                {"action": "exec", "run": ["/bin/sh", "-c", script, "sh", str(workdir / "said")]},
                 {"action": "alert"},
             ],
         }
     ]
-    with new_cluster(place, nodes) as cluster:
+    with new_cluster(workdir, nodes) as cluster:
         urls = with_reactors(cluster, rules=rules, token_file=str(token_file))
         yield cluster.form(), urls
 
@@ -130,8 +130,8 @@ def hear_the_end(cluster: Cluster, urls: list[str]) -> None:
     trio.run(listen)
 
 
-def test_actions_run_and_continue_on_the_next_leader(place: Path) -> None:
-    with acting(place, 3) as (cluster, urls):
+def test_actions_run_and_continue_on_the_next_leader(workdir: Path) -> None:
+    with acting(workdir, 3) as (cluster, urls):
         hear_the_end(cluster, urls)
         first = cluster.wait_leader()
         follower = next(daemon for daemon in cluster.daemons if daemon is not first)
@@ -148,7 +148,7 @@ def test_actions_run_and_continue_on_the_next_leader(place: Path) -> None:
         assert sent.returncode == 0, sent.stderr
         leader = cluster.wait_leader()
         until(lambda: {t["state"] for t in outbox(leader)} == {"done"}, "all are done")
-        lines = [line.partition(" ") for line in (place / "said").read_text().splitlines()]
+        lines = [line.partition(" ") for line in (workdir / "said").read_text().splitlines()]
         assert [node for node, _, _ in lines] == [first.node_id, leader.node_id]
         assert [json.loads(event)["id"] for _, _, event in lines] == ["one", "two"]
 
@@ -160,10 +160,10 @@ SILENT_BEACON = (
 """This beacon never answers a close, so a stopping Reactor waits for it as long as it may."""
 
 
-def test_a_deposed_leader_that_stalls_keeps_no_reactor(place: Path) -> None:
+def test_a_deposed_leader_that_stalls_keeps_no_reactor(workdir: Path) -> None:
     """The leader freezes while its services are being stopped, for longer than the stop budget."""
     with ExitStack() as stack:
-        cluster = stack.enter_context(new_cluster(place))
+        cluster = stack.enter_context(new_cluster(workdir))
         urls = with_reactors(cluster)
         leader = cluster.form().wait_leader()
         host, port = urls[cluster.daemons.index(leader)].removeprefix("ws://").split(":")
@@ -186,8 +186,8 @@ def test_a_deposed_leader_that_stalls_keeps_no_reactor(place: Path) -> None:
             until(is_gone, "nobody listens where the Reactor was", seconds=5)
 
 
-def test_the_output_of_event_send(place: Path) -> None:
-    with acting(place, 1) as (cluster, [url]):
+def test_the_output_of_event_send(workdir: Path) -> None:
+    with acting(workdir, 1) as (cluster, [url]):
         daemon = cluster.wait_leader()
         wrong = send(daemon, "--id", "a\nb")
         assert wrong.returncode == 2
@@ -196,15 +196,15 @@ def test_the_output_of_event_send(place: Path) -> None:
         refused = send(daemon, "--url", url)
         assert refused.returncode == 6
         assert "token" in refused.stderr
-        assert send(daemon, "--url", url, "--token-file", str(place / "token")).returncode == 0
+        assert send(daemon, "--url", url, "--token-file", str(workdir / "token")).returncode == 0
         daemon.kill()
         gone = send(daemon, "--url", url, "--timeout", "300ms")
         assert gone.returncode == 4
         assert "Traceback" not in wrong.stderr + refused.stderr + gone.stderr
 
 
-def test_sighup_reloads_rules(place: Path) -> None:
-    with acting(place, 1) as (cluster, _):
+def test_sighup_reloads_rules(workdir: Path) -> None:
+    with acting(workdir, 1) as (cluster, _):
         leader = cluster.wait_leader()
         config = json.loads(leader.config.read_text())
         config["services"][0]["rules"] = [
@@ -221,12 +221,12 @@ def test_sighup_reloads_rules(place: Path) -> None:
         assert {task["queue"] for task in all_tasks(leader)} == {"default"}
 
 
-def test_the_beacon_of_the_manual(place: Path) -> None:
+def test_the_beacon_of_the_manual(workdir: Path) -> None:
     """The example runs unchanged, while its Reactor is killed and returns."""
-    script = place / "beacon.py"
+    script = workdir / "beacon.py"
     script.write_text(program("docs/reactor.md", "beacon.py"))
     count = 200
-    with acting(place, 1) as (cluster, urls):
+    with acting(workdir, 1) as (cluster, urls):
         leader = cluster.wait_leader()
         with subprocess.Popen(
             [sys.executable, str(script), "disk.usage", "ws://127.0.0.1:1", *urls],
@@ -249,7 +249,7 @@ def test_the_beacon_of_the_manual(place: Path) -> None:
         assert sorted(used) == list(range(90, 90 + count))
 
 
-def test_a_webhook_receives_the_clusters_events(place: Path) -> None:
+def test_a_webhook_receives_the_clusters_events(workdir: Path) -> None:
     """The calls are signed, from a Reactor without `listen`. The webhook hangs until the leader is
     dead."""
     hook = Receiver()
@@ -258,9 +258,9 @@ def test_a_webhook_receives_the_clusters_events(place: Path) -> None:
     def hosts(name: str) -> set[str]:
         return {event["host"] for event, _ in hook.of_type(name)}
 
-    with hook.listening(), new_cluster(place, raft=PATIENT, tls=True) as cluster:
-        certified(place, "node-3", Recipe(usages=("serverAuth", "clientAuth"), valid=(-48, 1)))
-        with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(place)]}])
+    with hook.listening(), new_cluster(workdir, raft=PATIENT, tls=True) as cluster:
+        certified(workdir, "node-3", Recipe(usages=("serverAuth", "clientAuth"), valid=(-48, 1)))
+        with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(workdir)]}])
         first = kill_leader(cluster.form())
         hook.answers.set()
         leaders = {first.node_id, cluster.wait_leader().node_id}

@@ -32,8 +32,8 @@ def follow_command(text: str) -> list[str]:
     return line.split()[3:]
 
 
-def test_two_of_four_go_on_without_the_others(place: Path) -> None:
-    with new_cluster(place, 4) as cluster:
+def test_two_of_four_go_on_without_the_others(workdir: Path) -> None:
+    with new_cluster(workdir, 4) as cluster:
         cluster.form()
         first, second, third, fourth = cluster.daemons
         pushed = [first.call("queue_push", payload=number)["task"]["id"] for number in range(3)]
@@ -46,7 +46,7 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         first.kill()
         second.kill()
 
-        summary = place / "node-2.json"
+        summary = workdir / "node-2.json"
         recover(second, "--export", str(summary))
         alone = recover(first, "--plan", "--lost", "node-2", *LOST)
         assert "Voters after:     node-1\n" in alone
@@ -102,8 +102,8 @@ def test_two_of_four_go_on_without_the_others(place: Path) -> None:
         cluster.wait_equal()
 
 
-def test_a_single_node_with_a_corrupt_log_continues_with_the_rest(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
+def test_a_single_node_with_a_corrupt_log_continues_with_the_rest(workdir: Path) -> None:
+    with new_cluster(workdir, 1) as cluster:
         cluster.form()
         (alone,) = cluster.daemons
         for number in range(5):
@@ -130,8 +130,8 @@ async def overwrite(data_dir: Path, index: int) -> None:
     await store.close()
 
 
-def test_overwritten_tasks_come_back_from_the_log_that_was_set_aside(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
+def test_overwritten_tasks_come_back_from_the_log_that_was_set_aside(workdir: Path) -> None:
+    with new_cluster(workdir, 1) as cluster:
         (alone,) = cluster.form().daemons
         alone.call("queue_push", payload="kept")
         kept_index = alone.status()["commit_index"]
@@ -162,15 +162,15 @@ async def forge_term(data_dir: Path, *, entry: bool) -> None:
     await store.close()
 
 
-def test_a_cluster_with_an_absurd_term_can_be_recovered(place: Path) -> None:
-    with new_cluster(place) as cluster:
+def test_a_cluster_with_an_absurd_term_can_be_recovered(workdir: Path) -> None:
+    with new_cluster(workdir) as cluster:
         first, second, third = cluster.form().daemons
         pushed = first.call("queue_push", payload="kept")["task"]["id"]
         cluster.wait_equal()
         for daemon in (third, second, first):  # Stop the leader last, so that no other is elected.
             daemon.kill()
             trio.run(partial(forge_term, daemon.state_dir / "cluster", entry=daemon is first))
-        summary = place / "node-2.json"
+        summary = workdir / "node-2.json"
         recover(second, "--export", str(summary))
         done = recover(first, "--lost", "node-3", "--summary", str(summary))
         recover(second, *follow_command(done))

@@ -32,15 +32,15 @@ each_release = pytest.mark.parametrize("release", EXAMPLES)
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     """A leader with a Reactor, a follower, and the Reactor's URL."""
-    place = tmp_path_factory.mktemp("n")
-    (place / "token").write_text(TOKEN)
-    (place / "token").chmod(0o600)
+    workdir = tmp_path_factory.mktemp("n")
+    (workdir / "token").write_text(TOKEN)
+    (workdir / "token").chmod(0o600)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     rule = {"name": "all", "match": {"type": "disk.*"}}
     rule["do"] = [{"action": "enqueue", "queue": "events", "payload": {"used": "${data.used}"}}]
     reactor = {"name": "reactor", "kind": "reactor", "listen": address, "rules": [rule]}
-    reactor |= {"token_file": str(place / "token"), "max_connections": 10}
-    with new_cluster(place, 2, raft=PATIENT) as cluster:
+    reactor |= {"token_file": str(workdir / "token"), "max_connections": 10}
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         for daemon in cluster.daemons:
             settings = json.loads(daemon.config.read_text()) | {"services": [reactor]}
             daemon.config.write_text(json.dumps(settings))
@@ -70,17 +70,17 @@ def test_the_worker_in_python_on_a_follower(nodes, release):
 
 @each_release
 @pytest.mark.skipif(which("jq") is None, reason="the worker in shell needs jq")
-def test_the_worker_in_shell_on_a_follower(nodes, release, place):
+def test_the_worker_in_shell_on_a_follower(nodes, release, workdir):
     leader, follower, _ = nodes
     deliver = "#!/bin/sh\nexec jq -e .to\n"
-    path = install(place, worker=program(EXAMPLES[release], "worker.sh"), deliver=deliver)
+    path = install(workdir, worker=program(EXAMPLES[release], "worker.sh"), deliver=deliver)
     queue, state_dir = f"shell-{release}", str(follower.state_dir)
-    with running("worker", queue, PATH=path, NEFIA_STATE_DIR=state_dir, TMPDIR=str(place)):
+    with running("worker", queue, PATH=path, NEFIA_STATE_DIR=state_dir, TMPDIR=str(workdir)):
         assert outcomes(leader, queue, {"to": "a"}, {}) == [("done", "a"), ("dead", None)]
 
 
-def test_the_timer_script_on_both_nodes(nodes, place):
-    path = install(place, tick=program(EXAMPLES["c22b662"], "tick.sh"))
+def test_the_timer_script_on_both_nodes(nodes, workdir):
+    path = install(workdir, tick=program(EXAMPLES["c22b662"], "tick.sh"))
     for node in nodes[:2]:
         environment = os.environ | {"PATH": path, "NEFIA_STATE_DIR": str(node.state_dir)}
         subprocess.run(["tick", "ticks", str(2**32)], env=environment, check=True, timeout=60)
@@ -103,12 +103,12 @@ def test_the_beacon(nodes, release):
 @pytest.mark.parametrize(
     "text", sorted({program(e, "counter.py") for e in EXAMPLES.values()}), ids=len
 )
-def test_the_embedded_counter(text, place):
+def test_the_embedded_counter(text, workdir):
     class Counting(Daemon):
         def program(self):
             return [sys.executable, "-c", text, str(self.config)]
 
-    with new_cluster(place, 1, of=Counting) as cluster:
+    with new_cluster(workdir, 1, of=Counting) as cluster:
         node = cluster.form().wait_leader()
         answer = node.call("apply", machine="counter", command=b64encode(b"sheep").decode())
         assert b64decode(answer["result"]) == b"1"
@@ -117,7 +117,7 @@ def test_the_embedded_counter(text, place):
 
 
 @each_release
-def test_the_configuration_files_lack_only_the_files_that_they_name(release, place):
+def test_the_configuration_files_lack_only_the_files_that_they_name(release, workdir):
     node = {"enabled": True, "node_id": "node-1"}
     node |= {"bind_addr": "10.99.0.1:9700", "advertise_addr": "10.99.0.1:9700"}
     files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
@@ -126,9 +126,9 @@ def test_the_configuration_files_lack_only_the_files_that_they_name(release, pla
     mistakes = []
     for values in ours:
         values["cluster"] = node | values.get("cluster", {})
-        (place / "nefia.yaml").write_text(json.dumps(values))
+        (workdir / "nefia.yaml").write_text(json.dumps(values))
         try:
-            load(place / "nefia.yaml", state_dir=str(place), environ={}, is_root=True)
+            load(workdir / "nefia.yaml", state_dir=str(workdir), environ={}, is_root=True)
         except InvalidConfiguration as error:
             mistakes += error.details["mistakes"]
     assert [each for each in mistakes if not re.search("is not a file|No such file", each)] == []

@@ -20,8 +20,8 @@ from tests.waiting import until
 def cluster() -> Iterator[Cluster]:
     """One cluster for the tests that change nothing. Its first node stays the leader."""
     with (
-        tempfile.TemporaryDirectory(prefix="nefia-") as place,
-        new_cluster(Path(place), raft=PATIENT) as three,
+        tempfile.TemporaryDirectory(prefix="nefia-") as workdir,
+        new_cluster(Path(workdir), raft=PATIENT) as three,
     ):
         yield three.form()
 
@@ -60,8 +60,8 @@ def test_a_second_init_is_refused_and_names_the_cluster(cluster: Cluster) -> Non
     assert second.cli("cluster", "init").returncode == 5, "it belongs to the cluster by now"
 
 
-def test_init_while_the_daemon_runs(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
+def test_init_while_the_daemon_runs(workdir: Path) -> None:
+    with new_cluster(workdir, 1) as cluster:
         (node,) = cluster.daemons
         node.start()
         node.wait_ready()
@@ -82,8 +82,8 @@ def test_init_while_the_daemon_runs(place: Path) -> None:
         assert cluster_id in offline.stderr
 
 
-def test_a_waiting_node_says_how_it_is_added(place: Path) -> None:
-    with new_cluster(place, 2) as cluster:
+def test_a_waiting_node_says_how_it_is_added(workdir: Path) -> None:
+    with new_cluster(workdir, 2) as cluster:
         first, second = cluster.daemons
         first.cli("cluster", "init")
         first.start()
@@ -122,10 +122,10 @@ def test_a_node_of_another_cluster_is_not_added(cluster: Cluster, tmp_path: Path
         ]
 
 
-def test_bad_configurations_are_reported_at_once(place: Path) -> None:
-    config = place / "nefia.yaml"
+def test_bad_configurations_are_reported_at_once(workdir: Path) -> None:
+    config = workdir / "nefia.yaml"
     config.write_text("cluster:\n  enabled: true\n  node_id: a b\n  bind_adr: x\n")
-    with new_cluster(place, 1) as cluster:
+    with new_cluster(workdir, 1) as cluster:
         (node,) = cluster.daemons
         node.config = config
         for command in (("config", "check"), ("daemon",)):
@@ -137,8 +137,8 @@ def test_bad_configurations_are_reported_at_once(place: Path) -> None:
             assert "Traceback" not in checked.stderr
 
 
-def test_a_single_node_runs_without_a_cluster(place: Path) -> None:
-    with new_cluster(place, 1) as cluster:
+def test_a_single_node_runs_without_a_cluster(workdir: Path) -> None:
+    with new_cluster(workdir, 1) as cluster:
         (node,) = cluster.daemons
         node.config.write_text("cluster:\n  enabled: false\n")
         node.start()
@@ -151,8 +151,8 @@ def test_a_single_node_runs_without_a_cluster(place: Path) -> None:
         assert "cluster.enabled" in told.stderr
 
 
-def test_a_node_with_other_settings_is_warned_of(place: Path) -> None:
-    with new_cluster(place, 2) as cluster:
+def test_a_node_with_other_settings_is_warned_of(workdir: Path) -> None:
+    with new_cluster(workdir, 2) as cluster:
         first, second = cluster.daemons
         changed = json.loads(second.config.read_text())
         changed["cluster"]["raft"] = {"trailing_logs": 77}
@@ -166,16 +166,16 @@ def test_a_node_with_other_settings_is_warned_of(place: Path) -> None:
         assert "of node-2 differs from leader node-1: cluster.raft.trailing_logs" in checked.stderr
 
 
-def test_a_node_that_was_reloaded_alone_is_warned_of(place: Path) -> None:
-    with new_cluster(place, 2) as cluster:
+def test_a_node_that_was_reloaded_alone_is_warned_of(workdir: Path) -> None:
+    with new_cluster(workdir, 2) as cluster:
         cluster.form()
         second = cluster.daemons[1]
-        alike = json.loads(second.config.read_text())
+        equal = json.loads(second.config.read_text())
         [port] = free_ports(1)
         reactor = {"name": "reactor", "kind": "reactor", "listen": f"127.0.0.1:{port}"}
 
         def reload(services: list[dict[str, str]]) -> None:
-            second.config.write_text(json.dumps(alike | {"services": services}))
+            second.config.write_text(json.dumps(equal | {"services": services}))
             os.kill(second.pid, signal.SIGHUP)
 
         assert "warning" not in second.call("status")
@@ -185,9 +185,9 @@ def test_a_node_that_was_reloaded_alone_is_warned_of(place: Path) -> None:
         until(lambda: "warning" not in second.call("status"), "they are alike again")
 
 
-def test_a_reload_reports_the_settings_that_it_did_not_apply(place: Path) -> None:
+def test_a_reload_reports_the_settings_that_it_did_not_apply(workdir: Path) -> None:
     """An invalid file changes nothing, and `raft:` needs a restart. Status reports both."""
-    with new_cluster(place, 1) as cluster:
+    with new_cluster(workdir, 1) as cluster:
         cluster.form()
         (node,) = cluster.daemons
         sound = json.loads(node.config.read_text())

@@ -67,9 +67,9 @@ def pushing(cluster: Cluster, pushed: list[str]) -> Iterator[None]:
         thread.join()
 
 
-def test_a_follower_far_behind_catches_up_under_load(place: Path) -> None:
+def test_a_follower_far_behind_catches_up_under_load(workdir: Path) -> None:
     pushed: list[str] = []
-    with new_cluster(place, raft=PATIENT | OFTEN) as cluster:
+    with new_cluster(workdir, raft=PATIENT | OFTEN) as cluster:
         cluster.form()
         leader, (last, *_) = cluster.wait_leader(), cluster.daemons[::-1]
         last.kill()
@@ -86,8 +86,8 @@ def test_a_follower_far_behind_catches_up_under_load(place: Path) -> None:
         cluster.wait_healthy()
 
 
-def test_kills_at_bad_times(place: Path) -> None:
-    with new_cluster(place, raft=BY_HAND) as cluster:
+def test_kills_at_bad_times(workdir: Path) -> None:
+    with new_cluster(workdir, raft=BY_HAND) as cluster:
         cluster.form()
         first, second, third = cluster.daemons
         third.kill()
@@ -103,7 +103,7 @@ def test_kills_at_bad_times(place: Path) -> None:
         cluster.wait_equal()
         assert len(all_tasks(third)) > LARGE_TASKS
         assert not (snapshots(third) / ".incoming").exists()
-        saved_and_restored(cluster, third, place)
+        saved_and_restored(cluster, third, workdir)
 
 
 def told(daemon: Daemon) -> list[tuple[str, str, str]]:
@@ -144,8 +144,8 @@ def leader_killed_while_sending(cluster: Cluster, follower: Daemon) -> Daemon:
     return leader
 
 
-def saved_and_restored(cluster: Cluster, daemon: Daemon, place: Path) -> None:
-    file = place / "saved"
+def saved_and_restored(cluster: Cluster, daemon: Daemon, workdir: Path) -> None:
+    file = workdir / "saved"
     saved = daemon.cli("snapshot", "save", str(file))
     assert saved.returncode == 0, saved.stderr
     shown = json.loads(daemon.cli("snapshot", "inspect", str(file), "-o", "json").stdout)

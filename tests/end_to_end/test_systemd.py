@@ -65,7 +65,7 @@ class Manager:
 
 @contextmanager
 def managed(
-    place: Path,
+    workdir: Path,
     monkeypatch: pytest.MonkeyPatch,
     notify: str,
     watchdog: float = 0,
@@ -75,7 +75,7 @@ def managed(
     monkeypatch.setenv("NOTIFY_SOCKET", notify)
     if watchdog:
         monkeypatch.setenv("WATCHDOG_USEC", str(round(watchdog * 1e6)))
-    daemon = Daemon(place, "node-1", address or f"127.0.0.1:{free_ports(1)[0]}")
+    daemon = Daemon(workdir, "node-1", address or f"127.0.0.1:{free_ports(1)[0]}")
     try:
         daemon.start()
         yield daemon, manager
@@ -87,10 +87,10 @@ def managed(
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_ready_and_stopping(place: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
+def test_ready_and_stopping(workdir: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
     """The daemon is ready once it answers and listens, even before it is added to a cluster."""
-    address = f"@nefia-{os.getpid()}" if abstract else str(place / "notify")
-    with managed(place, monkeypatch, address) as (daemon, manager):
+    address = f"@nefia-{os.getpid()}" if abstract else str(workdir / "notify")
+    with managed(workdir, monkeypatch, address) as (daemon, manager):
         assert manager.next() == "READY=1"
         assert daemon.status()["state"] == "Uninitialized"
         host, port = daemon.address.rsplit(":", 1)
@@ -99,13 +99,16 @@ def test_ready_and_stopping(place: Path, monkeypatch: pytest.MonkeyPatch, abstra
         assert manager.next() == "STOPPING=1"
 
 
-def test_a_port_that_is_taken_is_waited_for(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_that_is_taken_is_waited_for(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same holds for an address that comes up late. The manager, the log and clients are
     told.
     """
     taken = socket.create_server(("127.0.0.1", 0))
     address = f"127.0.0.1:{taken.getsockname()[1]}"
-    with managed(place, monkeypatch, str(place / "notify"), address=address) as (daemon, manager):
+    with managed(workdir, monkeypatch, str(workdir / "notify"), address=address) as (
+        daemon,
+        manager,
+    ):
         why = f"cluster.bind_addr: cannot listen on {address}: Address already in use"
         assert manager.next() == f"STATUS=Waiting: {why}"
         with pytest.raises(AddressUnavailable, match=why):
@@ -117,9 +120,12 @@ def test_a_port_that_is_taken_is_waited_for(place: Path, monkeypatch: pytest.Mon
 
 
 def test_the_watchdog_is_fed_while_the_node_makes_progress(
-    place: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with managed(place, monkeypatch, str(place / "notify"), WATCHDOG_SECONDS) as (daemon, manager):
+    with managed(workdir, monkeypatch, str(workdir / "notify"), WATCHDOG_SECONDS) as (
+        daemon,
+        manager,
+    ):
         assert manager.next() == "READY=1"
         for _ in range(5):
             assert manager.next() == "WATCHDOG=1"
@@ -131,10 +137,10 @@ def test_the_watchdog_is_fed_while_the_node_makes_progress(
 
 
 async def test_without_a_pulse_nothing_is_fed(
-    place: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+    workdir: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     """An independent timer would keep feeding the watchdog while the node is stuck."""
-    manager = Manager(str(place / "notify"))
+    manager = Manager(str(workdir / "notify"))
     beats, stuck = [], trio.Event()
     told = ServiceManager({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"})
 
@@ -169,10 +175,10 @@ async def test_no_watchdog_is_fed_unless_one_is_configured(environ: dict[str, st
 
 
 def test_a_missing_manager_does_not_stop_the_daemon(
-    place: Path, monkeypatch: pytest.MonkeyPatch
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("NOTIFY_SOCKET", str(place / "nobody"))
-    daemon = Daemon(place, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
+    monkeypatch.setenv("NOTIFY_SOCKET", str(workdir / "nobody"))
+    daemon = Daemon(workdir, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
     daemon.start()
     try:
         daemon.wait_ready()
@@ -186,7 +192,7 @@ def settings(unit: Path = UNIT) -> dict[str, str]:
     return dict(line.split("=", 1) for line in lines)
 
 
-def test_the_unit_fits_the_daemon(place: Path) -> None:
+def test_the_unit_fits_the_daemon(workdir: Path) -> None:
     unit = settings()
     assert unit["Type"] == "notify"
     assert unit["NotifyAccess"] == "main"
@@ -218,8 +224,8 @@ def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_wrong_configuration_ends_with_the_status_that_is_not_restarted(place: Path) -> None:
-    daemon = Daemon(place, "node-1", "127.0.0.1:1")
+def test_a_wrong_configuration_ends_with_the_status_that_is_not_restarted(workdir: Path) -> None:
+    daemon = Daemon(workdir, "node-1", "127.0.0.1:1")
     daemon.config.write_text("cluster: {enabled: true, node-id: x}")
     assert daemon.cli("daemon").returncode == EXIT_USAGE
     until(lambda: not daemon.socket.exists(), "nothing was started")

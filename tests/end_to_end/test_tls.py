@@ -1,4 +1,4 @@
-"""TLS on real daemons: who is let in, a cluster from its first day to new certificates, abuse."""
+"""TLS on real daemons: admission, the replacement of certificates, and bad handshakes."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from tests.waiting import until
 HALF_OPEN = 500
 
 
-def test_who_is_let_in(place: Path) -> None:
-    """The only member has a certificate with its name, so that no other kind is taken."""
-    rows = tls_matrix.measure(place)
+def test_the_certificates_that_are_admitted(workdir: Path) -> None:
+    """The only member's certificate carries its id, so certificates without one are refused."""
+    rows = tls_matrix.measure(workdir)
     outcome = {(row.stranger, row.side): row.accepted for row in rows}
     expected = {
         (stranger, side): stranger in RECIPES and RECIPES[stranger].good and stranger != "no-id"
@@ -40,8 +40,8 @@ def test_who_is_let_in(place: Path) -> None:
 
 
 @pytest.fixture
-def secured(place: Path) -> Iterator[Cluster]:
-    with new_cluster(place, tls=True, raft=PATIENT) as cluster:
+def secured(workdir: Path) -> Iterator[Cluster]:
+    with new_cluster(workdir, tls=True, raft=PATIENT) as cluster:
         yield cluster.form()
 
 
@@ -57,17 +57,17 @@ def loaded(daemon: Daemon) -> int:
     return daemon.log_text.count("event=certificates_loaded")
 
 
-def renew(daemon: Daemon, place: Path, *, ca: bytes, recipe: str, hup: bool) -> None:
-    """New files, and wait until the daemon has taken them up."""
+def renew(daemon: Daemon, workdir: Path, *, ca: bytes, recipe: str, hup: bool) -> None:
+    """Write new files, and wait until the daemon has reloaded them."""
     before = loaded(daemon)
-    write(place / f"{daemon.node_id}-tls", bake(recipe, daemon.node_id), ca=ca)
+    write(workdir / f"{daemon.node_id}-tls", bake(recipe, daemon.node_id), ca=ca)
     if hup:
         os.kill(daemon.pid, signal.SIGHUP)
     until(lambda: loaded(daemon) > before, f"{daemon.node_id} takes up its certificates")
 
 
-def test_a_cluster_fails_over_and_gets_another_authority(secured: Cluster, place: Path) -> None:
-    """Formed with add-peer; then another leader; then everything about its certificates is new."""
+def test_a_cluster_fails_over_and_gets_another_ca(secured: Cluster, workdir: Path) -> None:
+    """The cluster is formed with add-peer, fails over, and then replaces all its certificates."""
     leader = secured.wait_leader()
     push(leader, "one")
     leader.kill()
@@ -81,7 +81,7 @@ def test_a_cluster_fails_over_and_gets_another_authority(secured: Cluster, place
     rounds = [(old + new, "both"), (old + new, "other-authority"), (new, "other-authority")]
     for number, (ca, recipe) in enumerate(rounds):
         for daemon in secured.daemons:
-            renew(daemon, place, ca=ca, recipe=recipe, hup=number != 1)
+            renew(daemon, workdir, ca=ca, recipe=recipe, hup=number != 1)
             push(leader, f"{number}-{daemon.node_id}")
     secured.wait_healthy()
     secured.wait_equal()
@@ -89,8 +89,8 @@ def test_a_cluster_fails_over_and_gets_another_authority(secured: Cluster, place
     assert leader.status()["term"] == term, "no election"
     assert leaderships(secured) == ended, "no lease was lost"
 
-    with shake_hands(leader, place / "stale", "both") as stale, pytest.raises(ssl.SSLError):
-        stale.recv(1)  # the authority of before is no longer one
+    with shake_hands(leader, workdir / "stale", "both") as stale, pytest.raises(ssl.SSLError):
+        stale.recv(1)  # The old CA is no longer trusted.
     for daemon in secured.daemons:
         assert "Traceback" not in daemon.log_text
         assert "not_renewed" not in daemon.log_text
@@ -110,11 +110,11 @@ def shake_hands(daemon: Daemon, directory: Path, recipe: str) -> ssl.SSLSocket:
         raise
 
 
-def test_whoever_is_no_longer_trusted_is_cut(secured: Cluster, place: Path) -> None:
-    """An authority that goes takes its connections along, not only the handshakes to come."""
+def test_a_peer_that_is_no_longer_trusted_is_disconnected(secured: Cluster, workdir: Path) -> None:
+    """Removing a CA closes its existing connections, besides refusing new ones."""
     leader = secured.wait_healthy()
     follower = next(daemon for daemon in secured.daemons if daemon is not leader)
-    renew(follower, place, ca=signer("other").pem, recipe="other-authority", hup=True)
+    renew(follower, workdir, ca=signer("other").pem, recipe="other-authority", hup=True)
     assert "no_longer_trusted=0" not in follower.log_text
     until(
         lambda: "is not signed by a CA in tls_ca_file" in leader.log_text,
@@ -124,7 +124,7 @@ def test_whoever_is_no_longer_trusted_is_cut(secured: Cluster, place: Path) -> N
     push(leader, "the others go on")
 
 
-def test_a_reload_with_the_same_files_makes_nothing_anew(secured: Cluster) -> None:
+def test_a_reload_with_the_same_files_reconnects_nothing(secured: Cluster) -> None:
     leader = secured.wait_healthy()
     before, reloads = loaded(leader), leader.log_text.count("configuration_reloaded")
     broken = leader.log_text.count("certificates have changed")
@@ -133,31 +133,31 @@ def test_a_reload_with_the_same_files_makes_nothing_anew(secured: Cluster) -> No
     assert (loaded(leader), leader.log_text.count("certificates have changed")) == (before, broken)
 
 
-def test_files_that_cannot_be_used_change_nothing(secured: Cluster, place: Path) -> None:
+def test_files_that_cannot_be_used_change_nothing(secured: Cluster, workdir: Path) -> None:
     leader = secured.wait_healthy()
     term = leader.status()["term"]
-    keys = [(place / f"{d.node_id}-tls/key.pem").read_text() for d in secured.daemons]
-    files = place / f"{leader.node_id}-tls"
+    keys = [(workdir / f"{d.node_id}-tls/key.pem").read_text() for d in secured.daemons]
+    files = workdir / f"{leader.node_id}-tls"
     (files / "key.pem").write_text("half a fi")
     os.kill(leader.pid, signal.SIGHUP)
     until(lambda: "certificates_refused" in leader.log_text, "the refusal is logged")
     warning = leader.status()["warning"]
     assert str(files / "key.pem") in warning
     assert "the previous certificates are still in use" in warning
-    certified(place, leader.node_id)
+    certified(workdir, leader.node_id)
     until(lambda: "warning" not in leader.status() or loaded(leader), "the repaired ones are used")
     assert leader.status()["term"] == term
     secured.wait_healthy()
     check_secrets(secured, keys)
 
 
-def test_status_warns_in_time(place: Path) -> None:
-    with new_cluster(place, 1, tls=True) as cluster:
+def test_status_warns_in_time(workdir: Path) -> None:
+    with new_cluster(workdir, 1, tls=True) as cluster:
         [daemon] = cluster.form().daemons
         shown = daemon.status()
         assert "warning" not in shown
         assert shown["certificate_expires_at"].endswith("Z")
-        renew(daemon, place, ca=signer("authority").pem, recipe="expired", hup=True)
+        renew(daemon, workdir, ca=signer("authority").pem, recipe="expired", hup=True)
         assert f"CN={daemon.node_id} has expired" in daemon.status()["warning"]
         assert "Certificate Expires At:" in daemon.cli("cluster", "status", "-o", "wide").stdout
         assert "has expired" in daemon.cli("cluster", "status").stderr
@@ -172,23 +172,23 @@ def test_status_warns_in_time(place: Path) -> None:
         (lambda files: files.ca.write_bytes(signer("other").pem), "is not signed by a CA"),
     ],
 )
-def test_a_daemon_that_nobody_would_accept_does_not_start(
-    place: Path, spoil: object, why: str
+def test_a_daemon_that_no_peer_would_accept_does_not_start(
+    workdir: Path, spoil: object, why: str
 ) -> None:
     assert callable(spoil)
-    files = certified(place, "node-1")
+    files = certified(workdir, "node-1")
     spoil(files)
-    daemon = Daemon(place, "node-1", "127.0.0.1:1", tls=files)
+    daemon = Daemon(workdir, "node-1", "127.0.0.1:1", tls=files)
     done = daemon.cli("daemon")
     assert done.returncode == 2
     assert why in done.stderr
     assert "Traceback" not in done.stderr
 
 
-def test_nefia_dev_with_tls(place: Path) -> None:
-    """Its nodes accept each other, and a second start finds them as they were."""
-    one, two = nodes.lay_out(place, 2, tls=True)
-    again = nodes.lay_out(place, 3, tls=False)
+def test_nefia_dev_with_tls(workdir: Path) -> None:
+    """Its nodes accept each other, and a second start keeps their certificates."""
+    one, two = nodes.lay_out(workdir, 2, tls=True)
+    again = nodes.lay_out(workdir, 3, tls=False)
     for daemon in again:
         path = daemon.directory / "nefia.yaml"
         config = load(path, state_dir=str(daemon.directory), environ={}, is_root=True)
@@ -198,18 +198,18 @@ def test_nefia_dev_with_tls(place: Path) -> None:
     assert [daemon.address for daemon in again[:2]] == [one.address, two.address]
 
 
-def test_a_node_without_tls_says_so_when_it_hears_tls(place: Path) -> None:
-    plain = Daemon(place, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
+def test_a_node_without_tls_says_so_when_it_hears_tls(workdir: Path) -> None:
+    plain = Daemon(workdir, "node-1", f"127.0.0.1:{free_ports(1)[0]}")
     with Cluster([plain]):
         plain.start()
         plain.wait_ready()
         with pytest.raises(OSError, match=r"EOF|reset|closed"):
-            shake_hands(plain, place / "stranger", "both")
+            shake_hands(plain, workdir / "stranger", "both")
         until(lambda: "this is TLS, which this node does not speak" in plain.log_text, "log")
 
 
 def check_secrets(cluster: Cluster, keys: list[str]) -> None:
-    """Nothing of the keys is in what people get to see."""
+    """Check that no output contains any part of the keys."""
     shown = "".join(
         daemon.log_text
         + daemon.cli("cluster", "status", "-o", "json").stdout
@@ -223,16 +223,16 @@ def check_secrets(cluster: Cluster, keys: list[str]) -> None:
 
 
 @pytest.fixture
-def impatient(place: Path) -> Iterator[Cluster]:
-    with new_cluster(place, tls=True, raft=PATIENT | {"transport_timeout": "2s"}) as cluster:
+def impatient(workdir: Path) -> Iterator[Cluster]:
+    with new_cluster(workdir, tls=True, raft=PATIENT | {"transport_timeout": "2s"}) as cluster:
         yield cluster.form()
 
 
 @pytest.mark.executes
-def test_half_open_slow_and_broken_handshakes_disturb_nobody(
-    impatient: Cluster, place: Path
+def test_half_open_slow_and_broken_handshakes_disturb_no_member(
+    impatient: Cluster, workdir: Path
 ) -> None:
-    """More half-open connections than are allowed; then garbage where a nefia hello belongs."""
+    """Open more half-open connections than are allowed, then send garbage in place of a hello."""
     leader = impatient.wait_healthy()
     term, ended = leader.status()["term"], leaderships(impatient)
     memory, files = memory_kib(leader.pid), open_files(leader.pid)
@@ -240,7 +240,7 @@ def test_half_open_slow_and_broken_handshakes_disturb_nobody(
         for number in range(HALF_OPEN):
             connection = stack.enter_context(dial(leader))
             if number % 3:
-                with suppress(OSError):  # the beginning of a ClientHello, and then nothing
+                with suppress(OSError):  # Send the start of a ClientHello, and nothing more.
                     connection.sendall(bytes.fromhex("16030100c8010000c40303")[: number % 11 + 1])
         until(
             lambda: open_files(leader.pid) <= files + MAX_PENDING_HANDSHAKES,
@@ -251,15 +251,15 @@ def test_half_open_slow_and_broken_handshakes_disturb_nobody(
             with suppress(OSError):
                 dripping.sendall(bytes([byte]))
             time.sleep(0.05)
-        read_to_the_end(dripping)  # each byte is progress, and yet there is an end
-        with shake_hands(leader, place / "stranger", "no-id") as secure:
+        read_to_the_end(dripping)  # The handshake times out although each byte is progress.
+        with shake_hands(leader, workdir / "stranger", "no-id") as secure:
             secure.sendall(b"\xff" * 10_000)
             with suppress(OSError):
                 assert secure.recv(1) == b""
         push(leader, "still here")
         follower = next(daemon for daemon in impatient.daemons if daemon is not leader)
         follower.kill()
-        follower.start()  # its handshakes have to come through
+        follower.start()  # Its handshakes must get through.
         impatient.wait_healthy()
         assert memory_kib(leader.pid) - memory < MAX_GROWTH_KIB
     assert leader.status()["term"] == term

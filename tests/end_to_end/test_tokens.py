@@ -88,10 +88,10 @@ def attempts(first: Machine, right: Machine, thief: Machine) -> Iterator[str]:
     yield first.cli("cluster", "invite", "node-2").stderr
 
 
-def test_each_token_gets_its_expected_result(place: Path) -> None:
+def test_each_token_gets_its_expected_result(workdir: Path) -> None:
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     first, right, thief = (
-        Machine(place / whose, node_id, address)
+        Machine(workdir / whose, node_id, address)
         for whose, node_id, address in zip(
             ("first", "right", "thief"), ("node-1", "node-2", "node-2"), addresses, strict=True
         )

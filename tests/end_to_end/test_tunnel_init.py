@@ -12,7 +12,7 @@ from ruamel.yaml import YAML
 
 from nefia.tls.tunnel_keys import new_preshared_key
 from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import FLOATING, Network, needs_wireguard
+from tests.end_to_end.tunnels import VIRTUAL_IP, Network, needs_wireguard
 from tests.hosts import Host
 from tests.trials.tunnel_peers import reaches
 from tests.waiting import until
@@ -40,7 +40,7 @@ def test_a_gateway_from_scratch(tmp_path):
         def await_hub():
             until(lambda: daemon.status()["services"][-1]["state"] == "running", "the hub runs")
 
-        where = ("--virtual-ip", f"{FLOATING}/24", "--directory", str(tmp_path))
+        where = ("--virtual-ip", f"{VIRTUAL_IP}/24", "--directory", str(tmp_path))
         nefia("tunnel", "init", "--nat", "--network", "10.77.0.0/24,fd77::/64", *where)
         with Cluster([daemon]).form():
             await_hub()

@@ -157,9 +157,9 @@ def test_upgrade_while_changes_go_on(cluster: Cluster) -> None:
         cluster.wait_equal()
 
 
-def test_without_the_level_an_older_node_cannot_go_on(place: Path) -> None:
+def test_without_the_level_an_older_node_cannot_go_on(workdir: Path) -> None:
     """The previous test would fail this way if a leader did not wait for the feature level."""
-    with patched_tree(*NEWER_BUILD, UNGATED) as new, new_cluster(place, 2) as cluster:
+    with patched_tree(*NEWER_BUILD, UNGATED) as new, new_cluster(workdir, 2) as cluster:
         leader, follower = cluster.form().daemons
         run_from(new, follower)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.end_to_end.floating import on_one_host
+from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.hosts import Hosts, needs_hosts
 from tests.waiting import until
 

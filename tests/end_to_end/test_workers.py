@@ -161,8 +161,10 @@ def other_leader(cluster: Cluster, old: Daemon) -> Daemon | None:
 
 def test_no_task_is_lost_and_no_token_has_two_holders(cluster: Cluster) -> None:
     ledger = Ledger()
-    habits = ["good", "good", "dead", "late", "late", "stubborn"]
-    workers = [Worker(cluster, ledger, behaviour, seed) for seed, behaviour in enumerate(habits)]
+    behaviours = ["good", "good", "dead", "late", "late", "stubborn"]
+    workers = [
+        Worker(cluster, ledger, behaviour, seed) for seed, behaviour in enumerate(behaviours)
+    ]
     push_all(cluster)
     for worker in workers:
         worker.start()

@@ -34,7 +34,7 @@ class Pattern:
     streams: bool
 
 
-HABITS = {
+PATTERNS = {
     "download": Pattern(client_sends=False, streams=True),
     "upload": Pattern(client_sends=True, streams=True),
     "idle, client first": Pattern(client_sends=True, streams=False),
@@ -102,7 +102,7 @@ class Traffic(Opened):
 
     def open(self, stack: ExitStack) -> None:
         for way, target in self._targets.items():
-            for name, pattern in HABITS.items():
+            for name, pattern in PATTERNS.items():
                 client, server = self._connect(stack, target)
                 ends = (client, server) if pattern.client_sends else (server, client)
                 self.all[way, name] = Connection(*ends, pattern.streams)

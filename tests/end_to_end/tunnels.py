@@ -23,7 +23,7 @@ from attrs import frozen
 from tests.hosts import TOOLS, Host, Switch, needs
 from tests.opened import Opened
 
-FLOATING = "10.231.8.10"
+VIRTUAL_IP = "10.231.8.10"
 HUB_IN_TUNNEL = "10.77.0.1"
 PORT = 51820
 PING_SECONDS = 0.05
@@ -138,7 +138,7 @@ class Network(Opened):
         }
         return write_tunnel(self._directory / "hub", interface, *peers)
 
-    def bring_up_remotes(self, endpoint: str = FLOATING) -> None:
+    def bring_up_remotes(self, endpoint: str = VIRTUAL_IP) -> None:
         for number, (host, keys) in enumerate(zip(self.remotes, self.remote_keys, strict=True)):
             path = write_tunnel(
                 self._directory / f"remote-{number}",

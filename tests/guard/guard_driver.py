@@ -1,4 +1,4 @@
-"""A real guard process, and the daemon's end of its connection in the test's hands."""
+"""Runs a real guard process, with the test playing the daemon on its connection."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ def hook(on_promote: str, on_demote: str = "true", *, name: str = "hook") -> Hoo
 
 
 class GuardProcess:
-    """Without `listens`, one that a daemon has started, and that daemon's end of the connection."""
+    """A guard process and the daemon's end of its connection.
+
+    Without `listens`, the guard inherits the connection, as when a daemon starts it.
+    """
 
     def __init__(self, state_dir: Path, *, listens: bool = False) -> None:
         self.state_dir = state_dir
@@ -71,7 +74,7 @@ class GuardProcess:
             self.connection.close()
 
     def connect(self) -> None:
-        """To one that listens."""
+        """Connect to a guard that listens."""
         path = self.state_dir / SOCKET_NAME
 
         def connected() -> bool:
@@ -87,13 +90,13 @@ class GuardProcess:
 
         until(connected, "a guard that listens")
 
-    # What is said.
+    # Messages.
 
     def send(self, message: ToGuard) -> None:
         self.connection.send(encode(message))
 
     def receive(self, kind: type[M]) -> M:
-        """The next of that kind; others are kept."""
+        """Return the next message of that kind, and keep the others for later."""
         for message in self._unread:
             if isinstance(message, kind):
                 self._unread.remove(message)
@@ -111,7 +114,7 @@ class GuardProcess:
         return self._seq
 
     def ask(self, make: Callable[[int], ToGuard]) -> str:
-        """The error in the answer."""
+        """Send a request, and return the error in its answer."""
         seq = self.next_seq()
         self.send(make(seq))
         while (answer := self.receive(Answered)).seq != seq:
@@ -133,7 +136,7 @@ class GuardProcess:
             pass
 
     def begin(self, term: int = 1, *, lease: float = 60.0, budget: float = 0.5) -> str:
-        """Durations in seconds."""
+        """Begin a tenure. Durations are in seconds."""
         return self.ask(lambda seq: Begin(seq, term, boottime() + lease, budget))
 
     def renew(self, lease: float) -> None:
@@ -162,7 +165,7 @@ class GuardProcess:
 
 @contextmanager
 def guard(state_dir: Path, *, listens: bool = False) -> Iterator[GuardProcess]:
-    """Ready for a tenure; gone in the end, with all that it has started."""
+    """Yield a guard that is ready for a tenure. On exit it ends, with all that it has started."""
     running = GuardProcess(state_dir, listens=listens)
     try:
         if listens:

@@ -1,4 +1,4 @@
-"""The safety rules of the guard's machine, each taken away by a change of its source."""
+"""The safety rules of the guard's state machine, each removed by patching its source."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _MODULES = {"state_machine": state_machine, "lifecycle": lifecycle}
 
 @frozen
 class Mutant:
-    """In `module` every `old` becomes `new`."""
+    """Replaces every `old` in `module` by `new`."""
 
     rule: str
     module: str
@@ -115,7 +115,7 @@ MUTANTS = (
 
 
 def mutated(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> type[TenureMachine]:
-    """The machine without that rule."""
+    """Return the state machine without the mutant's rule."""
     broken = _compiled(mutant.module, (mutant.old, mutant.new))
     if mutant.module == "state_machine":
         return _machine(broken)
@@ -136,7 +136,7 @@ def _compiled(name: str, change: tuple[str, str]) -> ModuleType:
         assert change[0] in source
     module = ModuleType(original.__name__)
     monkey = sys.modules.get(original.__name__)
-    sys.modules[original.__name__] = module  # attrs looks its classes' module up
+    sys.modules[original.__name__] = module  # attrs looks up the module of its classes.
     try:
         exec(compile(source.replace(*change), f"<{name} without a rule>", "exec"), module.__dict__)
     finally:

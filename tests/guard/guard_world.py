@@ -1,6 +1,6 @@
-"""A simulated machine around the guard (processes, links, a daemon, time), and the invariants.
+"""Simulates the guard's surroundings (processes, links, a daemon, time), and checks invariants.
 
-The checks go by what the world sees, not by what the guard's machine believes.
+The checks use the simulated world's state, and not the state machine's view of it.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from nefia.guard.state_machine import TenureMachine
 
 NAMES = ("app", "link", "hook")
 STARTING = frozenset({"start", "main", "leftover", "link"})
-"""The steps that only a lease allows."""
+"""The steps that require a lease."""
 CLEANING = frozenset({"after", "leftover"})
 GRACE_SECONDS = 0.02
-"""What a guard that is awake may take for the end by force."""
+"""The time that a running guard may take to fence."""
 UNKILLABLE_SECONDS = 0.4
 STOP_TIMEOUT = 1.0
 MAX_ROUNDS = 1000
@@ -60,7 +60,7 @@ class Process:
 
 @define(eq=False)
 class Daemon:
-    """What the world knows of the tenure, by what was said in both directions."""
+    """The world's view of the tenure, derived from the messages in both directions."""
 
     connected: bool = False
     seq: int = 0
@@ -68,14 +68,14 @@ class Daemon:
     done_begins: list[int] = field(factory=list)
     newest_term: int = -1
     lease_end: float = -math.inf
-    """That the guard has acknowledged, or has been told and may go by."""
+    """The lease end that the guard has acknowledged, or has been sent and may use."""
     ended_at: float = math.inf
     budget: float = 0.5
 
 
 @define(eq=False)
 class Program:
-    """The process of a daemon, which may outlive its connection. `lives`: whether it runs."""
+    """A daemon's process, which may outlive its connection. `lives` is true while it runs."""
 
     lives: bool = True
 
@@ -87,15 +87,15 @@ class World:
         self.machine = (machine or TenureMachine)(self.now, self.new_secret)
         self.program = Program(lives=False)
         self.secrets: list[bytes] = []
-        self.pledged: dict[str, Program] = {}
-        """Of each tenure that has begun, who had it."""
+        self.commitments: dict[str, Program] = {}
+        """Maps each tenure's commitment to the daemon process that held the tenure."""
         self.proven = 0
         self.processes: list[Process] = []
         self.links: set[str] = set()
         self.daemon = Daemon()
         self.log: list[str] = []
         self.late = False
-        """Whether the guard has not run for a while, so that it cannot have kept its times."""
+        """True if the guard has not run for a while, and so cannot have met its deadlines."""
 
     # Time.
 
@@ -103,7 +103,7 @@ class World:
         self.log.append(f"{self.now:9.4f} {text}")
 
     def advance(self, seconds: float) -> None:
-        """The guard is awake: it is called whenever it wants to be."""
+        """Advance the time, and call the guard at each of its deadlines."""
         until = self.now + seconds
         for _ in range(MAX_ROUNDS):
             due = self.machine.deadline
@@ -135,7 +135,7 @@ class World:
         raise Violation("it does not settle")
 
     def work(self) -> None:
-        """What takes the driver a moment; now and then a long one."""
+        """Occasionally let a step of the driver take some time."""
         if self.random.random() < 0.02:
             self.now += self.random.choice([0.001, 0.01, 0.3])
             self.late = True
@@ -251,7 +251,7 @@ class World:
         return self.daemon.seq
 
     def act(self) -> None:
-        """Something happens."""
+        """Perform one random event."""
         daemon, random = self.daemon, self.random
         if not daemon.connected:
             choices: list[Callable[[], Any]] = [self.connect, self.processes_end, self.program_ends]
@@ -292,7 +292,7 @@ class World:
             self.program_ends()
 
     def program_ends(self) -> None:
-        """Later than its connection, if that was cut."""
+        """End the daemon's process, which may happen after its connection has closed."""
         if self.program.lives and not self.daemon.connected:
             self.say("the daemon's process has ended")
             self.program.lives = False
@@ -332,7 +332,7 @@ class World:
         self.machine.begin(self.now, seq, term=term, lease_end=lease_end, stop_budget=budget)
 
     def renew(self) -> None:
-        """What the guard is told counts from then on, acknowledged or not."""
+        """A renewal counts from when it is sent, acknowledged or not."""
         lease_end = self.now + self.random.choice([0.1, 0.3, 0.5])
         if self.has_lease:
             self.daemon.lease_end = max(self.daemon.lease_end, lease_end)
@@ -370,7 +370,7 @@ class World:
     # Processes.
 
     def processes_end(self) -> None:
-        """Those that are to end, as most do."""
+        """Let some of the short-lived commands exit."""
         failed = self.random.random() < 0.3
         self.end(lambda p: p.what != "main" and self.random.random() < 0.5, failed)
 
@@ -378,27 +378,27 @@ class World:
         self.end(lambda p: p.what == "main")
 
     def escape(self) -> None:
-        """A process gets a child that nobody can tell whose it is, or that ignores SIGTERM."""
+        """Fork a child that ignores SIGTERM, and that may not be attributable to any service."""
         for process in self.processes[:1]:
             child = evolve(process, number=None, ignores_term=True)
             child.run = self.random.choice([0, process.run])
             self.processes.append(child)
 
-    # What must hold.
+    # Invariants.
 
     def new_secret(self) -> bytes:
         self.secrets.append(self.random.randbytes(SECRET_BYTES))
         return self.secrets[-1]
 
     def prove(self, secret: bytes) -> None:
-        """It stands for the one tenure that it was pledged for, which has to be over for good."""
+        """Check a proof. The tenure of its commitment must be over for good."""
         self.say("proves that the tenure is over")
         self.proven += 1
         if self.processes or self.links:
             raise Violation("it is proven to be over while something is left")
-        if commitment_of(secret) not in self.pledged:
+        if commitment_of(secret) not in self.commitments:
             raise Violation("a tenure is proven to be over that has never begun here")
-        if self.pledged[commitment_of(secret)].lives:
+        if self.commitments[commitment_of(secret)].lives:
             raise Violation("a tenure is proven to be over whose daemon lives")
 
     def hear(self, message: FromGuard) -> None:
@@ -410,12 +410,12 @@ class World:
             case LeaseHeld(lease_end):
                 if lease_end > self.daemon.lease_end:
                     raise Violation("a lease is acknowledged that nobody has given")
-            case Pledged(pledge):
-                if pledge in self.pledged:
+            case Pledged(commitment):
+                if commitment in self.commitments:
                     raise Violation("two tenures have one pledge")
-                if pledge in map(bytes.hex, self.secrets):
+                if commitment in map(bytes.hex, self.secrets):
                     raise Violation("the secret has left the guard")
-                self.pledged[pledge] = self.program
+                self.commitments[commitment] = self.program
             case Over():
                 if self.processes or self.links:
                     raise Violation("it is said to be over while something is left")
@@ -433,7 +433,7 @@ class World:
                 raise Violation(f"{process.what} of {process.service} outlives its tenure")
 
     def finish(self) -> None:
-        """In the end the daemon has gone, and nothing is left."""
+        """Disconnect the daemon, and check that nothing is left running."""
         if self.daemon.connected:
             self.disconnect()
         self.settle()
@@ -444,7 +444,7 @@ class World:
 
 
 def simulate(seed: int, steps: int, machine: type[TenureMachine] | None = None) -> World:
-    """Raises Violation, with what happened."""
+    """Run one seed. Raises Violation, with the last events as a note."""
     world = World(seed, machine)
     try:
         for _ in range(steps):

@@ -1,7 +1,7 @@
-"""Performs one plan on a test host, step by step as it is told, without a state machine.
+"""Performs one service's plan on a test host, step by step, without a state machine.
 
-python -m tests.guard.plan_runner '{"kind": "address", ...}' reads words from its input
-and writes one JSON value for each. The kinds' own values stand where the network of a test is.
+`python -m tests.guard.plan_runner '{"kind": "address", ...}'` reads one command a line from its
+input, and writes one JSON value for each. The argument holds the service's settings.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RENEWAL_SECONDS = 0.1
 
 
 class Runner(Opened):
-    """A plan on a host, in a process there."""
+    """Runs a plan in a process on a host."""
 
     def __init__(self, host: Host, **values: Any) -> None:
         self.process = host.start(
@@ -52,7 +52,7 @@ class Runner(Opened):
         self.process.communicate()
 
     def __call__(self, *words: str) -> Any:
-        """What the word gave; for steps, the seconds they took."""
+        """Send a command, and return its result. For steps, that is the seconds that they took."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(" ".join(words) + "\n")
@@ -99,7 +99,7 @@ def _plan(values: dict[str, Any]) -> Plan:
     plan = wireguard.plan_of(config, build_hook_script(config, hub))
 
     def fence() -> None:
-        """As a guard does: again and again, until nothing is there."""
+        """Repeat the fence until the link is gone, as a guard does."""
         while plan.fence() or plan.is_present():
             time.sleep(0.005)
 
@@ -118,14 +118,14 @@ def _obey(plan: Plan, words: list[str]) -> Any:
         case ["fence"]:
             return _perform([Do("fence", plan.fence)])
         case ["reload"]:
-            return _perform(plan.start[-1:])  # the daemon's part, again
+            return _perform(plan.start[-1:])  # Repeat the daemon's part.
         case [name]:
             return _perform(getattr(plan, name))
     raise OSError(f"what is {words}?")
 
 
 def main() -> None:
-    """`lease SECONDS` renews by itself from then on; `lease 0` no more."""
+    """After `lease SECONDS` the runner renews the lease by itself, until `lease 0`."""
     plan = _plan(json.loads(sys.argv[1]))
     lease = 0.0
     while True:

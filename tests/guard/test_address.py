@@ -29,7 +29,7 @@ def hexadecimal(*parts: str) -> str:
 
 
 def test_gratuitous_arp_is_a_request_and_a_reply() -> None:
-    """RFC 826 for the fields; both have the address as sender's and target's."""
+    """RFC 826 gives the fields. Both frames have the address as sender and as target."""
     to_all = "ffffffffffff 02aabbccddee 0806 0001 0800 06 04"
     sender, target = "02aabbccddee c000020a", "c000020a"
     assert [frame.hex() for frame in arp_frames(packed("192.0.2.10"), MAC)] == [
@@ -39,7 +39,7 @@ def test_gratuitous_arp_is_a_request_and_a_reply() -> None:
 
 
 def test_an_unsolicited_advertisement_overrides() -> None:
-    """RFC 4861, sections 4.4 and 7.2.6; the checksum worked out by hand."""
+    """See RFC 4861, sections 4.4 and 7.2.6. The expected checksum is a literal."""
     source, everyone = "20010db8000000000000000000000010", "ff020000000000000000000000000001"
     frame = advertisement_frame(packed("2001:db8::10"), MAC, is_router=False)
     assert frame.hex() == hexadecimal(
@@ -50,7 +50,7 @@ def test_an_unsolicited_advertisement_overrides() -> None:
 
 
 def checksum(source: str, everyone: str) -> int:
-    """RFC 8200, section 8.1, over the sixteen-bit words as they are written."""
+    """Compute the checksum of RFC 8200, section 8.1, over the sixteen-bit words."""
     text = source + everyone + "00000020" + "0000003a" + "8800" + "20000000" + source
     text += "0201" + "02aabbccddee"
     total = sum(int(text[at : at + 4], 16) for at in range(0, len(text), 4))
@@ -58,7 +58,7 @@ def checksum(source: str, everyone: str) -> int:
 
 
 class Recorded:
-    """A plan on a clock of the test's, whose requests to the kernel are only noted."""
+    """A plan on the test's clock, whose requests to the kernel are only recorded."""
 
     def __init__(self, monkeypatch, **values):
         self.now = 0.0
@@ -188,7 +188,7 @@ def test_it_comes_and_goes(virtual_ip: str) -> None:
                 run("start")
                 assert run("present") is True
                 assert f"{virtual_ip} " in host.run("ip", "address")
-                run("start")  # also where it is there
+                run("start")  # Starting works even if the address is already there.
                 run(end)
                 assert run("present") is False
                 assert virtual_ip not in host.run("ip", "address")
@@ -197,7 +197,7 @@ def test_it_comes_and_goes(virtual_ip: str) -> None:
 
 
 @needs_hosts
-def test_what_an_earlier_guard_left_is_removed() -> None:
+def test_leftovers_of_an_earlier_guard_are_removed() -> None:
     with Switch() as switch, Host() as host:
         switch.plug_in(host, "10.231.8.1/24")
         host.run("ip", "address", "add", VIRTUAL_IP, "dev", "eth0")
@@ -223,7 +223,7 @@ def test_without_its_interface_it_does_not_start() -> None:
 @pytest.mark.parametrize("virtual_ip", [VIRTUAL_IP, VIRTUAL_IP_6])
 @pytest.mark.parametrize("is_announced", [True, False])
 def test_a_neighbour_follows(virtual_ip: str, is_announced: bool) -> None:
-    """Without the announcement it goes on sending to where the address was."""
+    """Without the announcement, the neighbour keeps sending to the address's old host."""
     ip = virtual_ip.partition("/")[0]
     with three_hosts() as (first, second, neighbour):
         with Runner(first, kind="address", address=virtual_ip, interface="eth0") as run:

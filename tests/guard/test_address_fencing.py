@@ -1,4 +1,4 @@
-"""Virtual IPs in a real kernel: the lease, the lifetime, routes, and exactly what is removed."""
+"""Virtual IPs in a real kernel: the lease, the lifetime, routes, and exact removal."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Lan:
         return run
 
     def addresses(self):
-        """Those of the node with global scope, with their interfaces."""
+        """Return the node's global addresses, with their interfaces."""
         return [
             (link["ifname"], each["local"])
             for link in json.loads(self.ip("-json address"))
@@ -60,7 +60,8 @@ class Lan:
         return sorted(self.addresses()), lasting, self.node.run("nft", "list", "ruleset")
 
     def answers(self, ip):
-        """Whether the neighbour learns the node's MAC for `ip`, and whether a ping comes back."""
+        """Return whether the neighbour learns the node's MAC for `ip`, and whether a ping is
+        answered."""
         self.neighbour.run("ip", "neighbour", "flush", "all", "nud", "all")
         self.neighbour.run("ping", "-c1", "-W0.1", ip, check=False)
         mac = mac_of(self.node)
@@ -76,7 +77,7 @@ def lan():
 
 
 def freeze(lan, run, *, keep_lifetime=False):
-    """Renew no more. Unless the lifetime is kept, only nftables can silence the addresses."""
+    """Stop renewing. Unless the lifetime is kept, only nftables can silence the addresses."""
     run("lease", "0")
     if not keep_lifetime:
         for each in BOTH:
@@ -165,7 +166,7 @@ print(plan.is_present(), [monitor._examine([config], False)[0] for _ in range(2)
 
 def test_a_standby_on_the_same_machine_leaves_the_leaders_addresses_alone(lan) -> None:
     run = lan.start(lease="60")
-    run("lease", "0")  # Else it would put them back.
+    run("lease", "0")  # Otherwise it would add them again.
     assert lan.node.run(sys.executable, "-c", STANDBY, *BOTH) == "False [[], []]\n"
     assert [lan.has(V4), lan.has(V6)] == [True, True]
     assert lan.node.run("nft", "list", "tables").count("nefia_ip_") == 2

@@ -1,4 +1,5 @@
-"""Each service has a cgroup, which holds the processes that nobody could find in /proc."""
+"""Each service has a cgroup, which holds even the processes that a search of /proc cannot
+attribute."""
 
 from __future__ import annotations
 
@@ -50,7 +51,7 @@ def other_cgroup() -> Iterator[Path]:
 
 
 def start_hidden(process: GuardProcess) -> int:
-    """A process that has left its session and parent and has cleared its environment."""
+    """Start a process that leaves its session and parent, and clears its environment."""
     assert process.begin() == ""
     assert process.start(shell(detaching(process.state_dir / "pid", "unmarked"))) == ""
     pid_in(process.state_dir / "pid.main")
@@ -102,7 +103,7 @@ def test_the_daemon_kills_the_cgroup_of_a_dead_guard(tmp_path: Path) -> None:
 
 
 def test_a_process_that_moves_out_is_still_found(tmp_path: Path, other_cgroup: Path) -> None:
-    """As `su` does. Its parent stays inside."""
+    """`su` does this. Its parent stays in the cgroup."""
     moves = f"echo 0 > {other_cgroup}/cgroup.procs; echo $$ > {tmp_path}/pid; exec sleep 100"
     with guard(tmp_path) as process:
         assert process.begin() == ""

@@ -28,7 +28,7 @@ sys.stdin.read()
 
 @pytest.fixture
 def running(tmp_path: Path) -> Iterator[GuardProcess]:
-    """One that listens, and has no daemon."""
+    """A guard that listens, and has no daemon yet."""
     with guard(tmp_path, listens=True) as process:
         process.connection.close()
         yield process
@@ -44,7 +44,8 @@ def member() -> Iterator[socket.socket]:
 
 @contextmanager
 def daemon_of(running: GuardProcess) -> Iterator[None]:
-    """A process that the guard takes for its daemon, though the test speaks; it ends after this."""
+    """A process that the guard takes for its daemon while the test speaks. It exits with the
+    context."""
     running.connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     running.connection.settimeout(LIMIT_SECONDS)
     fd, path = running.connection.fileno(), running.state_dir / SOCKET_NAME
@@ -62,17 +63,17 @@ def test_the_secret_comes_after_the_clean_up(
     with daemon_of(running):
         running.send(Recipients([member.getsockname()]))
         assert running.begin() == ""
-        pledge = running.receive(Pledged).pledge
+        commitment = running.receive(Pledged).pledge
         assert running.start(hook("true", f"sleep 0.1; touch {tmp_path}/demoted")) == ""
     running.connection.close()
-    assert commitment_of(member.recv(SECRET_BYTES)) == pledge
+    assert commitment_of(member.recv(SECRET_BYTES)) == commitment
     assert (tmp_path / "demoted").exists()
 
 
 def test_the_end_of_one_daemon_is_not_taken_for_that_of_the_next(
     running: GuardProcess, member: socket.socket
 ) -> None:
-    """The guard hears of both at once, and the new pidfd gets the number of the old one."""
+    """The guard learns of both at once, and the new pidfd gets the number of the old one."""
     state = Path(f"/proc/{running.process.pid}/status")
     with daemon_of(running):
         running.process.send_signal(signal.SIGSTOP)

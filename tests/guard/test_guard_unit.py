@@ -82,8 +82,8 @@ def test_a_wrong_configuration_ends_with_the_status_that_is_not_restarted(tmp_pa
 
 
 @needs_hosts
-def test_a_restart_cleans_up_though_the_file_has_got_a_mistake(tmp_path: Path) -> None:
-    """Else the address of a guard that was killed would stay, beside the next leader's."""
+def test_a_restart_cleans_up_even_if_the_file_has_become_invalid(tmp_path: Path) -> None:
+    """Otherwise a killed guard's address would stay, beside the next leader's."""
     left = "10.99.0.10/24"
     argv = command(tmp_path, [{"name": "a", "kind": "address", "address": left, "interface": "lo"}])
 

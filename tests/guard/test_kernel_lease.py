@@ -1,4 +1,4 @@
-"""The lease in the kernel: what nft is told, and an element that lasts as long as it is renewed."""
+"""The lease in nftables: the messages sent, and a set element that lasts while it is renewed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.hosts import Host, needs_hosts
 
 PORT = 51820
 BATCH_BYTES = 20
-"""The message that begins a batch, and the one that ends it."""
+"""The size of the message that begins a batch, and of the one that ends it."""
 HEAD = f"""
 import time
 from nefia.guard.linux.syscalls import boottime as now
@@ -32,7 +32,7 @@ def host() -> Iterator[Host]:
 
 
 def element(host: Host) -> dict[str, Any] | None:
-    """The one in the set: `timeout` and `expires` in whole seconds."""
+    """Return the set's element, with `timeout` and `expires` in whole seconds."""
     answer = json.loads(host.run("nft", "-j", "list", "set", "inet", "nefia_wg0", "lease"))
     [found] = [each["set"] for each in answer["nftables"] if "set" in each]
     elements = [each["elem"] for each in found.get("elem", [])]
@@ -93,8 +93,8 @@ SOURCE_RULES = """
         ("2001:db8::10", SOURCE_RULES % {"ip": "ip6", "source": "2001:db8::10"}),
     ],
 )
-def test_nft_reads_back_what_was_meant(host: Host, source: str | None, rule: str) -> None:
-    """Also in place of an old table."""
+def test_nft_reads_back_the_intended_rules(host: Host, source: str | None, rule: str) -> None:
+    """That also holds when it replaces an old table."""
     program = f"lease = KernelLease('wg0', {PORT}, {source!r})\nlease.make()\nlease.make()"
     perform(host, program)
     assert host.run("nft", "list", "ruleset") == IN_NFTS_WORDS % rule
@@ -108,7 +108,7 @@ def test_nft_can_say_every_name(host: Host, interface: str) -> None:
 
 
 def test_a_renewal_empties_the_set_first() -> None:
-    """A mere second add would leave the old end, before Linux 6.12: this kernel may not show it."""
+    """Before Linux 6.12, a second add alone keeps the old expiry. This kernel may not show that."""
     messages = LeaseMessages("wg0", PORT, None)
     assert messages.silence[BATCH_BYTES:-BATCH_BYTES] in messages.renew(1)
 
@@ -171,7 +171,7 @@ def test_a_lease_from_before_the_table_is_applied(host: Host) -> None:
 
 @needs_hosts
 def test_a_flushed_ruleset_is_restored_by_the_next_renewal(host: Host) -> None:
-    """Reloading a firewall begins with that."""
+    """Reloading a firewall begins with such a flush."""
     flush = "import subprocess\nsubprocess.run(['nft', 'flush', 'ruleset'], check=True)\n"
     perform(host, f"lease.renew(now() + 5)\n{flush}lease.renew(now() + 5)\nassert lease.is_held")
     assert element(host)

@@ -18,13 +18,13 @@ DO = (
     ("then", "code"),
     [
         ("os.kill(os.getpid(), signal.SIGSTOP)", -signal.SIGKILL),
-        ("10 ** 10 ** 8", -signal.SIGKILL),  # with the interpreter's lock, for half a minute
+        ("10 ** 10 ** 8", -signal.SIGKILL),  # This holds the GIL for half a minute.
         ("timer.set(-math.inf); time.sleep(60)", -signal.SIGKILL),
         ("timer.set(boottime() + 60); time.sleep(0.4)", 0),
         ("timer.set(math.inf); time.sleep(0.4)", 0),
         ("timer.close(); time.sleep(0.4)", 0),
     ],
 )
-def test_whatever_the_process_does(then: str, code: int) -> None:
+def test_the_timer_kills_the_process_whatever_it_does(then: str, code: int) -> None:
     done = subprocess.run([sys.executable, "-c", DO.format(then)], check=False, timeout=30)
     assert done.returncode == code

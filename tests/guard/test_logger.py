@@ -1,4 +1,4 @@
-"""What the guard's log may hold, beside that of the daemon (tests/daemon/test_logs.py)."""
+"""Escaping in the guard's log. tests/daemon/test_logs.py covers the daemon's."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nefia.guard import logger
 
 
 @pytest.mark.parametrize("environ", [{}, {"JOURNAL_STREAM": "8:1"}, {"NEFIA_LOG": "json"}])
-def test_nothing_that_a_command_prints_speaks_to_a_terminal(
+def test_nothing_that_a_command_prints_controls_a_terminal(
     monkeypatch: pytest.MonkeyPatch, environ: dict[str, str]
 ) -> None:
     read_end, write_end = os.pipe()

@@ -1,4 +1,4 @@
-"""A real guard with real processes: whatever they do, they end when they have to."""
+"""A real guard with real processes, which end on time however they behave."""
 
 from __future__ import annotations
 
@@ -47,16 +47,18 @@ script = f"echo $$ > {sys.argv[1]}; exec sleep 1000"
 os.closerange(3, 100)
 os.execve("/bin/sh", ["sh", "-c", script], environment)
 """
-"""Becomes a daemon of its own, as in days of old, and writes its number."""
+"""This program daemonizes in the classic way, and writes its pid."""
 
 
 NO_CGROUPS = "launch.cgroups.directory_of = lambda pid: open('/no/cgroup')"
-"""For `without`."""
+"""An argument for `without`."""
 
 
 @pytest.fixture(params=["cgroups", "proc"])
 def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Guards use cgroups if they can, and then again the search through /proc."""
+    """Run each test with cgroups, if they are available, and again with the search through
+    /proc.
+    """
     if request.param == "proc":
         without(monkeypatch, NO_CGROUPS)
 
@@ -77,7 +79,9 @@ def detaching(path: Path, how: str = "marked", *, name: str = "app") -> str:
 
 @pytest.mark.usefixtures("either_way")
 @pytest.mark.parametrize("how", ["marked", "unmarked"])
-def test_who_detaches_ends_with_the_tenure(running: GuardProcess, tmp_path: Path, how: str) -> None:
+def test_a_detached_process_ends_with_the_tenure(
+    running: GuardProcess, tmp_path: Path, how: str
+) -> None:
     assert running.start(shell(detaching(tmp_path / "pid", how))) == ""
     pid = pid_in(tmp_path / "pid")
     assert lives(pid)
@@ -86,7 +90,7 @@ def test_who_detaches_ends_with_the_tenure(running: GuardProcess, tmp_path: Path
 
 
 @pytest.mark.usefixtures("either_way")
-def test_who_detaches_ends_with_its_service_and_other_services_stay(
+def test_a_detached_process_ends_with_its_service_and_other_services_stay(
     running: GuardProcess, tmp_path: Path
 ) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
@@ -99,7 +103,7 @@ def test_who_detaches_ends_with_its_service_and_other_services_stay(
     assert all(lives(pid) for pid in theirs)
 
 
-def test_what_outlives_its_main_process_fails_with_it(
+def test_a_process_that_outlives_the_main_process_ends_with_its_failure(
     running: GuardProcess, tmp_path: Path
 ) -> None:
     script = f"sh -c 'echo $$ > {tmp_path}/pid; exec sleep 1000' & sleep 0.2; exit 3"
@@ -118,7 +122,7 @@ def test_a_signal_without_a_name_ends_one_service_alone(running: GuardProcess) -
 def test_the_end_of_one_service_closes_no_pipe_of_another(
     running: GuardProcess, tmp_path: Path
 ) -> None:
-    """Later ones get the numbers of descriptors that the first has had."""
+    """Later services reuse the descriptor numbers of the first."""
     assert running.start(shell("exec sleep 1000", name="first")) == ""
     script = f"until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo heard; exit 3"
     for name in "abc":
@@ -129,7 +133,7 @@ def test_the_end_of_one_service_closes_no_pipe_of_another(
 
 
 @pytest.mark.usefixtures("either_way")
-def test_who_ignores_sigterm_is_killed(tmp_path: Path) -> None:
+def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         assert process.begin(lease=0.3) == ""
         script = f"trap '' TERM; echo $$ > {tmp_path}/pid; while :; do sleep 0.01; done"
@@ -142,7 +146,7 @@ def test_who_ignores_sigterm_is_killed(tmp_path: Path) -> None:
 
 
 def test_a_frozen_daemon_renews_nothing(running: GuardProcess, tmp_path: Path) -> None:
-    """Nothing is heard of it, while its connection stays."""
+    """The daemon sends nothing, but its connection stays open."""
     running.end()
     assert running.begin(2, lease=0.3) == ""
     assert running.start(shell(f"echo $$ > {tmp_path}/pid; exec sleep 1000")) == ""
@@ -184,9 +188,7 @@ def test_a_daemon_that_has_gone_before_its_guard_was_there_leaves_none(tmp_path:
     assert process.wait() == 0
 
 
-def test_a_message_of_no_meaning_is_the_end_of_the_connection(
-    running: GuardProcess, tmp_path: Path
-) -> None:
+def test_a_malformed_message_closes_the_connection(running: GuardProcess, tmp_path: Path) -> None:
     assert running.start(shell(f"echo $$ > {tmp_path}/pid; exec sleep 1000")) == ""
     pid = pid_in(tmp_path / "pid")
     running.connection.send(b'{"is": "renew", "lease_end": "tomorrow"}')
@@ -215,7 +217,7 @@ def test_the_next_guard_waits_for_the_one_that_still_cleans_up(tmp_path: Path) -
 
 
 def left_by_a_killed_guard(state_dir: Path) -> tuple[int, int]:
-    """Who has detached from a service, and its main process."""
+    """Return the pids of a service's detached process and of its main process."""
     with guard(state_dir) as process:
         assert process.begin() == ""
         assert process.start(shell(detaching(state_dir / "pid"))) == ""
@@ -225,7 +227,7 @@ def left_by_a_killed_guard(state_dir: Path) -> tuple[int, int]:
 
 
 @pytest.mark.usefixtures("either_way")
-def test_what_a_killed_guard_leaves_is_gone_before_the_next_one_is_there(tmp_path: Path) -> None:
+def test_leftovers_of_a_killed_guard_are_gone_before_the_next_one_is_ready(tmp_path: Path) -> None:
     orphan, child = left_by_a_killed_guard(tmp_path)
     until(lambda: not lives(child), "the end of the killed guard's child")
     assert lives(orphan)
@@ -237,7 +239,9 @@ def test_what_a_killed_guard_leaves_is_gone_before_the_next_one_is_there(tmp_pat
 def test_a_killed_guard_takes_the_groups_of_its_commands_along(
     running: GuardProcess, tmp_path: Path, kind: str
 ) -> None:
-    """Nobody could find a worker that has written its title over its environment, as nginx's do."""
+    """No search could find a worker that overwrites its environment with its title, as nginx's
+    do.
+    """
     script = f"env -i sh -c 'echo $$ > {tmp_path}/pid; exec sleep 100' &"
     assert running.start(hook(script) if kind == "hook" else shell(f"{script} wait")) == ""
     worker = pid_in(tmp_path / "pid")
@@ -268,7 +272,7 @@ def test_guards_of_other_directories_leave_each_other_alone(tmp_path: Path) -> N
         assert lives(pid)
 
 
-def test_told_to_end_it_ends_its_services_first(tmp_path: Path) -> None:
+def test_on_sigterm_it_stops_its_services_first(tmp_path: Path) -> None:
     with guard(tmp_path) as process:
         assert process.begin() == ""
         assert process.start(shell(f"echo $$ > {tmp_path}/pid; exec sleep 1000")) == ""
@@ -314,7 +318,7 @@ sys.exit(launch.main(sys.argv[1:]))
 """
 
 
-def test_what_nobody_has_thought_of_ends_services_too(
+def test_an_unexpected_exception_ends_the_services_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(guard_driver, "PROGRAM", ("-c", BREAKING))
@@ -328,23 +332,23 @@ def test_what_nobody_has_thought_of_ends_services_too(
         assert "nobody has thought of this" in process.log.read_text()
 
 
-def test_of_a_commands_output_the_end_is_in_the_error(running: GuardProcess) -> None:
+def test_the_error_has_the_end_of_a_commands_output(running: GuardProcess) -> None:
     error = running.start(hook("yes nefia | head -c 1000000; echo it is wrong >&2; exit 4"))
     assert "exit code 4" in error
     assert error.endswith("it is wrong")
     assert len(error) < MAX_OUTPUT_BYTES + 200
 
 
-def test_what_cannot_be_run_says_so(running: GuardProcess) -> None:
+def test_a_command_that_cannot_be_run_says_so(running: GuardProcess) -> None:
     error = running.start(HookConfig(name="hook", on_promote=("/nowhere/at/all",)))
     assert "cannot run /nowhere/at/all" in error
     assert "No such file" in error
 
 
-def test_a_hung_disk_holds_up_nobody_but_who_needs_it(
+def test_a_hung_disk_blocks_only_the_service_that_needs_it(
     running: GuardProcess, tmp_path: Path
 ) -> None:
-    """Whoever opens the tunnel's file waits for ever, as wg-quick does."""
+    """Opening the tunnel's file blocks forever, for wg-quick too."""
     assert running.start(shell(f"echo $$ > {tmp_path}/pid; exec sleep 1000")) == ""
     pid = pid_in(tmp_path / "pid")
     path = tmp_path / "nefia-none.conf"
@@ -382,7 +386,7 @@ def test_a_planned_stop_has_no_more_than_its_time(running: GuardProcess, tmp_pat
     assert not lives(pid)
 
 
-def test_commands_learn_where_they_stand(running: GuardProcess, tmp_path: Path) -> None:
+def test_commands_get_their_role_in_the_environment(running: GuardProcess, tmp_path: Path) -> None:
     say = 'echo "$NEFIA_ROLE $NEFIA_TERM $NEFIA_REASON" >'
     assert running.start(hook(f"{say} {tmp_path}/up", f"{say} {tmp_path}/down")) == ""
     assert (tmp_path / "up").read_text() == "leader 1 it was elected\n"
@@ -397,7 +401,7 @@ def test_a_lease_of_the_past_begins_nothing(tmp_path: Path) -> None:
 
 
 def test_nothing_is_executed_after_its_time(tmp_path: Path) -> None:
-    """Whatever happened between the decision and the last moment before the program runs."""
+    """That holds however long the delay between the decision and the exec is."""
     children = Children("test:test")
     for not_after, code in ((boottime(), EXIT_TOO_LATE), (math.inf, 0)):
         child = children.begin(
@@ -417,7 +421,7 @@ def test_nothing_is_executed_after_its_time(tmp_path: Path) -> None:
         os.close(child.execed)
 
 
-class TestOneThatListens:
+class TestListeningGuard:
     def test_it_takes_one_daemon_after_the_other(self, tmp_path: Path) -> None:
         path = tmp_path / SOCKET_NAME
         path.write_text("what a dead guard has left")
@@ -432,7 +436,7 @@ class TestOneThatListens:
             process.connection.close()
             first.close()
             process.connect()
-            process.welcome()  # which waits for the end of the first daemon's tenure
+            process.welcome()  # This waits for the end of the first daemon's tenure.
             assert not lives(pid)
             assert process.begin(1) == "", "of another cluster, if its data directory was emptied"
             process.end()
@@ -452,7 +456,7 @@ class TestOneThatListens:
 
 
 def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
-    """Guards begun from here on lack it."""
+    """Remove a mechanism from the guards that start from now on."""
     program = (
         "import sys; from nefia.guard import __main__ as launch, loop; "
         "from nefia.guard.linux import cgroups, processes, syscalls; "
@@ -464,7 +468,7 @@ def without(monkeypatch: pytest.MonkeyPatch, mechanism: str) -> None:
 def test_a_slow_census_does_not_keep_it_from_reaping(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Among hundreds of zombies the next is due when one is done, and finds them again."""
+    """With hundreds of zombies, each census is due when the last ends, and finds them again."""
     slow = "print('CENSUS', file=sys.stderr) or launch.time.sleep(0.11) or census(self)"
     census = "processes.Children.census"
     without(monkeypatch, f"census = {census}; {census} = lambda self: {slow}")
@@ -475,7 +479,7 @@ def test_a_slow_census_does_not_keep_it_from_reaping(
 
 
 class TestTheseTestsNotice:
-    """Each mechanism, taken away."""
+    """Removes each mechanism, to show that its test can fail."""
 
     def test_that_orphans_become_the_guards(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -485,12 +489,12 @@ class TestTheseTestsNotice:
             assert process.begin() == ""
             assert process.start(shell(detaching(tmp_path / "pid", "unmarked"))) == ""
             pid = pid_in(tmp_path / "pid")
-            pid_in(tmp_path / "pid.main")  # only now is it certain to be an orphan
+            pid_in(tmp_path / "pid.main")  # Only now is it certain to be an orphan.
             process.end()
             assert lives(pid)
             os.kill(pid, signal.SIGKILL)
 
-    def test_that_what_a_killed_guard_leaves_is_looked_for(
+    def test_that_leftovers_of_a_killed_guard_are_searched_for(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         without(monkeypatch, f"{NO_CGROUPS}; processes.marked = lambda mark, **_: []")
@@ -523,7 +527,7 @@ def test_its_imports_are_few() -> None:
     program = "import sys, nefia.guard.__main__; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     loaded = set(done.stdout.split())
-    # One that came later would have to wait for a disk.
+    # A later import would have to wait for the disk.
     assert loaded >= {
         "nefia.guard.loop",
         "nefia.guard.kinds.wireguard",

@@ -1,4 +1,4 @@
-"""Netlink: the bytes, and what the kernel answers to them."""
+"""Netlink messages: their bytes, and the kernel's answers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def netlink() -> Iterator[Netlink]:
 def test_the_removal_of_a_link_is_by_name() -> None:
     header = "28000000 1100 0500 00000000 00000000"
     no_index = "00 00 0000 00000000 00000000 00000000"
-    name = "0800 0300 77673000"  # wg0 and its end
+    name = "0800 0300 77673000"  # This is "wg0" and its terminator.
     assert delete_link("wg0").hex() == (header + no_index + name).replace(" ", "")
 
 
@@ -46,17 +46,17 @@ def test_the_removal_of_an_ipv4_address() -> None:
     assert made.hex() == (header + "02 18 00 00 07000000 0800 0200 c000020a").replace(" ", "")
 
 
-def test_what_is_there_is_found(netlink: Netlink) -> None:
+def test_an_existing_object_is_found(netlink: Netlink) -> None:
     assert netlink.find_link("lo") == 1
     assert (1, ip_interface("127.0.0.1/8")) in netlink.addresses()
 
 
-def test_what_is_not_there_is_not_found(netlink: Netlink) -> None:
+def test_a_missing_object_is_not_found(netlink: Netlink) -> None:
     assert netlink.find_link("no-such-link") is None
 
 
 def test_without_file_descriptors_it_still_knows(netlink: Netlink) -> None:
-    """ "I cannot tell" is not "it is gone": looking needs nothing that could run out."""
+    """A failed lookup must not count as absence, so a lookup needs no new file descriptor."""
     program = (
         "import resource, socket\n"
         "from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink\n"
@@ -71,7 +71,7 @@ def test_without_file_descriptors_it_still_knows(netlink: Netlink) -> None:
     assert done.stdout == "1 None\n", done.stderr
 
 
-def test_not_to_know_is_no_absence(netlink: Netlink, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_lookup_is_no_absence(netlink: Netlink, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_of: object) -> None:
         raise PermissionError
 
@@ -97,7 +97,7 @@ def test_other_errors_are_raised(netlink: Netlink) -> None:
 
 @needs_hosts
 def test_a_long_list_is_read_to_its_end() -> None:
-    """Of addresses, the one asked for may be in any piece that the kernel sends."""
+    """The wanted address may be in any part of the kernel's dump."""
     count = MAX_ANSWER_BYTES // 80 * 2
     lines = "\n".join(f"address add 10.9.{n // 250}.{n % 250}/32 dev lo" for n in range(count))
     last = f"10.9.{(count - 1) // 250}.{(count - 1) % 250}/32"

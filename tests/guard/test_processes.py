@@ -1,4 +1,4 @@
-"""What the guard concludes from /proc, which is not read in one instant."""
+"""The guard's conclusions from /proc, which cannot be read atomically."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from nefia.guard.linux import processes, procfs
 
 
 def test_a_descendant_that_the_list_misses_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one does that is forked after the list was made, by a parent that has ended since."""
+    """That happens to a process forked after the listing, by a parent that has since exited."""
     monkeypatch.setattr(procfs, "_read_processes", lambda names: ())
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
         assert processes.Children("mark").census() == (frozenset(), True)
 
 
-def test_and_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a process that forks and ends again and again, the list has only those that have ended."""
+def test_a_missed_descendant_is_killed_with_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a process forks and exits repeatedly, the listing has only those that have exited."""
     forks = ["sh", "-c", "(sleep 10; echo survived) & exit"]
     with subprocess.Popen(forks, stdout=subprocess.PIPE, start_new_session=True) as first:
         os.waitid(os.P_PID, first.pid, os.WEXITED | os.WNOWAIT)
@@ -45,10 +45,12 @@ def test_the_child_of_any_thread_is_found(monkeypatch: pytest.MonkeyPatch, lists
 
 
 @pytest.mark.parametrize(("parent", "group"), [(0, -1), (4711, 4711)], ids=["reaped", "reused"])
-def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
+def test_a_pid_that_is_no_longer_a_descendants_gets_no_signal(
     monkeypatch: pytest.MonkeyPatch, parent: int, group: int
 ) -> None:
-    """/proc gives one that is being reaped the group -1: to kill that is to kill process 1."""
+    """/proc shows the group -1 for a process that is being reaped. Killing that group kills PID
+    1.
+    """
     signalled: list[int] = []
     (own,) = procfs._read_processes([str(os.getpid())])
     listed = evolve(own, pid=4712, parent=parent, group=group)
@@ -58,8 +60,8 @@ def test_a_number_that_is_no_descendants_any_more_gets_no_signal(
     assert signalled == []
 
 
-def test_one_look_does_for_the_signals_to_all_services(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With one for each, 30 services of nine processes outlive the stop budget four times over."""
+def test_one_scan_serves_the_signals_to_all_services(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one scan each, 30 services of nine processes take four times the stop budget."""
     below = processes.Children("mark")
     look = Mock(wraps=below._descendants)
     monkeypatch.setattr(below, "_descendants", look)

@@ -13,7 +13,9 @@ from tests.guard.test_loop import without
 def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when a stop follows its start at once. It still has the guard's handlers then."""
+    """This happens when a stop follows a start at once. The child still has the guard's
+    handlers.
+    """
     without(monkeypatch, "processes.die_with = lambda _: processes.signal.raise_signal(15)")
     with guard(tmp_path) as process:
         assert process.begin() == ""
@@ -23,7 +25,7 @@ def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(
 
 
 def test_on_demote_runs_whatever_a_failed_start_has_printed(tmp_path: Path) -> None:
-    """That becomes its NEFIA_REASON, and no variable can hold a zero byte."""
+    """The output becomes its NEFIA_REASON, and no variable can hold a zero byte."""
     with guard(tmp_path) as process:
         assert process.begin() == ""
         assert "exit code 1" in process.start(

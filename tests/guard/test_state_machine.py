@@ -30,7 +30,9 @@ def test_nothing_is_violated() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.rule)
-def test_without_the_rule_it_is(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_rule_something_is_violated(
+    mutant: Mutant, monkeypatch: pytest.MonkeyPatch
+) -> None:
     machine = mutated(mutant, monkeypatch)
     assert any(violates(seed, machine) for seed in range(MUTANT_SEEDS))
 
@@ -53,7 +55,7 @@ def order(name: str = "app", plan: Plan = APP) -> ServiceSpec:
 
 @pytest.fixture
 def machine() -> TenureMachine:
-    """In a tenure from 0 to 1, with a stop budget of 0.5 s."""
+    """A state machine in a tenure from 0 to 1, with a stop budget of 0.5 s."""
     machine = TenureMachine(0.0, lambda: SECRET)
     assert machine.connect(0.0) == ""
     machine.begin(0.0, 1, term=1, lease_end=1.0, stop_budget=0.5)
@@ -62,7 +64,7 @@ def machine() -> TenureMachine:
 
 
 def started(machine: TenureMachine, plan: Plan = APP) -> int:
-    """The number of the main process, or of the first step."""
+    """Start the service, and return the number of its main process or first step."""
     machine.start(0.0, 2, order(plan=plan))
     [spawn] = [effect for effect in machine.take() if isinstance(effect, Spawn)]
     return spawn.number
@@ -81,13 +83,13 @@ def test_a_renewal_at_the_end_comes_too_late(machine: TenureMachine) -> None:
     assert machine.lease_end == -math.inf
 
 
-def test_a_lease_without_measure_is_not_believed(machine: TenureMachine) -> None:
+def test_an_unbounded_lease_is_not_believed(machine: TenureMachine) -> None:
     machine.renew(0.1, 0.2 + MAX_LEASE_SECONDS)
     assert said(machine) == []
     assert machine.lease_end == 1.0
 
 
-def test_the_end_of_the_lease_is_an_order_at_once_and_force_at_half_of_the_budget(
+def test_the_end_of_the_lease_stops_services_at_once_and_fences_at_half_of_the_budget(
     machine: TenureMachine,
 ) -> None:
     started(machine)
@@ -125,7 +127,7 @@ def test_clean_up_waits_until_all_are_gone(machine: TenureMachine) -> None:
     assert after.environment == {"NEFIA_ROLE": "follower", "NEFIA_REASON": "planned"}
 
 
-def test_to_remove_leftovers_commands_know_where_they_stand() -> None:
+def test_commands_that_remove_leftovers_get_their_role() -> None:
     machine = TenureMachine(0.0, lambda: SECRET)
     machine.clean(0.0, 1, {"vpn": Plan(leftovers=(Run(("remove",)),))})
     [removal] = [effect for effect in machine.take() if isinstance(effect, Spawn)]
@@ -135,7 +137,7 @@ def test_to_remove_leftovers_commands_know_where_they_stand() -> None:
     assert removal.environment["NEFIA_TERM"] == "0"
 
 
-def test_no_more_services_than_can_be(machine: TenureMachine) -> None:
+def test_the_number_of_services_is_bounded(machine: TenureMachine) -> None:
     for number in range(MAX_SERVICES + 1):
         machine.start(0.0, number + 10, order(f"app{number}"))
     answers = [each for each in said(machine) if isinstance(each, Answered)]

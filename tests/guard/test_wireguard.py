@@ -1,4 +1,4 @@
-"""Real WireGuard tunnels: what a host at the other end sees of starts, stops and fencing."""
+"""Real WireGuard tunnels: starts, stops and fencing, as seen by a host at the other end."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from nefia.guard.linux.netlink import Netlink
 from nefia.guard.plan import Do, Plan, Run, Step
 from nefia.services.tunnel.hook_script import build_hook_script
 from tests.end_to_end.tunnels import (
-    FLOATING,
     HUB_IN_TUNNEL,
     PORT,
+    VIRTUAL_IP,
     Network,
     Ping,
     longest_gap,
@@ -39,7 +39,7 @@ from tests.waiting import at_leisure
 NOWHERE = "10.231.8.99"
 LEASE_SECONDS = 0.5
 LONG_LEASE = "60"
-"""Seconds. The runner, other than a guard, renews none while it starts a tunnel."""
+"""In seconds. Unlike a guard, the runner does not renew the lease while it starts a tunnel."""
 SLACK_SECONDS = 0.25
 """How late the kernel's timer, and a ping on a busy machine, may be."""
 SOON_SECONDS = 5.0
@@ -63,7 +63,7 @@ def hub(network: Network, number: int = 0, **values: object) -> Runner:
 
 
 def reaches(host: Host, seconds: float = SOON_SECONDS) -> bool:
-    """Whether the hub answers through the tunnel soon."""
+    """Return whether the hub soon answers through the tunnel."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         if ", 0% packet loss" in host.run("ping", "-nc1", "-W0.2", HUB_IN_TUNNEL, check=False):
@@ -72,7 +72,7 @@ def reaches(host: Host, seconds: float = SOON_SECONDS) -> bool:
 
 
 def processes(host: Host) -> list[int]:
-    """Those of wireguard-go there, if it is used at all."""
+    """Return the host's wireguard-go processes, if it uses any."""
     return [pid for pid in host.processes() if name_of(pid).startswith("wireguard")]
 
 
@@ -142,8 +142,8 @@ def test_a_fence_takes_the_tunnel_of_a_broken_start(network: Network) -> None:
 
 
 @needs_wireguard
-def test_what_an_earlier_guard_left_is_removed(network: Network, tmp_path: Path) -> None:
-    """With its PostDown, which nobody ran. A link that is no WireGuard's goes too."""
+def test_leftovers_of_an_earlier_guard_are_removed(network: Network, tmp_path: Path) -> None:
+    """Its PostDown, which never ran, runs now. A link that is not WireGuard's is removed too."""
     text = network.hub_file.read_text()
     hook = f"[Interface]\nPostDown = touch {tmp_path}/cleaned\n"
     network.hub_file.write_text(text.replace("[Interface]\n", hook))
@@ -164,7 +164,7 @@ def test_what_an_earlier_guard_left_is_removed(network: Network, tmp_path: Path)
 
 @needs_wireguard
 def test_it_starts_again_after_its_processes_were_killed(network: Network) -> None:
-    """As a fence does: wireguard-go leaves its socket behind then."""
+    """A fence does that, and wireguard-go then leaves its socket behind."""
     with hub(network) as run:
         run("lease", LONG_LEASE)
         for _ in range(2):
@@ -173,7 +173,8 @@ def test_it_starts_again_after_its_processes_were_killed(network: Network) -> No
                 os.kill(pid, signal.SIGKILL)
             run("fence")
             assert run("present") is False
-            until_no_process(network.hubs[0])  # as a guard does, before anything starts again
+            # A guard waits for this before it starts anything again.
+            until_no_process(network.hubs[0])
         run("start")
         network.bring_up_remotes("10.231.8.1")
         assert reaches(network.remotes[0])
@@ -182,8 +183,9 @@ def test_it_starts_again_after_its_processes_were_killed(network: Network) -> No
 @needs_wireguard
 @pytest.mark.parametrize("has_table", [True, False])
 def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
-    """By the lease in the kernel, since neither daemon nor guard can do anything; without it the
-    tunnel speaks on. wireguard-go is left running: WireGuard in the kernel cannot be frozen."""
+    """The lease in the kernel silences it, since neither the daemon nor the guard can act. Without
+    that lease the tunnel keeps sending. wireguard-go is left running, because WireGuard in the
+    kernel cannot be frozen."""
     with hub(network) as run:
         run("lease", str(LEASE_SECONDS))
         run("start")
@@ -208,7 +210,7 @@ def test_a_frozen_hub_falls_silent(network: Network, has_table: bool) -> None:
 @needs_wireguard
 @pytest.mark.parametrize("are_known", [True, False])
 def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -> None:
-    """The hosts know an address where nobody is, so that only the hub can begin."""
+    """The hosts have an unused address as their endpoint, so only the hub can start a handshake."""
     ports = {}
     network.bring_up_remotes(NOWHERE)
     for number, host in enumerate(network.remotes):
@@ -224,7 +226,9 @@ def test_a_new_hub_calls_the_peers_it_knows(network: Network, are_known: bool) -
 
 @needs_wireguard
 def test_a_lost_initiation_is_repeated_by_the_hub(network: Network) -> None:
-    """So is one that a peer refuses because the new hub's clock is behind that of the last."""
+    """The same covers one that a peer refuses because the new hub's clock is behind the old
+    one's.
+    """
     host = network.remotes[0]
     network.bring_up_remotes(NOWHERE)
     port = host.run("wg", "show", "wg0", "listen-port").strip()
@@ -282,7 +286,7 @@ def with_hooks(network: Network, hooks: str) -> None:
 
 
 @needs_wireguard
-def test_hooks_find_what_wg_quick_gives_them(network: Network, tmp_path: Path) -> None:
+def test_hooks_get_the_same_environment_as_under_wg_quick(network: Network, tmp_path: Path) -> None:
     log = tmp_path / "hooks"
     hook = f'cmd echo "#1" $INTERFACE %i $MTU ${{ADDRESSES[0]}} >> {log}; x=1 # a comment'
     names = ("PreUp", "PostUp", "PreDown", "PostDown")
@@ -330,7 +334,7 @@ def test_a_renamed_link_goes_too(network: Network, by: str) -> None:
 def test_post_down_runs_after_a_guard_that_died_with_its_link(
     network: Network, tmp_path: Path
 ) -> None:
-    """It is the PostDown that belongs to the PostUp that ran, and it runs once."""
+    """The PostDown is the one that belongs to the PostUp that ran, and it runs once."""
     with_hooks(network, f"PostDown = echo old >> {tmp_path}/ran")
     with hub(network) as run:
         run("start")
@@ -369,22 +373,24 @@ def test_the_mtu_is_that_of_the_way_out(network: Network, route: str, mtu: int) 
 
 @needs_wireguard
 @pytest.mark.parametrize(
-    ("floating", "own", "of_host"),
+    ("virtual_ip", "own", "of_host"),
     [("10.231.8.10/24", "10.231.8.1", "10.231.8.21"), ("fd08::10/64", "fd08::1", "fd08::21")],
 )
 @pytest.mark.parametrize("is_pinned", [True, False])
 def test_packets_leave_from_the_virtual_ip(
-    network: Network, floating: str, own: str, of_host: str, is_pinned: bool
+    network: Network, virtual_ip: str, own: str, of_host: str, is_pinned: bool
 ) -> None:
-    """Otherwise from whichever the kernel prefers, which a NAT before the peer would not let in."""
-    host, address = network.remotes[0], floating.partition("/")[0]
+    """Otherwise the kernel would choose the source, and a NAT in front of the peer would drop
+    them.
+    """
+    host, address = network.remotes[0], virtual_ip.partition("/")[0]
     for member, ip in ((network.hubs[0], own), (host, of_host)):
         if ":" in ip:
             member.run("ip", "address", "add", f"{ip}/64", "dev", "eth0", "nodad")
     network.bring_up_remotes(NOWHERE)
     at = with_port(of_host, int(host.run("wg", "show", "wg0", "listen-port")))
     known = {network.remote_keys[0].public: at}
-    service = {"kind": "address", "address": floating, "interface": "eth0"}
+    service = {"kind": "address", "address": virtual_ip, "interface": "eth0"}
     with (
         Runner(network.hubs[0], **service) as moves,
         hub(network, endpoints=known, source=address if is_pinned else None) as run,
@@ -405,12 +411,12 @@ def with_port(ip: str, port: int) -> str:
 
 
 def prefer(host: Host, source: str, target: str) -> None:
-    """Of two addresses that fit, the kernel may take either."""
+    """Of two suitable addresses, the kernel may choose either."""
     host.run("ip", "route", "add", target, "dev", "eth0", "src", source)
 
 
 @needs_wireguard
-def test_a_reload_drops_nobody(network: Network) -> None:
+def test_a_reload_drops_no_peer(network: Network) -> None:
     new_keys = new_pair()
     with hub(network) as run:
         run("lease", LONG_LEASE)
@@ -432,7 +438,7 @@ def test_a_reload_drops_nobody(network: Network) -> None:
 
 @needs_wireguard
 def test_while_the_link_is_there_the_kernel_keeps_it_silent(network: Network) -> None:
-    """A link that cannot be removed must not speak because the table went."""
+    """A link that cannot be removed must not start sending because its table was deleted."""
     with hub(network) as run:
         run("start")
         run("after")
@@ -470,7 +476,7 @@ def test_a_fence_silences_and_does_not_wait_for_the_deletion(
 
 @needs_wireguard
 def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
-    """One that an earlier guard has left, when the file has been lost since."""
+    """An earlier guard has left the link, and the file has been lost since."""
     with hub(network) as run, hub(network) as next_guard:
         run("start")
         assert next_guard("present")  # The runner has read the file by now.
@@ -481,14 +487,14 @@ def test_without_its_file_a_link_goes_all_the_same(network: Network) -> None:
 
 
 class NoNetfilter:
-    """A kernel, or a container, without it."""
+    """A kernel or container without netfilter."""
 
     def __init__(self, *_of: object) -> None:
         raise OSError("Protocol not supported")
 
 
-@pytest.mark.parametrize("source", [None, FLOATING])
-def test_without_nftables_only_a_source_cannot_be(
+@pytest.mark.parametrize("source", [None, VIRTUAL_IP])
+def test_without_nftables_only_source_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str | None
 ) -> None:
     monkeypatch.setattr(wireguard, "KernelLease", NoNetfilter)
@@ -504,7 +510,7 @@ def test_without_nftables_only_a_source_cannot_be(
 
 
 @needs_wireguard
-def test_dns_is_set_and_taken_back(
+def test_dns_is_set_and_reverted(
     network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tool = tmp_path / "resolvconf"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.floating import on_one_host
+from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.end_to_end.vpn import FAULTS, Vpn, address_service
 from tests.end_to_end.vpn_network import IPV4, VpnNetwork
 from tests.hosts import Host

@@ -19,7 +19,7 @@ from pyrage.x25519 import Identity
 
 from nefia.admin.why import degradations
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-from tests.end_to_end.floating import has_address
+from tests.end_to_end.virtual_ip_watch import has_address
 from tests.hosts import TOOLS, needs
 from tests.manual import fake_cloud
 from tests.manual.exemptions import is_run_here, runnable

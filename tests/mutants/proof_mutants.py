@@ -16,8 +16,8 @@ NUMBER = 19
 
 
 def _of_cluster(name: str, file: str, old: str, new: str) -> Mutant:
-    tests = ("tests/simulation/test_successions.py",)
-    return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="successions")
+    tests = ("tests/simulation/test_proof_simulator.py",)
+    return Mutant(NUMBER, f"proof: {name}", file, old, new, tests, simulator="proof")
 
 
 def _of_guard(name: str, file: str, old: str, new: str) -> Mutant:
@@ -33,7 +33,7 @@ PROOF_MUTANTS = (
         "return self._secret.hex()",
     ),
     _of_cluster(
-        "the pledge passes for the secret",
+        "the commitment passes for the secret",
         PROOFS,
         "shown = commitment_of(data)",
         "shown = data.hex()",
@@ -46,7 +46,7 @@ PROOF_MUTANTS = (
         "        self.new_secret = lambda: secret\n",
     ),
     _of_cluster(
-        "one pledge for each term",
+        "one commitment for each term",
         SERVICE_LEASE,
         "        self.term, self.held = max(self.term, command.term), True\n",
         "        if command.term == self.term:\n            return TimeOutcome()\n"
@@ -76,13 +76,13 @@ PROOF_MUTANTS = (
 """,
     ),
     _of_cluster(
-        "a pledge outlasts an acquired without one",
+        "a commitment outlasts an acquired without one",
         SERVICE_LEASE,
-        "self._store(_COMMITMENT, pledge, now)",
-        "self._store(_COMMITMENT, pledge or self.pledge, now)",
+        "self._store(_COMMITMENT, commitment, now)",
+        "self._store(_COMMITMENT, commitment or self.commitment, now)",
     ),
     _of_cluster(
-        "the pledge is read before the own no-op is applied",
+        "the commitment is read before the own no-op is applied",
         LEADERSHIP,
         "machine = await self._replica.read()",
         "machine = self._replica.applier.machine",
@@ -133,7 +133,7 @@ PROOF_MUTANTS = (
     _of_cluster(
         "the secret of a guard that ran another tenure will do",
         PROOFS,
-        "pledge not in (self._proven, *self._early)",
+        "commitment not in (self._proven, *self._early)",
         "not self._proven",
     ),
 )

@@ -38,7 +38,7 @@ SIMULATOR, TEST = "simulator, ", "test: "
 
 SIMULATORS = {
     "core": ("tests.simulation.core_simulator", "simulate(seed, float(sys.argv[2])).violation"),
-    "successions": ("tests.simulation.successions", "simulate(seed).violation"),
+    "proof": ("tests.simulation.proof_simulator", "simulate(seed).violation"),
     "corruptions": ("tests.simulation.corruptions", "simulate(seed).violation"),
     "guard": ("tests.guard.guard_world", "simulate(seed, 200) and ''"),
 }

@@ -1,4 +1,4 @@
-"""Nodes made of nothing but a mesh, which write down what happens to them."""
+"""Test nodes that consist only of a mesh, and record its events."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CLUSTER = "c1"
 TIMEOUT_SECONDS = 10.0
 """The transport timeout."""
 LANES = 2
-"""To each peer, unless `max_pool` is smaller."""
+"""The lanes to each peer, unless `max_pool` is smaller."""
 
 
 class Recorder:
@@ -150,7 +150,7 @@ class Node:
 
     @property
     def lanes_up(self) -> int:
-        """Those that it has dialled."""
+        """The number of outgoing lanes that are up."""
         return sum(status.lanes_up for status in self.mesh.status().values())
 
     def knows(self, *others: Node, instances: bool = True) -> Node:
@@ -172,7 +172,7 @@ class Node:
 
 
 async def connect(nursery: trio.Nursery, *nodes: Node) -> None:
-    """Run them, knowing each other, until every lane is up."""
+    """Run the nodes as peers of each other, and wait until every lane is up."""
     for node in nodes:
         node.knows(*nodes)
         await nursery.start(node.run)
@@ -180,7 +180,7 @@ async def connect(nursery: trio.Nursery, *nodes: Node) -> None:
 
 
 class Meshes:
-    """Nodes on one network in memory."""
+    """Nodes on one in-memory network."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.net = MemoryNetwork()

@@ -1,4 +1,4 @@
-"""A network in memory: addresses are "<node>:<port>", and every fault is at the test's command."""
+"""An in-memory network. Addresses are "<node>:<port>", and the test controls every fault."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from attrs import define, field
 from trio.abc import Listener, Stream
 
 PIPE_BYTES = 64 * 1024
-"""What a connection holds in one direction before the writer has to wait, as a socket would."""
+"""The bytes that one direction buffers before the writer blocks, as with a socket."""
 MIN_DIAL_SECONDS = 0.0005
 MAX_ACCEPTING = 1000
 
@@ -22,7 +22,8 @@ MAX_ACCEPTING = 1000
 class _Pipe:
     """One direction of a connection.
 
-    `arriving`: when how many of the bytes in `data` arrive that have not yet, oldest first.
+    `arriving` holds (arrival time, size) for the bytes in `data` that are still in flight, oldest
+    first.
     """
 
     hub: MemoryNetwork
@@ -51,7 +52,7 @@ class _Pipe:
         self.wake()
 
     def take(self, max_bytes: int | None) -> bytes:
-        """What has arrived by now."""
+        """Remove and return the bytes that have arrived by now."""
         while self.arriving and self.arriving[0][0] <= trio.current_time():
             self.arrived_bytes += self.arriving.popleft()[1]
         taken = bytes(self.data[: min(self.arrived_bytes, max_bytes or self.arrived_bytes)])
@@ -136,7 +137,7 @@ class MemoryListener(Listener[Stream]):
         try:
             return await self.receive.receive()
         except trio.ClosedResourceError:
-            # Killed: its process is told nothing and does nothing more.
+            # The process was killed, so it gets no error and does nothing more.
             await trio.sleep_forever()
             raise AssertionError from None
 
@@ -151,10 +152,10 @@ class MemoryListener(Listener[Stream]):
 
 
 class MemoryNetwork:
-    """`delay_seconds` is the least that anything takes, `jitter_seconds` what comes on top.
+    """`delay_seconds` is the minimum latency, and `jitter_seconds` the most that is added to it.
 
-    `silent`: pairs (from, to) between which nothing arrives; what is sent waits. `dials` counts the
-    attempts (from, address).
+    `silent` holds the partitioned (from, to) pairs, between which data waits. `dials` lists the
+    connection attempts as (from, address).
     """
 
     def __init__(
@@ -176,7 +177,7 @@ class MemoryNetwork:
         return self.delay_seconds + self.jitter_seconds * self.random.random() ** 2
 
     def cut(self, one: str, other: str, both: bool = True) -> None:
-        """Nothing arrives any more, and nobody is told."""
+        """Partition two nodes silently."""
         self.silent |= {(one, other), (other, one)} if both else {(one, other)}
 
     def heal(self) -> None:
@@ -188,7 +189,7 @@ class MemoryNetwork:
         self._moved.unpark_all()
 
     def between(self, one: str, other: str) -> list[MemoryStream]:
-        """The dialling ends of the open connections that `one` dialled to `other`."""
+        """Return the client ends of the open connections from `one` to `other`."""
         return [
             near
             for source, target, near, far in self.streams
@@ -196,14 +197,14 @@ class MemoryNetwork:
         ]
 
     def reset(self, one: str, other: str) -> None:
-        """All connections between two nodes break, as a firewall or NAT in between may do it."""
+        """Reset all connections between two nodes, as a firewall or NAT may do."""
         for source, target, near, far in self.streams:
             if {source, target} == {one, other}:
                 near.reset()
                 far.reset()
 
     def lose(self, node: str) -> None:
-        """What it has sent and nobody has read never arrives: only for one that has ended."""
+        """Drop the unread data that a node has sent. Use this only for a node that has exited."""
         for _, _, near, far in self.streams:
             for pipe in (near.outgoing, far.outgoing):
                 if pipe.source == node:
@@ -212,7 +213,7 @@ class MemoryNetwork:
                     pipe.arrived_bytes = 0
 
     def kill(self, node: str) -> None:
-        """What the kernel does for a process that ends: its sockets close, its ports refuse."""
+        """Close a node's sockets and listeners, as the kernel does when a process exits."""
         for listener in [li for li in self.listeners.values() if li.address.startswith(f"{node}:")]:
             listener.close()
         for source, target, near, far in self.streams:

@@ -1,4 +1,4 @@
-"""Datagrams at the Raft address: what is wanted arrives, the rest costs next to nothing."""
+"""Datagrams at the Raft address: wanted ones arrive, and the rest costs almost nothing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def free_port(host: str) -> int:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_what_is_wanted_arrives(host: str) -> None:
+def test_a_wanted_datagram_arrives(host: str) -> None:
     port, heard = free_port(host), list[bytes]()
 
     async def main() -> None:
@@ -71,5 +71,5 @@ def test_a_port_that_is_in_use_is_an_error() -> None:
             trio.run(receive_datagrams, address, TrioNodeClock(), lambda data: None, MOST)
 
 
-def test_who_cannot_be_sent_to_is_named() -> None:
+def test_an_unreachable_recipient_is_named() -> None:
     assert "255.255.255.255" in send_datagrams(b"x", [("255.255.255.255", 9)])

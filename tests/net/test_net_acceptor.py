@@ -53,14 +53,14 @@ from tests.waiting import eventually
 
 
 class Here:
-    """One node on a network in memory, and raw connections to it."""
+    """One node on an in-memory network, and raw connections to it."""
 
     def __init__(self, meshes: Meshes) -> None:
         self.net = meshes.net
         self.node = meshes.node("here")
 
     async def dial(self, sent: bytes = b"") -> Channel:
-        """A connection on which `sent` is all that was said."""
+        """Open a connection, and send only `sent` on it."""
         stream = await self.net.of("outside").dial("here:9700")
         await stream.send_all(sent)
         return Channel(stream, TrioNodeClock(), MAX_FRAME_BYTES)
@@ -95,7 +95,7 @@ def hello_of(name: str, purpose: str = RAFT, **fields: object) -> Hello:
 
 
 async def ends(channel: Channel) -> list[Frame]:
-    """What still comes until the other side ends the connection."""
+    """Return the data that arrives until the other side closes the connection."""
     frames: list[Frame] = []
     try:
         while True:
@@ -130,7 +130,7 @@ async def test_a_lane_is_told_no_view(autojump_clock: MockClock, here: Here) -> 
         (b"\x00\x00\x00\x01\x63", "unknown kind 99"),
     ],
 )
-async def test_garbage_is_reported_and_cut(
+async def test_garbage_is_reported_and_closes_the_connection(
     autojump_clock: MockClock, here: Here, sent: bytes, reason: str
 ) -> None:
     channel = await here.dial(sent)
@@ -158,7 +158,7 @@ async def test_another_version_is_told_so(autojump_clock: MockClock, here: Here)
     await ends(channel)
 
 
-async def test_who_says_nothing_is_cut_at_the_timeout(
+async def test_a_silent_connection_is_closed_at_the_timeout(
     autojump_clock: MockClock, here: Here
 ) -> None:
     channel = await here.dial(b"\x00\x00")
@@ -166,7 +166,7 @@ async def test_who_says_nothing_is_cut_at_the_timeout(
     assert trio.current_time() == pytest.approx(TIMEOUT_SECONDS, abs=0.1)
 
 
-async def test_a_lane_that_falls_silent_is_cut_at_the_timeout(
+async def test_a_lane_that_falls_silent_is_closed_at_the_timeout(
     autojump_clock: MockClock, here: Here
 ) -> None:
     channel = await here.enter(hello_of("peer"))
@@ -176,7 +176,7 @@ async def test_a_lane_that_falls_silent_is_cut_at_the_timeout(
     assert here.reasons("connection_ended") == []
 
 
-async def test_an_asker_that_asks_nothing_is_cut_at_the_timeout(
+async def test_a_request_connection_without_a_request_is_closed_at_the_timeout(
     autojump_clock: MockClock, here: Here
 ) -> None:
     channel = await here.enter(hello_of("peer", ASK))
@@ -202,7 +202,7 @@ async def test_pings_are_answered_and_keep_a_lane_up(
     assert 59 <= len(pongs) <= 120
 
 
-async def test_silent_strangers_keep_nobody_out(autojump_clock: MockClock, here: Here) -> None:
+async def test_silent_strangers_keep_no_peer_out(autojump_clock: MockClock, here: Here) -> None:
     crowd = [await here.dial() for _ in range(3 * MAX_PENDING_HANDSHAKES)]
     await trio.sleep(0.1)
     assert here.connection_count == MAX_PENDING_HANDSHAKES
@@ -230,7 +230,9 @@ async def test_strangers_are_few_and_peers_get_in_all_the_same(
 async def test_a_stranger_is_met_again_whenever_it_speaks(
     autojump_clock: MockClock, here: Here
 ) -> None:
-    """It has to be answered, and the way to it may have been given up while this one lasted."""
+    """It must be answered, and the route to it may have been dropped while its connection
+    lasted.
+    """
     channel = await here.enter(hello_of("peer", address="peer:1"))
     assert here.node.events.strangers == [("peer", "peer:1")]
     await channel.send(FrameKind.MESSAGE, MESSAGES.encode(small("peer", "here")))
@@ -280,7 +282,7 @@ async def test_the_requests_of_a_peer_are_bounded(autojump_clock: MockClock, her
         (FrameKind.HANDSHAKE, encode(hello_of("peer")), "a HANDSHAKE frame on a lane of peer"),
     ],
 )
-async def test_what_a_peer_must_not_say_ends_its_lane(
+async def test_a_forbidden_frame_closes_a_peers_lane(
     autojump_clock: MockClock, here: Here, kind: FrameKind, body: bytes, reason: str
 ) -> None:
     channel = await here.enter(hello_of("peer"))
@@ -291,7 +293,7 @@ async def test_what_a_peer_must_not_say_ends_its_lane(
     assert here.node.events.messages == []
 
 
-async def test_a_fault_of_our_own_is_not_hidden(autojump_clock: MockClock) -> None:
+async def test_a_bug_is_not_hidden(autojump_clock: MockClock) -> None:
     async def bug(messages: Sequence[Message]) -> None:
         raise ZeroDivisionError
 
@@ -322,7 +324,7 @@ async def test_a_flood_of_garbage_does_not_fill_the_log(
     assert len(here.reasons("garbage")) == 2 * MAX_THROTTLED_MESSAGES
 
 
-# Who may speak with whom.
+# Admission.
 
 
 async def test_a_waiting_node_is_adopted_before_the_first_message(
@@ -401,8 +403,10 @@ async def test_an_address_that_leads_to_another_node_is_noticed(
     }
 
 
-async def test_garbage_is_given_back_at_once(autojump_clock: MockClock, here: Here) -> None:
-    """And not when Python comes to look for cycles, which the daemon has it do rarely."""
+async def test_the_memory_of_garbage_is_freed_at_once(
+    autojump_clock: MockClock, here: Here
+) -> None:
+    """The memory must not wait for Python's cycle collector, which the daemon rarely runs."""
     channel = await here.enter(hello_of("peer"))
     gc.collect()
     gc.disable()
@@ -418,7 +422,7 @@ async def test_garbage_is_given_back_at_once(autojump_clock: MockClock, here: He
 
 
 async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) -> None:
-    """However many bring one at the same time: between two, all else goes on."""
+    """However many peers send one at the same time, other tasks run between any two."""
     heard: list[int] = []
     rounds = 0
 
@@ -442,7 +446,7 @@ async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) 
 async def test_unfinished_frames_of_strangers_are_bounded(
     autojump_clock: MockClock, here: Here, guests: int
 ) -> None:
-    """All together: who has sent most of them makes room for the others."""
+    """The bound covers all strangers together. The one that has sent most is dropped first."""
     book = AddressBook("here", here.node.mesh.set_peers)
     for n in range(guests):
         book.add_guest(f"stranger{n}", "nowhere:1")
@@ -474,10 +478,10 @@ async def test_small_messages_of_strangers_take_turns(
 
 
 @pytest.mark.parametrize(("purpose", "size_bytes"), [(WAIT, 8 << 10), (ASK, 4 << 20)])
-async def test_a_request_longer_than_any_is_not_waited_for(
+async def test_an_oversized_request_is_not_waited_for(
     autojump_clock: MockClock, here: Here, purpose: str, size_bytes: int
 ) -> None:
-    """A member may have a thousand connections that wait."""
+    """A member may have a thousand waiting connections."""
     hello = encode(hello_of("peer", purpose))
     begun = header(FrameKind.REQUEST, bytes(size_bytes))
     await ends(await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + begun))

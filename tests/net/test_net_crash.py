@@ -1,4 +1,4 @@
-"""Telling a crashed peer from one that has left or is merely silent."""
+"""Distinguishing a crashed peer from one that has left or is merely silent."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def test_a_killed_process_is_lost_within_milliseconds(
     assert one.events.lost == []
 
 
-async def test_each_death_is_told_once(autojump_clock: MockClock, meshes: Meshes) -> None:
+async def test_each_death_is_reported_once(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two, three = await meshes.connected("one", "two", "three")
     meshes.kill(one)
     await trio.sleep(10)
@@ -69,7 +69,7 @@ async def test_a_goodbye_is_no_loss(autojump_clock: MockClock, meshes: Meshes) -
     assert two.mesh.status()["one"].said_goodbye
 
 
-async def test_a_goodbye_reaches_those_who_only_listen_or_only_speak(
+async def test_a_goodbye_reaches_peers_connected_in_only_one_direction(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
@@ -114,7 +114,7 @@ async def test_a_goodbye_waits_for_a_silent_peer_only_so_long(
     assert trio.current_time() - began == pytest.approx(GOODBYE_SECONDS)
 
 
-async def test_a_cut_network_is_no_loss(autojump_clock: MockClock, meshes: Meshes) -> None:
+async def test_a_network_partition_is_no_loss(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two, three = await meshes.connected("one", "two", "three")
     meshes.net.cut("one", "two")
     meshes.net.cut("one", "three")
@@ -142,7 +142,7 @@ async def test_a_port_that_refuses_while_lanes_live_is_no_loss(
     await trio.sleep(5)
     assert two.mesh.status()["one"].lanes_up == 1
     assert two.events.lost == []
-    # The last ones end when the refusal is long ago: it is dialled once more, at once.
+    # The last lanes end long after the refusal, so the peer is dialled once more at once.
     await trio.sleep(0.4)
     killed_at = trio.current_time()
     meshes.kill(one)
@@ -151,10 +151,10 @@ async def test_a_port_that_refuses_while_lanes_live_is_no_loss(
 
 
 @pytest.mark.parametrize("goodbye", [False, True])
-async def test_who_only_ever_dialled_us_is_lost_or_leaves_like_others(
+async def test_a_peer_with_only_incoming_lanes_is_lost_or_leaves_like_others(
     autojump_clock: MockClock, meshes: Meshes, goodbye: bool
 ) -> None:
-    """Its address refuses us all along, and it was connected before it became our peer."""
+    """Its address refuses connections throughout, and it connected before it became a peer."""
     one, two = meshes.nodes("one", "two")
     one.knows(two)
     await meshes.start(two, one)

@@ -78,7 +78,7 @@ def test_the_reader_forgets_what_it_has_returned() -> None:
     assert len(reader._buffer) == 0
 
 
-def test_a_body_that_fits_no_frame_is_our_own_mistake() -> None:
+def test_a_body_that_fits_no_frame_is_a_bug() -> None:
     header(FrameKind.MESSAGE, bytes(MAX_FRAME_BYTES - 1))
     with pytest.raises(AssertionError):
         header(FrameKind.MESSAGE, bytes(MAX_FRAME_BYTES))

@@ -91,7 +91,7 @@ def test_a_member_of_the_same_cluster_is_welcome() -> None:
         ),
     ],
 )
-def test_who_is_refused_and_why(hello: dict[str, Any], code: str, sentence: str) -> None:
+def test_refused_hellos_and_their_reasons(hello: dict[str, Any], code: str, sentence: str) -> None:
     refusal = check_hello(evolve(HELLO, **hello), ME, "instance-1")
     assert refusal is not None
     assert refusal.code == code
@@ -116,14 +116,16 @@ def test_two_lineages_do_not_hear_each_other_and_the_same_one_does() -> None:
 
 
 def test_a_member_that_was_added_again_is_heard_by_one_that_does_not_know_it_yet() -> None:
-    """It may be the leader, who alone can tell this node of it. Its answers do not count."""
+    """It may be the leader, which alone can tell this node of the change. Its replies do not
+    count.
+    """
     assert check_hello(evolve(HELLO, instance_id="new"), ME, "old") is None
     assert check_hello(evolve(HELLO, expected_instance="old"), ME, "instance-1") is None
     assert check_welcome(evolve(WELCOME, instance_id="new"), HELLO) is None
 
 
 def test_a_wiped_node_without_a_cluster_is_not_adopted_by_the_cluster_that_knew_it() -> None:
-    """Else it would vote again, and have forgotten its votes."""
+    """Otherwise it would vote again, having forgotten its votes."""
     refusal = check_hello(evolve(HELLO, expected_instance="old"), evolve(ME, cluster_id=""), "")
     assert refusal is not None
     assert refusal.code == "other_instance"
@@ -191,8 +193,10 @@ def test_the_longest_hello_fits_the_limit_for_strangers() -> None:
 
 
 @pytest.mark.parametrize(("newest", "oldest"), [(0, 0), (9, 3)])
-def test_versions_that_do_not_overlap_are_told_from_garbage(newest: int, oldest: int) -> None:
-    """Even if the rest of the bytes is of a form not known here."""
+def test_versions_that_do_not_overlap_are_distinguished_from_garbage(
+    newest: int, oldest: int
+) -> None:
+    """That holds even if the remaining bytes have an unknown form."""
     with pytest.raises(
         VersionMismatch, match=f"versions {oldest} to {newest} .* upgrade the older"
     ):

@@ -96,5 +96,5 @@ def test_the_same_process_can_be_lost_again_after_it_was_back() -> None:
     assert presence.refused(5.0)
 
 
-def test_who_was_never_there_is_not_lost() -> None:
+def test_a_peer_that_never_connected_is_not_lost() -> None:
     assert not LivenessDetector().refused(1.0)

@@ -38,7 +38,7 @@ async def test_messages_arrive_both_ways_and_in_order(
     assert one.events.tried == ["two"]
 
 
-async def test_a_peer_is_asked_who_it_is_by_now(autojump_clock: MockClock, meshes: Meshes) -> None:
+async def test_a_peers_welcome_is_refreshed(autojump_clock: MockClock, meshes: Meshes) -> None:
     """Its settings change with a reload, its clock by itself; no lane reconnects for that."""
     one, two = await meshes.connected("one", "two")
     two.me = evolve(two.me, settings="reloaded", utc_ms=7)
@@ -54,7 +54,7 @@ async def test_a_peer_is_asked_who_it_is_by_now(autojump_clock: MockClock, meshe
     assert one.mesh.met("two") == welcome, "the lanes go to that one still"
 
 
-async def test_what_is_sent_together_is_heard_together(
+async def test_messages_sent_together_are_received_together(
     autojump_clock: MockClock, meshes: Meshes
 ) -> None:
     one, two = await meshes.connected("one", "two")
@@ -121,7 +121,7 @@ async def test_a_slow_listener_keeps_its_lanes_and_bounds_what_waits(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
-    """Back-pressure reaches the sender, which drops; nobody takes slowness for a dead peer."""
+    """Back-pressure makes the sender drop messages. Neither side takes slowness for a dead peer."""
     one, two = await meshes.connected("one", "two")
     disk = trio.Event()
 
@@ -158,7 +158,7 @@ async def test_idle_lanes_stay_up(autojump_clock: MockClock, meshes: Meshes) -> 
     assert one.events.broken == two.events.broken == []
 
 
-async def test_a_broken_lane_is_dialled_again_at_once_and_nobody_is_lost(
+async def test_a_broken_lane_reconnects_at_once_and_no_peer_is_lost(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
@@ -176,7 +176,7 @@ async def test_a_broken_lane_is_dialled_again_at_once_and_nobody_is_lost(
 
 
 @pytest.mark.parametrize("both", [True, False])
-async def test_a_silent_network_cuts_the_lanes_and_loses_nobody(
+async def test_a_silent_network_closes_the_lanes_and_loses_no_peer(
     autojump_clock: MockClock, meshes: Meshes, both: bool
 ) -> None:
     one, two = await meshes.connected("one", "two")
@@ -230,7 +230,7 @@ async def test_a_peer_that_ends_every_connection_is_not_dialled_without_pause(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
-    """Here because our messages are not its own: each lane is cut as soon as it is up."""
+    """Here the peer rejects our messages as another node's, and closes each lane once it is up."""
     one, two = meshes.nodes("one", "two")
     one.knows(two)
     await meshes.start(two, one)
@@ -282,11 +282,11 @@ async def test_recording_the_instance_that_is_met_disturbs_nothing(
     assert len(meshes.net.dials) == LANES
 
 
-async def test_of_another_data_directory_everything_is_heard_but_answers(
+async def test_from_another_instance_everything_but_replies_is_received(
     autojump_clock: MockClock,
     meshes: Meshes,
 ) -> None:
-    """A vote or an acknowledgement by who has forgotten its promises must not count."""
+    """A vote or acknowledgement must not count if its sender has forgotten its promises."""
     one, two = meshes.nodes("one", "two")
     one.knows(two, instances=False)
     two.knows(one)
@@ -294,7 +294,7 @@ async def test_of_another_data_directory_everything_is_heard_but_answers(
     await eventually(lambda: one.lanes_up == two.lanes_up == LANES)
 
     async def heard() -> list[type[Message]]:
-        """What `one` hears when `two` says each of these."""
+        """Return the messages that `one` receives when `two` sends each of these."""
         one.events.messages.clear()
         for message in (vote("two", "one"), answer("two", "one"), small("two", "one")):
             assert two.mesh.send(message)
@@ -331,10 +331,10 @@ async def test_status_tells_since_when(autojump_clock: MockClock, meshes: Meshes
 
 
 @pytest.mark.slow
-async def test_two_nodes_that_cut_each_other_do_not_spin(
+async def test_two_nodes_that_reject_each_other_do_not_spin(
     autojump_clock: MockClock, meshes: Meshes
 ) -> None:
-    """Each accepted lane makes a node dial back, which must not go round and round."""
+    """Each accepted lane makes a node dial back, which must not become an endless loop."""
     one, two = meshes.nodes("one", "two")
     one.knows(two)
     two.knows(one)

@@ -14,7 +14,7 @@ from tests.net.net_driver import Meshes, Node
 
 @pytest.fixture
 async def nodes(meshes: Meshes) -> list[Node]:
-    """Two that do not know each other."""
+    """Two nodes that are not each other's peers."""
     nodes = meshes.nodes("one", "two")
     await meshes.start(*nodes)
     return nodes
@@ -78,7 +78,9 @@ async def test_a_request_without_an_answer_has_an_unknown_outcome(
     assert [request for _, request in two.events.requests] == [b"first", b"second"]
 
 
-async def test_a_probe_shows_who_answers(autojump_clock: MockClock, nodes: list[Node]) -> None:
+async def test_a_probe_shows_which_node_answers(
+    autojump_clock: MockClock, nodes: list[Node]
+) -> None:
     one, two = nodes
     for expected in ("two", None):
         welcome = await one.mesh.probe("two:9700", expected, 5.0)
@@ -87,7 +89,7 @@ async def test_a_probe_shows_who_answers(autojump_clock: MockClock, nodes: list[
         assert welcome.view == two.events.view()
 
 
-async def test_a_probe_says_why_not(autojump_clock: MockClock, meshes: Meshes) -> None:
+async def test_a_failed_probe_says_why(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two = meshes.node("one"), meshes.node("two", cluster="c2")
     await meshes.start(one, two)
     with pytest.raises(OtherNode, match="three was expected here, but this is two"):

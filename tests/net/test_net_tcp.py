@@ -1,4 +1,4 @@
-"""The same over real sockets on loopback, where only real sockets can tell."""
+"""The mesh over real sockets on loopback, for behaviour that only real sockets show."""
 
 from __future__ import annotations
 
@@ -74,13 +74,13 @@ async def test_the_remote_name_is_an_address() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-async def test_refused_is_told_from_all_else(host: str) -> None:
+async def test_a_refusal_is_distinguished_from_other_errors(host: str) -> None:
     with pytest.raises(ConnectionRefusedError):
         await NET.dial(f"{host}:{free_ports(1)[0]}")
 
 
 @pytest.mark.parametrize("address", ["no-port", "a b:1", "host:0", "host:99999", ":9700", ""])
-async def test_what_is_no_address_is_an_ordinary_error(address: str) -> None:
+async def test_an_invalid_address_is_an_ordinary_error(address: str) -> None:
     with pytest.raises(OSError, match=r"address|port|host") as caught:
         await NET.dial(address)
     assert caught.value.errno == errno.EINVAL
@@ -113,7 +113,7 @@ async def test_messages_large_and_small_over_tcp(nursery: trio.Nursery) -> None:
     nursery.cancel_scope.cancel()
 
 
-async def test_random_bytes_over_tcp_disturb_nobody(nursery: trio.Nursery) -> None:
+async def test_random_bytes_over_tcp_disturb_no_peer(nursery: trio.Nursery) -> None:
     one, two = tcp_node("one"), tcp_node("two")
     await connect(nursery, one, two)
     for seed in range(20):
@@ -157,7 +157,7 @@ trio.run(main)
 async def one_and_victim(
     nursery: trio.Nursery,
 ) -> AsyncIterator[tuple[Node, trio.Process]]:
-    """A node here and one in a process of its own, connected both ways."""
+    """A node in this process and one in another, connected both ways."""
     one, port = tcp_node("one"), free_ports(1)[0]
     one.mesh.set_peers({"victim": PeerTarget(f"127.0.0.1:{port}")})
     await nursery.start(one.run)

@@ -1,4 +1,4 @@
-"""Snapshots on their way: flow, refusals, and other sides that stop, lie or send garbage."""
+"""Snapshot transfers: flow control, refusals, and peers that stall, lie or send garbage."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BLOCK_BYTES = 10_000
 
 
 class Sink:
-    """An `SnapshotSink` that keeps what comes, and may be slow or refuse it at the end."""
+    """A `SnapshotSink` that keeps the data, and can be slow or refuse it at the end."""
 
     def __init__(self, staged: bytes = b"", total_bytes: int = len(DATA)) -> None:
         self.data = bytearray(staged)
@@ -46,7 +46,7 @@ class Sink:
 
 
 class Pair:
-    """`leader` brings `DATA` to `follower`, whose inlet is `sink`."""
+    """`leader` sends `DATA` to `follower`, which stores it in `sink`."""
 
     def __init__(self, meshes: Meshes) -> None:
         self.net = meshes.net
@@ -88,30 +88,30 @@ async def test_the_data_arrive(pair: Pair, autojump_clock: MockClock) -> None:
     assert pair.sink.finished
 
 
-async def test_it_begins_where_the_follower_has_come_to(
-    pair: Pair, autojump_clock: MockClock
-) -> None:
+async def test_it_resumes_at_the_followers_offset(pair: Pair, autojump_clock: MockClock) -> None:
     pair.sink = Sink(DATA[:70_001])
     await pair.send()
     assert pair.reads[0] == 70_001
     assert bytes(pair.sink.data) == DATA
 
 
-async def test_what_is_there_already_is_not_sent(pair: Pair, autojump_clock: MockClock) -> None:
+async def test_data_that_is_already_there_is_not_sent(
+    pair: Pair, autojump_clock: MockClock
+) -> None:
     pair.sink = Sink(DATA)
     await pair.send()
     assert pair.reads == []
     assert pair.sink.finished
 
 
-async def test_no_more_than_a_window_is_on_its_way(pair: Pair, autojump_clock: MockClock) -> None:
+async def test_no_more_than_a_window_is_in_flight(pair: Pair, autojump_clock: MockClock) -> None:
     pair.sink.pause_seconds = 1.0
     with trio.move_on_after(0.5):
         await pair.send()
     assert max(pair.reads) < 3 * BLOCK_BYTES
 
 
-async def test_a_long_end_is_no_standstill(pair: Pair, autojump_clock: MockClock) -> None:
+async def test_a_slow_finish_is_no_timeout(pair: Pair, autojump_clock: MockClock) -> None:
     async def take_long() -> None:
         await trio.sleep(10 * TIMEOUT_SECONDS)
 
@@ -121,7 +121,7 @@ async def test_a_long_end_is_no_standstill(pair: Pair, autojump_clock: MockClock
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_a_refusal_is_told(pair: Pair, autojump_clock: MockClock, at_once: bool) -> None:
+async def test_a_refusal_is_reported(pair: Pair, autojump_clock: MockClock, at_once: bool) -> None:
     async def refuse(*_: object) -> SnapshotSink:
         await trio.lowlevel.checkpoint()
         raise NotLeader("not you") if at_once else DataDamaged("spoilt")
@@ -134,9 +134,7 @@ async def test_a_refusal_is_told(pair: Pair, autojump_clock: MockClock, at_once:
         await pair.send()
 
 
-async def test_a_follower_that_stands_still_is_noticed(
-    pair: Pair, autojump_clock: MockClock
-) -> None:
+async def test_a_frozen_follower_is_noticed(pair: Pair, autojump_clock: MockClock) -> None:
     pair.sink.pause_seconds = 5 * TIMEOUT_SECONDS
     began = trio.current_time()
     with pytest.raises(PeerUnreachable, match="timed out"):
@@ -144,7 +142,7 @@ async def test_a_follower_that_stands_still_is_noticed(
     assert trio.current_time() - began < 2 * TIMEOUT_SECONDS
 
 
-async def test_a_cut_network_is_noticed(
+async def test_a_network_partition_is_noticed(
     pair: Pair, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     pair.sink.pause_seconds = 0.1
@@ -172,7 +170,7 @@ async def test_data_that_end_too_soon_are_an_error(pair: Pair, autojump_clock: M
         await pair.leader.mesh.send_snapshot("follower", b"offer", len(DATA), nothing)
 
 
-async def test_nobody_knows_that_peer(pair: Pair, autojump_clock: MockClock) -> None:
+async def test_an_unknown_peer_is_an_error(pair: Pair, autojump_clock: MockClock) -> None:
     with pytest.raises(PeerUnreachable, match="no address"):
         await pair.leader.mesh.send_snapshot("stranger", b"offer", 1, pair.read)
 
@@ -198,7 +196,7 @@ async def test_a_new_one_ends_the_old(
     assert bytes(pair.sink.data) == DATA
 
 
-# What comes from outside.
+# Untrusted senders.
 
 
 async def outsider(pair: Pair) -> Channel:
@@ -209,7 +207,7 @@ async def outsider(pair: Pair) -> Channel:
     return channel
 
 
-async def test_who_is_no_peer_does_not_end_the_transfer_of_one(
+async def test_a_stranger_does_not_end_the_transfer_of_a_peer(
     pair: Pair, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     pair.sink.pause_seconds = 0.1
@@ -225,7 +223,7 @@ async def test_who_is_no_peer_does_not_end_the_transfer_of_one(
 
 
 @pytest.mark.parametrize("kind", [FrameKind.DATA, FrameKind.MESSAGE, FrameKind.HANDSHAKE])
-async def test_what_does_not_belong_there_ends_it(
+async def test_an_unexpected_frame_ends_it(
     pair: Pair, autojump_clock: MockClock, kind: FrameKind
 ) -> None:
     channel = await outsider(pair)
@@ -250,7 +248,7 @@ async def test_more_than_was_offered_is_refused(pair: Pair, autojump_clock: Mock
     await channel.close()
 
 
-async def test_who_says_nothing_is_cut(pair: Pair, autojump_clock: MockClock) -> None:
+async def test_a_silent_sender_is_disconnected(pair: Pair, autojump_clock: MockClock) -> None:
     channel = await outsider(pair)
     await trio.sleep(TIMEOUT_SECONDS + 1)
     with pytest.raises(Disconnected, match="closed by the other side"):

@@ -1,4 +1,4 @@
-"""Whose certificates are good enough, beyond what TLS says of them."""
+"""The checks of certificates beyond TLS itself: node ids and revocation."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def shown(*ids: str, key: str = "k") -> PeerCertificate:
         (shown(""), False, "is for"),
     ],
 )
-def test_who_may_speak_for_a_node(
+def test_the_certificates_that_may_speak_for_a_node(
     certificate: PeerCertificate | None, names_only: bool, says: str
 ) -> None:
     refusal = Trust(names_only=names_only).refuse("n", certificate)
@@ -49,8 +49,9 @@ def test_a_key_that_is_locked_out_is_told_since_when_whatever_its_name() -> None
     assert trust.refuse("n", shown("n", key="new")) is None
 
 
-def test_what_was_made_for_a_name_before_it_was_locked_is_no_more_for_it() -> None:
-    """What names others too is still good for those, and what names nobody cannot be told."""
+def test_a_certificate_from_before_a_names_revocation_is_invalid_for_that_name() -> None:
+    """A certificate that names other nodes stays valid for those. One without a name cannot be
+    matched."""
     trust = Trust(revoked_names=Configuration().revoking_name("n", 100, 12, 3).revoked_names)
     old, new = (PeerCertificate(frozenset(("n", "m")), "k", began) for began in (99, 100))
     refusal = trust.refuse("n", old)
@@ -72,7 +73,7 @@ def member(name: str, *keys: str, named: bool = True) -> Member:
     return Member(name, f"{name}:1", voter=True, keys=keys, named=named)
 
 
-def test_only_what_no_other_member_has_shown_is_locked_out() -> None:
+def test_only_keys_that_no_other_member_has_shown_are_revoked() -> None:
     members = Configuration((member("a", "1", "2", "3"), member("b", "2")))
     assert members.exclusive_keys("a") == ("1", "3")
     assert members.exclusive_keys("b") == ()

@@ -1,7 +1,7 @@
-"""Real nodes on disks and a network in memory, each as if it were a process of its own.
+"""Real nodes on in-memory disks and network, each behaving like a separate process.
 
-`Cluster` starts, kills, freezes and cuts off; `Cluster.ask` is a client of one node's admin API.
-A leadership (what a node does in its leadership scope) is written down with the time it lasted.
+`Cluster` starts, kills, freezes and partitions nodes. `Cluster.ask` is a client of one node's admin
+API. Each leadership, the time that a node spends in its leadership scope, is recorded.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ SETTINGS = Settings(
 
 
 class PausableClock:
-    """The time of one process: it goes on while the process is stopped, but nothing fires."""
+    """The clock of one process. While the process is paused, time advances but no timer fires."""
 
     def __init__(self) -> None:
         self.running = trio.Event()
@@ -90,7 +90,8 @@ class PausableClock:
 
 @define(eq=False)
 class Leadership:
-    """`periods`: when it was acted upon, on the common clock; the last is open while it lasts."""
+    """`periods` are the times when the node acted as leader, on the common clock. The last one ends
+    at infinity while it lasts."""
 
     node_id: str
     term: int
@@ -99,7 +100,7 @@ class Leadership:
 
 @define(eq=False)
 class Process:
-    """One start of a node; the disk outlives it."""
+    """One run of a node. The disk outlives it."""
 
     name: str
     node: Node
@@ -120,7 +121,7 @@ class Process:
 
 @define(eq=False)
 class Call:
-    """A client's request under way: its result or its error, some day."""
+    """A client's request in progress, which gets a result or an error when it ends."""
 
     result: dict[str, Any] | None = None
     error: NefiaError | None = None
@@ -132,12 +133,12 @@ class Call:
 
     @property
     def task(self) -> dict[str, Any] | None:
-        """Of a claim."""
+        """The task that a claim has returned."""
         return self.result["task"] if self.result else None
 
 
 class Cluster:
-    """`failures`: why nodes have ended by themselves."""
+    """The nodes and their network. `failures` holds the errors with which nodes have exited."""
 
     def __init__(
         self, nursery: trio.Nursery, *, seed: int = 1, settings: Settings = SETTINGS
@@ -149,14 +150,14 @@ class Cluster:
         self.witnesses: set[str] = set()
         self.up: dict[str, Process] = {}
         self.hosts: dict[str, Host] = {}
-        """What makes the machine of each node that is embedded in a program."""
+        """The factory of the state machine for each node that is embedded in a program."""
         self.failures: dict[str, NefiaError] = {}
         self.leaderships: list[Leadership] = []
         self.started: Callable[[Process], None] = lambda process: None
         """Called with each new process before it runs."""
-        self.stands_still: Callable[[Process], None] = lambda process: None
-        """Called with each process that is stopped, and with one that goes on."""
-        self.goes_on: Callable[[Process], None] = lambda process: None
+        self.on_pause: Callable[[Process], None] = lambda process: None
+        """Called with each process that is paused. The next hook is called when it resumes."""
+        self.on_resume: Callable[[Process], None] = lambda process: None
         self.ended: Callable[[Process], None] = lambda process: None
         """Called with each process that has died."""
         self.nursery = nursery
@@ -215,7 +216,7 @@ class Cluster:
             self.crash(process.name)
 
     def _watch_leaderships(self, process: Process) -> None:
-        """There is no service yet to watch, so the replica's own entry to the scope is."""
+        """Record leaderships by wrapping the replica's entry to the leadership scope."""
         replica = process.node.replica
         lead = replica.lead
 
@@ -225,11 +226,11 @@ class Cluster:
             self.leaderships.append(begun)
 
             async def until_it_is_lost() -> None:
-                """Services may stop for a while yet; they are watched by themselves."""
+                """Services may still be stopping afterwards. They are recorded separately."""
                 try:
                     await trio.sleep_forever()
                 finally:
-                    # Whoever was killed or is stopped has acted until then.
+                    # A node that was killed or paused has acted only until then.
                     begun.periods[-1][1] = min(begun.periods[-1][1], trio.current_time())
                     process.leadership = None
 
@@ -241,14 +242,16 @@ class Cluster:
         replica.lead = watched
 
     def crash(self, name: str) -> None:
-        """kill -9: connections end, a redial is refused, writes under way may be lost."""
+        """Like kill -9: connections close, new ones are refused, and writes in flight may be
+        lost.
+        """
         process = self.up.pop(name)
         self._acts_until_now(process)
         self.net.kill(name)
         process.scope.cancel()
         for call in process.calls:
             call.cancel()
-        process.clock.resume()  # what is left of it ends only as time passes
+        process.clock.resume()  # Its remaining tasks end only as time passes.
         self.disks[name].crash(self.random)
         self._apply_cuts()
         self.ended(process)
@@ -261,15 +264,15 @@ class Cluster:
         return await self.start(name)
 
     async def leave(self, name: str) -> None:
-        """SIGTERM."""
+        """Stop the node gracefully, as SIGTERM does."""
         await self.up[name].node.leave()
         self.crash(name)
 
     def pause(self, name: str) -> None:
-        """SIGSTOP."""
+        """Freeze the node, as SIGSTOP does."""
         process = self.up[name]
         process.clock.pause()
-        self.stands_still(process)
+        self.on_pause(process)
         self.disks[name].stall()
         self._apply_cuts()
         self._acts_until_now(process)
@@ -279,8 +282,8 @@ class Cluster:
             end = process.leadership.periods[-1][1]
             process.leadership.periods[-1][1] = min(end, trio.current_time())
 
-    def pause_at_hand_over(self, name: str) -> None:
-        """SIGSTOP at the very moment when it is told to take over."""
+    def pause_at_timeout_now(self, name: str) -> None:
+        """Freeze the node at the moment when it receives TimeoutNow."""
         self.up[name].raft.election.on_timeout_now = (  # type: ignore[method-assign]
             lambda message: self.pause(name)
         )
@@ -290,7 +293,7 @@ class Cluster:
         if process.leadership:
             process.leadership.periods.append([trio.current_time(), float("inf")])
         process.clock.resume()
-        self.goes_on(process)
+        self.on_resume(process)
         self.disks[name].release()
         self._apply_cuts()
 
@@ -301,7 +304,7 @@ class Cluster:
     # The network.
 
     def cut(self, one: str, other: str) -> None:
-        """Silent both ways; nobody is told."""
+        """Partition two nodes silently, in both directions."""
         self._cuts |= {(one, other), (other, one)}
         self._apply_cuts()
 
@@ -315,20 +318,21 @@ class Cluster:
         self._apply_cuts()
 
     def _apply_cuts(self) -> None:
-        """A process that is stopped reads nothing and writes nothing."""
+        """Apply the partitions. A paused process neither reads nor writes either."""
         silent = {
             pair
             for other in self.disks
             for name in self.paused
             for pair in ((name, other), (other, name))
         }
-        self.net.heal()  # wakes everybody up; who is still cut off goes back to sleep
+        # This wakes all streams. Those that are still partitioned go back to sleep.
+        self.net.heal()
         self.net.silent |= self._cuts | silent
 
     # Clients.
 
     async def ask(self, node: str, action: str, **params: Any) -> dict[str, Any]:
-        """What a client of `node` is answered. Raises the error of the answer."""
+        """Send a request to `node`, and return its result. Raises the answer's error."""
         line = await self._answer(node, json.dumps({"action": action, **params}).encode())
         answer = json.loads(line)
         if not answer["ok"]:
@@ -337,7 +341,7 @@ class Cluster:
         return result
 
     def begin(self, name: str, action: str, **params: Any) -> Call:
-        """`ask`, without waiting for the answer."""
+        """Like `ask`, but do not wait for the answer."""
         call = Call()
 
         async def run() -> None:
@@ -351,7 +355,7 @@ class Cluster:
         return call
 
     async def _answer(self, name: str, line: bytes) -> bytes:
-        """As the daemon does it, but for a process that dies before it has answered."""
+        """Answer as the daemon does. If the process dies first, the outcome is unknown."""
         process = self.up[name]
         request = parse_request(line)
         with trio.CancelScope() as call:
@@ -374,7 +378,7 @@ class Cluster:
     # Set-up, and waiting.
 
     async def form(self, first: str, *others: str) -> None:
-        """A cluster that `first` leads, with `others` as voters."""
+        """Form a cluster that `first` leads, with `others` as voters."""
         for name in (first, *others):
             await self.start(name)
         await self.ask(first, "init")
@@ -387,13 +391,13 @@ class Cluster:
 
     @property
     def leader(self) -> str | None:
-        """Who leads with a lease, if it is one."""
+        """The only node that leads with a lease, or None."""
         now = trio.current_time()
         leading = [n for n, p in self.up.items() if p.raft.lease_end > now and n not in self.paused]
         return leading[0] if len(leading) == 1 else None
 
     async def new_leader(self, *old: str, seconds: float = LIMIT_SECONDS) -> str:
-        """Waits until somebody else than `old` leads and has committed an entry of its term."""
+        """Wait until a node other than `old` leads and has committed an entry of its term."""
 
         def leads() -> bool:
             leader = self.leader
@@ -411,7 +415,7 @@ class Cluster:
         return next(name for name in sorted(self.up) if name != self.leader)
 
     def is_calm(self) -> bool:
-        """Everybody follows the one leader, and has applied all there is."""
+        """Return whether all nodes follow one leader and have applied its whole log."""
         leader = self.leader
         if leader is None or self.paused:
             return False
@@ -426,14 +430,14 @@ class Cluster:
         return {process.machine.digest() for process in self.up.values()}
 
     def members(self) -> dict[str, bool]:
-        """Whether each member votes, as the leader has it."""
+        """Return whether each member votes, according to the leader."""
         assert self.leader is not None
         members = self.up[self.leader].raft.log.configuration.members
         return {member.id: member.voter for member in members}
 
 
 def overlapping(leaderships: Sequence[Leadership]) -> list[tuple[Leadership, Leadership]]:
-    """Pairs that were acted upon by two nodes at once."""
+    """Return the pairs of leaderships in which two nodes acted at once."""
     periods = sorted(
         (
             (begin, end, leadership)

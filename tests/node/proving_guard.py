@@ -79,7 +79,7 @@ class ProvingGuard(StubGuard):
         self._proof.tenure_over(self.clock.now())
         self._nursery.start_soon(self._prove, self._proof)
 
-    def cut_off(self) -> None:
+    def disconnect(self) -> None:
         """Disconnect the guard from its live daemon. Another guard is available after `return_`."""
         self._nursery.start_soon(self._end, self._proof)
         self._back = trio.Event()

@@ -1,4 +1,4 @@
-"""Services and guards of a kind that only writes down its life, for whole clusters in memory."""
+"""Stub services and guards that only record when they run, for in-memory clusters."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from tests.node.cluster import Cluster, Process
 
 ACKNOWLEDGE_SECONDS = 0.001
 INNER = "inner"
-MAX_MANNERS_SECONDS = 1.0
-"""Twice the stop budget: some have to be fenced."""
+MAX_STOP_SECONDS = 1.0
+"""This is twice the stop budget, so some services have to be fenced."""
 
 
 @define(eq=False)
 class Life:
-    """Of one service on one node, on the common clock. `end` is infinite while it lives."""
+    """One run of a service on one node, on the common clock. `end` is infinite while it runs."""
 
     node: str
     service: str
@@ -43,12 +43,12 @@ class Life:
 
 @define(eq=False)
 class Lives:
-    """Of all services in the cluster."""
+    """The runs of all services in the cluster."""
 
     lives: list[Life] = field(factory=list)
 
     def overlaps(self) -> list[tuple[Life, Life]]:
-        """Pairs on different nodes that lived at the same time."""
+        """Return the pairs of runs on different nodes that overlap."""
         lives = sorted(self.lives, key=lambda life: life.begin)
         return [
             (one, other)
@@ -62,7 +62,7 @@ class Lives:
 
 
 class StubService:
-    """An external service. `broken`: why it cannot start. `stop_seconds`: what a stop takes."""
+    """An external service. `broken` says why it cannot start, and a stop takes `stop_seconds`."""
 
     def __init__(self, config: ServiceConfig, guard: StubGuard) -> None:
         self.config = config
@@ -121,10 +121,10 @@ class StubService:
 
 
 class InnerService:
-    """A service in the daemon's own process: a task, which nobody but the daemon can end.
+    """A service in the daemon's own process. It is a task, so only the daemon can end it.
 
-    A stop takes it up to `MAX_MANNERS_SECONDS`. A process that stands still does nothing, so its
-    life is written down in pieces.
+    A stop takes up to `MAX_STOP_SECONDS`. A paused process does nothing, so each pause splits the
+    recorded run.
     """
 
     def __init__(
@@ -146,11 +146,11 @@ class InnerService:
         self._term = 0
 
     async def start(self, tenure: Tenure) -> None:
-        await self._process.clock.running.wait()  # who stands still begins nothing
+        await self._process.clock.running.wait()  # A paused process starts nothing.
         self.fence()
         self._scope, self._ended, self._term = trio.CancelScope(), trio.Event(), tenure.term
         self._process.calls.add(self._scope)
-        self.goes_on()
+        self.on_resume()
         self._nursery.start_soon(self._run, self._scope, self._ended)
         await trio.lowlevel.checkpoint()
 
@@ -158,14 +158,14 @@ class InnerService:
         with scope:
             await trio.sleep_forever()
         self._process.calls.discard(scope)
-        self.stands_still()
+        self.on_pause()
         ended.set()
 
-    def goes_on(self) -> None:
+    def on_resume(self) -> None:
         self._life = Life(self._process.name, INNER, self._term, trio.current_time())
         self._lives.lives.append(self._life)
 
-    def stands_still(self) -> None:
+    def on_pause(self) -> None:
         if self._life is not None:
             self._life.end = min(self._life.end, trio.current_time())
 
@@ -180,7 +180,7 @@ class InnerService:
     async def stop(self, reason: str) -> None:
         self._stops(self._process)
         clock = self._process.clock
-        await clock.sleep_until(clock.now() + self._random.uniform(0, MAX_MANNERS_SECONDS))
+        await clock.sleep_until(clock.now() + self._random.uniform(0, MAX_STOP_SECONDS))
         self.fence()
         await self._ended.wait()
 
@@ -201,7 +201,7 @@ class InnerService:
 
 
 class Toggle:
-    """Something that is so or not, of a machine: it outlives processes."""
+    """An on/off condition of a machine, which outlives its processes."""
 
     def __init__(self) -> None:
         self.is_on = False
@@ -214,7 +214,7 @@ class Toggle:
 
 
 class StubLinks(Links):
-    """All interfaces are down, or none."""
+    """Either all interfaces are down, or none."""
 
     def __init__(self, clock: NodeClock, down: Toggle) -> None:
         super().__init__(clock)
@@ -234,14 +234,14 @@ class StubLinks(Links):
 
 
 NEEDS_LINK = [AddressConfig(name="address", address="192.0.2.10/24", interface="eth0")]
-"""What the nodes of these clusters look at, to know whether they could serve."""
+"""The services whose requirements decide whether a node of these clusters is eligible."""
 
 
 class StubGuard:
-    """Ends everything at half of the stop budget after the lease, whatever the daemon does.
+    """Ends all services half the stop budget after the lease, whatever the daemon does.
 
-    That is its worst: a real one ends them as soon as its daemon's connection ends. `clock` is the
-    machine's, which goes on while the daemon is paused.
+    That is the worst case: a real guard ends them as soon as its daemon's connection closes.
+    `clock` is the machine's, which keeps running while the daemon is paused.
     """
 
     def __init__(self, node: str, lives: Lives, names: tuple[str, ...], clock: NodeClock) -> None:
@@ -255,11 +255,11 @@ class StubGuard:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.lease_end = -math.inf
         self.has_daemon: Callable[[], bool] = lambda: True
-        """A daemon that was killed tells it nothing any more."""
+        """A daemon that was killed sends it nothing more."""
         self.why_unavailable = "the guard has ended"
         self.refuses_next = False
         self.is_deaf = False
-        """Whether renewals do not reach it."""
+        """True if renewals do not reach the guard."""
         self.begun: list[int] = []
         self._budget = 0.0
         self._begins = trio.Event()
@@ -268,7 +268,7 @@ class StubGuard:
         self._back.set()
 
     async def run(self) -> None:
-        """The process of its own: nothing that happens to the daemon stops it."""
+        """Run as the guard's own process, which no fault of the daemon stops."""
         while True:
             while self.lease_end == -math.inf:
                 await self._begins.wait()
@@ -279,10 +279,10 @@ class StubGuard:
                 self.tenure_over()
 
     def tenure_over(self) -> None:
-        """By the lease's end, and not by the daemon's word."""
+        """Called when the lease has ended a tenure, and not when the daemon has."""
 
     def daemon_ended(self) -> None:
-        """Its process."""
+        """Called when the daemon's process has exited."""
 
     def _set_lease(self, end: float) -> None:
         self.lease_end = end
@@ -300,7 +300,7 @@ class StubGuard:
             service.end()
 
     def vanish(self) -> None:
-        """kill -9; what it ran goes with it."""
+        """Kill the guard, and its services with it."""
         self.end_all()
         self._set_lease(-math.inf)
         self._back = trio.Event()
@@ -310,7 +310,7 @@ class StubGuard:
         self._lost = trio.Event()
         self._back.set()
 
-    # What the daemon calls.
+    # The daemon's interface.
 
     def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
         pass
@@ -364,10 +364,11 @@ class StubGuard:
 
 
 class ServiceCluster:
-    """A cluster whose nodes have services. `guards`: by node, as processes that outlive daemons.
+    """A cluster whose nodes have services. `guards` holds each node's guard, which outlives
+    daemons.
 
-    With `stops`, each has an `InnerService` too, which calls it when a stop begins. `new_guard`
-    makes one that is another than `StubGuard`.
+    With `stops`, each node has an `InnerService` too, which calls it when a stop begins.
+    `new_guard` creates guards of another class than `StubGuard`.
     """
 
     def __init__(
@@ -383,17 +384,17 @@ class ServiceCluster:
         self.lives = Lives()
         self.guards: dict[str, StubGuard] = {}
         self.links_down: dict[str, Toggle] = defaultdict(Toggle)
-        """By node: whether the interface is down on which its clients are."""
+        """For each node, whether its client-facing interface is down."""
         self.holds: dict[str, str] = defaultdict(str)
-        """By node: why it may start no service."""
+        """For each node, the reason why it may start no service."""
         self._priorities: dict[str, int] = {}
         self._names = names
         self._nursery = nursery
         self._stops = stops
         self._inner: dict[str, InnerService] = {}
         cluster.started = self._started
-        cluster.stands_still = lambda process: self._inner_of(process, InnerService.stands_still)
-        cluster.goes_on = lambda process: self._inner_of(process, InnerService.goes_on)
+        cluster.on_pause = lambda process: self._inner_of(process, InnerService.on_pause)
+        cluster.on_resume = lambda process: self._inner_of(process, InnerService.on_resume)
         cluster.ended = lambda process: self.guards[process.name].daemon_ended()
 
     def _inner_of(self, process: Process, act: Callable[[InnerService], None]) -> None:
@@ -402,7 +403,7 @@ class ServiceCluster:
             act(inner)
 
     def prefer(self, name: str, priority: int) -> None:
-        """From now on, as its configuration would say."""
+        """Set the node's priority from now on, as its configuration would."""
         self._priorities[name] = priority
         self.cluster.up[name].node.member_health.update(priority=priority)
 
@@ -434,13 +435,11 @@ class ServiceCluster:
             names = tuple(each.config.name for each in services)
             priority = self._priorities.get(process.name, DEFAULT_PRIORITY)
             node.member_health.update(services=names, priority=priority)
-            examination = EligibilityCheck(
-                node.member_health, process.clock, NEEDS_LINK, guard, health
-            )
-            self._nursery.start_soon(self._examine, process, examination)
+            check = EligibilityCheck(node.member_health, process.clock, NEEDS_LINK, guard, health)
+            self._nursery.start_soon(self._run_check, process, check)
 
-    async def _examine(self, process: Process, examination: EligibilityCheck) -> None:
+    async def _run_check(self, process: Process, check: EligibilityCheck) -> None:
         scope = trio.CancelScope()
         process.calls.add(scope)
         with scope:
-            await examination.run()
+            await check.run()

@@ -37,7 +37,7 @@ def base_index(cluster: Cluster, name: str) -> int:
 
 def held(cluster: Cluster, name: str) -> list[int]:
     """Return the indexes of the snapshots on a node's disk, newest first."""
-    infos = [info for info, _ in cluster.disks[name].shelf.snapshots.values()]
+    infos = [info for info, _ in cluster.disks[name].snapshot_area.snapshots.values()]
     return sorted((info.place.index for info in infos), reverse=True)
 
 
@@ -46,5 +46,5 @@ def tasks(cluster: Cluster, name: str) -> tuple[Task, ...]:
 
 
 def staged_bytes(cluster: Cluster, name: str) -> int:
-    staged = cluster.disks[name].shelf.staged
+    staged = cluster.disks[name].snapshot_area.staged
     return 0 if staged is None else len(staged[1])

@@ -199,7 +199,7 @@ async def test_a_transfer_to_a_frozen_node_changes_nothing(cluster: Cluster) -> 
 
 async def test_a_transfer_to_a_node_that_freezes_names_the_leader(cluster: Cluster) -> None:
     """n3 has all entries and is told to campaign, but never does."""
-    cluster.pause_at_hand_over("n3")
+    cluster.pause_at_timeout_now("n3")
     with trio.fail_after(5):
         given = await cluster.ask("n1", "transfer_leader", to="n3")
     assert given["leader_id"] == await cluster.new_leader("n1") == "n2"
@@ -208,7 +208,7 @@ async def test_a_transfer_to_a_node_that_freezes_names_the_leader(cluster: Clust
 async def test_a_leader_that_has_to_lead_again_after_a_transfer_says_so(
     nursery: trio.Nursery, cluster: Cluster
 ) -> None:
-    cluster.pause_at_hand_over("n3")
+    cluster.pause_at_timeout_now("n3")
     nursery.start_soon(_delay_campaign, cluster, "n2")
     with trio.fail_after(5):
         with pytest.raises(PeerUnreachable) as refused:

@@ -211,8 +211,8 @@ async def test_an_older_node_does_not_start_on_a_newer_snapshot(nodes: Cluster) 
     await nodes.until(lambda: held(nodes, "n1"))
     await nodes.start("n2")
     nodes.crash("n2")
-    snapshots = nodes.disks["n2"].shelf.snapshots
-    snapshots.update(nodes.disks["n1"].shelf.snapshots)
+    snapshots = nodes.disks["n2"].snapshot_area.snapshots
+    snapshots.update(nodes.disks["n1"].snapshot_area.snapshots)
     nodes.settings = evolve(SETTINGS, features=0)
     with pytest.raises(NewerFormat):
         await nodes.restart("n2")

@@ -153,7 +153,7 @@ async def test_another_leader_starts_over_with_its_own_snapshot(nursery: trio.Nu
     await cluster.until(cluster.is_calm)
     assert cluster.up["n3"].raft.leader_id == "n2"
     assert base_index(cluster, "n3") in held(cluster, "n2")
-    assert cluster.disks["n3"].shelf.staged is None
+    assert cluster.disks["n3"].snapshot_area.staged is None
     await cluster.restart("n1")
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1
@@ -206,13 +206,13 @@ async def test_a_corrupt_snapshot_is_not_installed(nursery: trio.Nursery) -> Non
     """The leader notices, takes another snapshot, and sends that one."""
     cluster = with_snapshots(nursery, BY_HAND)
     await behind(cluster)
-    damaged = held(cluster, "n1")[0]
-    cluster.disks["n1"].shelf.corrupt(Random(1))
+    corrupted = held(cluster, "n1")[0]
+    cluster.disks["n1"].snapshot_area.corrupt(Random(1))
     await fill(cluster, 1)
     await cluster.start("n3")
     await cluster.until(cluster.is_calm)
-    assert damaged not in held(cluster, "n1")
-    assert damaged not in held(cluster, "n3")
+    assert corrupted not in held(cluster, "n1")
+    assert corrupted not in held(cluster, "n3")
     assert len(cluster.digests()) == 1
 
 
@@ -225,11 +225,11 @@ async def test_a_node_that_discards_its_state_gets_the_leaders(nursery: trio.Nur
     raft = cluster.up[name].raft
     await cluster.until(lambda: base_index(cluster, name) > 30)
     before = held(cluster, name)
-    healing = RepairState(7, raft.log.last_term, raft.log.last_index)
+    repair_state = RepairState(7, raft.log.last_term, raft.log.last_index)
     cluster.up[name].node.replica.post(
-        lambda now: raft.discard_log(evolve(raft.hard_state, repair=healing))
+        lambda now: raft.discard_log(evolve(raft.hard_state, repair=repair_state))
     )
-    await cluster.until(lambda: raft.hard_state.repair == healing)
+    await cluster.until(lambda: raft.hard_state.repair == repair_state)
     await cluster.until(lambda: raft.hard_state.repair is None)
     await cluster.until(cluster.is_calm)
     assert len(cluster.digests()) == 1

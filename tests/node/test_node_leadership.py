@@ -36,7 +36,7 @@ async def test_it_ends_with_the_lease(cluster: Cluster) -> None:
 
 
 async def test_it_ends_before_leadership_is_transferred(cluster: Cluster) -> None:
-    cluster.pause_at_hand_over("n2")
+    cluster.pause_at_timeout_now("n2")
     with trio.move_on_after(0.1):  # n2 wins later or never, and n1 does not wait for that.
         await cluster.ask("n1", "transfer_leader", to="n2")
     assert "n2" in cluster.paused

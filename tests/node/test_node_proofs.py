@@ -21,22 +21,22 @@ SECRET = b"s" * SECRET_BYTES
 COMMITMENT = commitment_of(SECRET)
 
 
-async def pledge(cluster: Cluster, pledged: str) -> None:
+async def publish(cluster: Cluster, commitment: str) -> None:
     replica = cluster.up["n1"].node.replica
-    await replica.change(PledgeTenure(replica.raft.term, pledged))
+    await replica.change(PledgeTenure(replica.raft.term, commitment))
     await cluster.until(cluster.is_calm)
 
 
 @pytest.fixture
 async def proofs(cluster: Cluster) -> FenceProofs:
     """Return the `FenceProofs` of a follower whose leader has published that commitment."""
-    await pledge(cluster, COMMITMENT)
+    await publish(cluster, COMMITMENT)
     return cluster.up["n2"].node.fence_proofs
 
 
-async def proves(proofs: FenceProofs, pledge: str) -> bool:
+async def proves(proofs: FenceProofs, commitment: str) -> bool:
     with trio.move_on_after(0.1):
-        await proofs.wait_for_proof(pledge)
+        await proofs.wait_for_proof(commitment)
         return True
     return False
 
@@ -52,7 +52,7 @@ async def test_a_secret_may_arrive_before_its_commitment_is_applied(cluster: Clu
     """A leader that dies at once has not announced that its `acquired` is committed."""
     proofs = cluster.up["n2"].node.fence_proofs
     proofs.on_datagram(SECRET)
-    await pledge(cluster, COMMITMENT)
+    await publish(cluster, COMMITMENT)
     assert await proves(proofs, COMMITMENT)
 
 
@@ -68,7 +68,7 @@ async def test_nothing_but_the_secret_is_a_proof(proofs: FenceProofs) -> None:
         proofs.on_datagram(data)
     assert not await proves(proofs, COMMITMENT)
     proofs.on_datagram(SECRET)
-    assert not await proves(proofs, ""), "without a pledge only time tells"
+    assert not await proves(proofs, ""), "without a commitment only time tells"
 
 
 async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) -> None:

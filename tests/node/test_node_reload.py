@@ -29,7 +29,7 @@ async def runs(services, node, names):
 
 
 def steps(services, since):
-    """Each start as "+name" and each stop as "-name", in the order in which they happened."""
+    """The events are "+name" for each start and "-name" for each stop, in order."""
     lives = services.lives.lives
     found = [(e.begin, f"+{e.service}") for e in lives] + [(e.end, f"-{e.service}") for e in lives]
     return [step for at, step in sorted(found) if since < at <= trio.current_time()]

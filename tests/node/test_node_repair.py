@@ -45,7 +45,7 @@ async def stop_all(cluster: Cluster, *corrupt: str) -> None:
     for name in [*cluster.up]:
         cluster.crash(name)
     for name in corrupt:
-        cluster.disks[name].shelf.corrupt(Random(1))
+        cluster.disks[name].snapshot_area.corrupt(Random(1))
 
 
 async def repaired(cluster: Cluster, count: int, *names: str) -> None:
@@ -174,7 +174,7 @@ async def test_a_member_whose_own_snapshot_is_corrupt_takes_another(nursery: tri
     await compact(cluster, *ALL)
     cluster.crash("n3")
     for name in ALL:
-        cluster.disks[name].shelf.corrupt(Random(1))
+        cluster.disks[name].snapshot_area.corrupt(Random(1))
     await repaired(cluster, 10, *ALL)
 
 
@@ -187,7 +187,7 @@ async def test_a_member_that_cannot_send_is_passed_over(nursery: trio.Nursery) -
 
     cluster.up["n1"].node.snapshotter.take = fail
     cluster.crash("n3")
-    cluster.disks["n3"].shelf.corrupt(Random(1))
+    cluster.disks["n3"].snapshot_area.corrupt(Random(1))
     await repaired(cluster, 10, *ALL)
 
 

@@ -15,7 +15,7 @@ from tests.node.cluster import Cluster
 from tests.node.service_stubs import ServiceCluster
 
 TENURE_SECONDS = 1.0
-"""Lease plus stop budget of the default settings."""
+"""The lease plus the stop budget, with the default settings."""
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ async def services(nodes: Cluster, nursery: trio.Nursery) -> ServiceCluster:
 
 
 async def moved(services: ServiceCluster, since: float) -> float:
-    """How long until both services run again on another node than before."""
+    """Return the time until both services run again on another node."""
     await services.cluster.until(
         lambda: [life.begin > since for life in services.lives.running()] == [True, True]
     )
@@ -76,7 +76,7 @@ async def test_a_planned_transfer_waits_for_nothing(services: ServiceCluster) ->
     assert [life.service for life in sorted(first, key=lambda life: life.end)] == ["b", "a"]
 
 
-async def test_a_stopped_daemon_hands_its_services_over(services: ServiceCluster) -> None:
+async def test_a_stopped_daemon_switches_its_services_over(services: ServiceCluster) -> None:
     asked = trio.current_time()
     await services.cluster.leave("n1")
     assert await moved(services, asked) < 0.4
@@ -142,7 +142,7 @@ async def test_an_isolated_leader_stops_them_itself(services: ServiceCluster) ->
 async def test_without_the_wait_two_nodes_run_them_at_once(
     nodes: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The mechanism taken away: the crash fast path alone proves nothing."""
+    """This removes the mechanism, to show that the crash fast path alone is not safe."""
 
     async def no_wait(self: leadership_module.TenureManager) -> None:
         pass
@@ -157,7 +157,7 @@ async def test_without_the_wait_two_nodes_run_them_at_once(
     assert services.lives.overlaps()
 
 
-async def test_a_service_that_fails_is_started_again(services: ServiceCluster) -> None:
+async def test_a_service_that_fails_is_restarted(services: ServiceCluster) -> None:
     stub = services.guards["n1"].services[0]
     stub.fail()
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
@@ -216,7 +216,7 @@ async def test_a_guard_that_is_not_told_ends_the_tenure(services: ServiceCluster
 async def test_a_transfer_that_fails_begins_a_new_term(services: ServiceCluster) -> None:
     cluster = services.cluster
     term = cluster.up["n1"].raft.term
-    cluster.pause_at_hand_over("n2")
+    cluster.pause_at_timeout_now("n2")
     answer = await cluster.ask("n1", "transfer_leader", to="n2")
     assert answer["leader_id"] != "n2"
     await cluster.until(lambda: len(services.lives.running()) == 2)
@@ -224,7 +224,7 @@ async def test_a_transfer_that_fails_begins_a_new_term(services: ServiceCluster)
     assert not services.lives.overlaps()
 
 
-async def test_what_was_released_is_acquired_again(services: ServiceCluster) -> None:
+async def test_a_released_tenure_is_acquired_again(services: ServiceCluster) -> None:
     machine = services.cluster.up["n1"].machine
     assert machine.service_lease.held
     await services.cluster.ask("n1", "transfer_leader", to="n2")
@@ -237,7 +237,7 @@ async def test_what_was_released_is_acquired_again(services: ServiceCluster) -> 
 
 
 async def test_a_guard_that_refuses_a_term_makes_it_resign(services: ServiceCluster) -> None:
-    """A guard has ended that term already; in the next one it agrees."""
+    """The guard has already ended that term. It accepts the next one."""
     cluster = services.cluster
     services.guards["n2"].refuses_next = True
     await cluster.ask("n1", "transfer_leader", to="n2")
@@ -246,8 +246,10 @@ async def test_a_guard_that_refuses_a_term_makes_it_resign(services: ServiceClus
     assert not services.guards["n2"].refuses_next
 
 
-async def test_a_restored_state_stops_them_in_good_order(services: ServiceCluster) -> None:
-    """The epoch that begins then is a hand-over to itself (3.10): its term is above all before."""
+async def test_a_restore_stops_them_gracefully(services: ServiceCluster) -> None:
+    """The new epoch is a leadership transfer to the same node, with a term above all earlier
+    ones.
+    """
     cluster, restored = services.cluster, trio.current_time()
     node = cluster.up["n1"].node
     first = first_of_next_epoch(node.replica.raft.term)
@@ -262,7 +264,8 @@ async def test_a_restored_state_stops_them_in_good_order(services: ServiceCluste
 
 
 async def test_a_leader_whose_service_fails_yields(services: ServiceCluster) -> None:
-    """`on_failure: yield`: to a node where it may work; it stays if it has failed on all lately."""
+    """With `on_failure: yield` it moves to a node where the service may work, and stays if the
+    service has recently failed on all."""
     cluster = services.cluster
     for guard in services.guards.values():
         stub = guard.services[0]
@@ -294,7 +297,7 @@ async def test_a_transfer_that_fails_before_services_began(
     await nodes.until(lambda: nodes.leader not in (None, "n1"))
     leader = str(nodes.leader)
     target = next(name for name in ("n5", "n4") if name != leader)
-    nodes.pause_at_hand_over(target)
+    nodes.pause_at_timeout_now(target)
     nodes.pause(target)
     with pytest.raises(NefiaError):
         await nodes.ask(leader, "transfer_leader", to=target)
@@ -302,7 +305,7 @@ async def test_a_transfer_that_fails_before_services_began(
     assert not services.lives.overlaps()
 
 
-async def test_nothing_stops_for_a_transfer_that_cannot_be(services: ServiceCluster) -> None:
+async def test_nothing_stops_for_an_impossible_transfer(services: ServiceCluster) -> None:
     cluster, before = services.cluster, list(services.lives.lives)
     cluster.crash("n3")
     await trio.sleep(2)
@@ -315,10 +318,10 @@ async def test_nothing_stops_for_a_transfer_that_cannot_be(services: ServiceClus
     assert services.lives.running() == before, "neither for one that is down, nor for none"
 
 
-async def test_no_witness_is_handed_the_lead_while_another_answers(
+async def test_no_witness_gets_the_leadership_while_another_node_answers(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
-    """It would hand it on at once, perhaps to where it has come from."""
+    """The witness would transfer it again at once, perhaps back to the same node."""
     nodes.witnesses = {"n3"}
     services = ServiceCluster(nodes, nursery)
     await nodes.form("n1", "n2", "n3")
@@ -343,7 +346,7 @@ async def test_a_restart_shortens_the_wait_for_the_next_attempt(
     assert trio.current_time() - repaired < 0.1
 
 
-async def test_what_does_not_run_here_is_not_restarted(services: ServiceCluster) -> None:
+async def test_a_service_that_does_not_run_here_is_not_restarted(services: ServiceCluster) -> None:
     node = services.cluster.up["n1"].node
     services.guards["n1"].vanish()
     await services.cluster.until(lambda: node.services.status()[0]["state"] == "stopped")
@@ -351,7 +354,7 @@ async def test_what_does_not_run_here_is_not_restarted(services: ServiceCluster)
         node.services.restart("a")
 
 
-async def test_restart_of_what_an_operator_has_stopped_names_start(
+async def test_restart_of_a_service_that_an_operator_has_stopped_names_start(
     services: ServiceCluster,
 ) -> None:
     await services.cluster.ask("n1", "service_stop", name="a")

@@ -162,7 +162,7 @@ async def test_a_corrupt_snapshot_falls_back_to_the_previous_one(nursery: trio.N
     await fill(cluster, 2)
     before = tasks(cluster, "n1")
     cluster.crash("n1")
-    cluster.disks["n1"].shelf.corrupt(Random(1))
+    cluster.disks["n1"].snapshot_area.corrupt(Random(1))
     await cluster.start("n1")
     assert held(cluster, "n1") == [first["index"]]
     await cluster.new_leader()
@@ -179,7 +179,7 @@ async def test_without_a_sound_snapshot_the_state_comes_from_the_leader(
         await cluster.ask(name, "snapshot")
     await cluster.until(lambda: cluster.disks["n3"].base_index > 10)
     cluster.crash("n3")
-    cluster.disks["n3"].shelf.corrupt(Random(1))
+    cluster.disks["n3"].snapshot_area.corrupt(Random(1))
     before = tasks(cluster, "n1")
     n3 = await cluster.start("n3")
     assert n3.raft.log.last_index == cluster.up["n1"].raft.log.last_index, "its log is kept"
@@ -197,7 +197,9 @@ async def test_without_a_sound_snapshot_the_state_comes_from_the_leader(
 async def saved(cluster: Cluster, name: str) -> list[Step]:
     """Return the steps that `nefia snapshot restore` would send for a node's newest snapshot."""
     await cluster.ask(name, "snapshot")
-    info, data = max(cluster.disks[name].shelf.snapshots.values(), key=lambda each: each[0].order)
+    info, data = max(
+        cluster.disks[name].snapshot_area.snapshots.values(), key=lambda each: each[0].order
+    )
     records = list(read_records(BytesIO(data), info, "it"))
     return list(steps("r-1", records, info.place.term))
 
@@ -325,7 +327,7 @@ async def test_days_of_rare_writes_leaves_little_behind(
     assert longest < RARELY.threshold + RARELY.trailing_logs + 20
     assert raft.log.last_index - raft.log.base_index < longest + 20
     assert len(held(cluster, "n1")) == RARELY.retain
-    sizes = sum(len(data) for _, data in disk.shelf.snapshots.values())
+    sizes = sum(len(data) for _, data in disk.snapshot_area.snapshots.values())
     assert sizes < 20_000
     assert len(tasks(cluster, "n1")) < 30  # Only the last day's tasks remain.
 

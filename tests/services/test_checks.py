@@ -26,7 +26,7 @@ async def health(nursery):
 
 
 async def serve(nursery, *pieces, context=None):
-    """Returns the address of a server that answers so, and the requests that it gets."""
+    """Start a server that gives this answer. Return its address and the requests that it gets."""
     requests = []
 
     async def answer(stream):

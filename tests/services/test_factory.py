@@ -30,7 +30,7 @@ def test_nothing_is_up_here() -> None:
     assert strays(services) == []
 
 
-def test_what_a_leader_has_lost() -> None:
+def test_a_tunnel_that_a_former_leader_has_left_is_reported() -> None:
     tunnel = WireguardConfig(name="tunnel", config=Path("/etc/wireguard/no-such-link.conf"))
     assert is_gone(tunnel)
     assert not is_gone(WireguardConfig(name="tunnel", config=Path("/etc/wireguard/lo.conf")))
@@ -38,7 +38,7 @@ def test_what_a_leader_has_lost() -> None:
 
 
 @needs_hosts
-def test_what_is_up_is_named_with_what_to_do() -> None:
+def test_a_tunnel_that_is_up_is_named_with_the_remedy() -> None:
     with Host() as host:
         host.run("ip", "link", "add", "wg0", "type", "bridge")
         tunnel = host.run(sys.executable, "-c", FOUND)

@@ -1,4 +1,4 @@
-"""What status says of the mechanisms that end a service, and of the guard's sandbox."""
+"""The status of the mechanisms that fence a service, and of the guard's sandbox."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The daemon's side of the guard, with real guards: found, started, lost, followed by another."""
+"""The daemon's client of real guards: finding, starting, losing and replacing them."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ TENURE = Tenure("node-1", "cluster", 1, "it was elected")
 
 
 class OnBoottime:
-    """A `NodeClock` of the guard's own time, in a test's trio that goes by another."""
+    """A `NodeClock` on the guard's clock, although the test's Trio loop uses another."""
 
     def now(self) -> float:
         return boottime()
@@ -80,7 +80,7 @@ async def lost(guard: GuardClient) -> GuardLost:
 
 
 async def why_none(guard: GuardClient, text: str) -> GuardLost:
-    """Why no tenure can begin, once `text` is part of it."""
+    """Wait until the reason why no tenure can begin contains `text`, and return it."""
     while True:
         with pytest.raises(GuardLost) as caught:
             await guard.begin(1, boottime() + LEASE_SECONDS, STOP_BUDGET)
@@ -95,7 +95,7 @@ def sleeper(path: Path, *, before: str = "") -> CommandConfig:
 
 
 def guard_of(state_dir: Path) -> int:
-    """The number of the guard that runs for this directory; its log's writer is no session."""
+    """Return the pid of this directory's guard. Unlike its log writer, it leads a session."""
     for entry in os.listdir("/proc"):
         with suppress(OSError, ValueError):
             pid = int(entry)
@@ -147,7 +147,7 @@ async def test_one_term_is_one_tenure(tmp_path: Path) -> None:
         await begin(guard, 2)
 
 
-async def test_the_lease_ends_the_tenure_without_a_word_of_the_daemon(tmp_path: Path) -> None:
+async def test_the_lease_ends_the_tenure_without_the_daemon(tmp_path: Path) -> None:
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         began = boottime()
@@ -158,7 +158,7 @@ async def test_the_lease_ends_the_tenure_without_a_word_of_the_daemon(tmp_path: 
         assert not lives(pid_in(tmp_path / "pid"))
 
 
-async def test_what_fails_says_why(tmp_path: Path) -> None:
+async def test_a_failure_says_why(tmp_path: Path) -> None:
     configs: list[ServiceConfig] = [
         shell("echo nothing works >&2; exit 7"),
         HookConfig(name="h", on_promote=("false",)),
@@ -166,7 +166,7 @@ async def test_what_fails_says_why(tmp_path: Path) -> None:
     async with open_guard(configs, tmp_path, CLOCK) as guard:
         await begin(guard)
         app, one_shot = (guard.service(config) for config in configs)
-        await app.start(TENURE)  # it runs, for a moment
+        await app.start(TENURE)  # It runs for a moment.
         with trio.fail_after(LIMIT_SECONDS):
             error = await app.failed()
         assert error.message == "app has ended by itself: exit code 7: nothing works"
@@ -182,7 +182,7 @@ async def test_a_tunnel_is_started_from_a_file_that_can_be_read(tmp_path: Path) 
         service = guard.service(tunnel)
         with pytest.raises(ServiceFailed, match=r"tunnel did not start: /.*: .*No such file"):
             await service.start(TENURE)
-        os.mkfifo(tunnel.config)  # whoever opens it waits, as for a disk that hangs
+        os.mkfifo(tunnel.config)  # Opening it blocks, as on a disk that hangs.
         for _ in range(MAX_READS + 1):
             with trio.move_on_after(0.05) as hangs:
                 await service.start(TENURE)
@@ -194,7 +194,7 @@ async def test_a_tunnel_is_started_from_a_file_that_can_be_read(tmp_path: Path) 
         assert not lives(pid)
 
 
-async def test_what_somebody_else_removes_has_failed(
+async def test_a_service_that_another_program_removes_has_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gone: list[str] = []
@@ -268,10 +268,10 @@ async def test_a_guard_that_is_killed_is_followed_by_one_that_has_cleaned_up(
         await begin(guard, 1)
 
 
-async def test_a_start_fails_while_the_guard_is_seen_out(
+async def test_a_start_fails_while_the_guard_is_being_reaped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its connection has ended then, and it does not count as lost yet."""
+    """The guard's connection has closed by then, but it does not count as lost yet."""
     tried = trio.Event()
 
     async def see_out(guard: GuardClient, process: trio.Process) -> None:
@@ -288,7 +288,7 @@ async def test_a_start_fails_while_the_guard_is_seen_out(
         await eventually(tried.is_set)
 
 
-async def test_what_a_killed_guard_leaves_ends_though_no_other_comes(
+async def test_leftovers_of_a_killed_guard_end_although_no_other_comes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = shell(f"setsid sh -c 'echo $$ > {tmp_path}/orphan; exec sleep 100' & wait")
@@ -301,7 +301,7 @@ async def test_what_a_killed_guard_leaves_ends_though_no_other_comes(
         await eventually(lambda: not lives(orphan))
 
 
-async def test_a_guard_that_stands_still_costs_no_memory_and_gets_the_newest_lease(
+async def test_a_frozen_guard_costs_no_memory_and_gets_the_newest_lease(
     tmp_path: Path,
 ) -> None:
     async with open_guard([], tmp_path, CLOCK) as guard:
@@ -319,8 +319,8 @@ async def test_a_guard_that_stands_still_costs_no_memory_and_gets_the_newest_lea
         await eventually(lambda: guard.lease_end == end + 9.999)
 
 
-async def test_a_guard_that_stands_still_beyond_the_end_is_killed(tmp_path: Path) -> None:
-    """Whoever is stopped can end nothing, but its end can."""
+async def test_a_guard_frozen_beyond_the_end_is_killed(tmp_path: Path) -> None:
+    """A frozen guard can end nothing, but killing it ends its services."""
     config = sleeper(tmp_path / "pid")
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await begin(guard, lease=1.0)
@@ -334,7 +334,7 @@ async def test_a_guard_that_stands_still_beyond_the_end_is_killed(tmp_path: Path
 
 
 @pytest.mark.parametrize("leaving", [False, True])
-async def test_so_is_one_that_stands_still_before_it_has_used_force(
+async def test_a_guard_frozen_before_it_has_fenced_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leaving: bool
 ) -> None:
     monkeypatch.setattr(guard_client, "IDLE_TIMEOUT_SECONDS", 2 * LIMIT_SECONDS)
@@ -352,7 +352,7 @@ async def test_so_is_one_that_stands_still_before_it_has_used_force(
         await eventually(lambda: not lives(pid))
 
 
-async def test_after_a_guard_only_what_it_still_ran_is_fenced(
+async def test_after_a_guard_dies_only_its_running_services_are_fenced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An address of an earlier configuration may be the machine's own by now."""
@@ -370,7 +370,7 @@ async def test_after_a_guard_only_what_it_still_ran_is_fenced(
         assert fenced == [later]
 
 
-async def test_an_idle_guard_that_stands_still_is_killed(tmp_path: Path) -> None:
+async def test_an_idle_guard_that_is_frozen_is_killed(tmp_path: Path) -> None:
     async with open_guard([], tmp_path, CLOCK) as guard:
         await over(guard)
         stopped = guard_of(tmp_path)
@@ -392,7 +392,7 @@ async def test_a_guard_that_ends_its_services_is_left_to_it(tmp_path: Path) -> N
         assert guard_of(tmp_path) == pid
 
 
-async def test_to_end_what_the_guard_has_ended_is_no_reason_to_kill_it(tmp_path: Path) -> None:
+async def test_ending_a_tenure_that_the_guard_has_ended_does_not_kill_it(tmp_path: Path) -> None:
     async with open_guard([], tmp_path, CLOCK) as guard:
         await begin(guard, lease=0.2)
         pid = guard_of(tmp_path)
@@ -410,7 +410,7 @@ async def test_a_guard_knows_its_node_before_any_tenure(tmp_path: Path) -> None:
 
 
 @pytest.mark.executes  # It finds the guard by its command line.
-async def test_one_that_listens_is_taken(tmp_path: Path) -> None:
+async def test_a_guard_that_listens_is_used(tmp_path: Path) -> None:
     with guard_process(tmp_path, listens=True) as process:
         process.connection.close()
         async with open_guard([], tmp_path, CLOCK) as guard:
@@ -420,7 +420,7 @@ async def test_one_that_listens_is_taken(tmp_path: Path) -> None:
             assert "the guard ends" in (await lost(guard)).message
 
 
-async def test_under_systemd_none_is_started(
+async def test_under_systemd_no_guard_is_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(UNIT_ONLY, "unit")
@@ -432,7 +432,7 @@ async def test_under_systemd_none_is_started(
     assert [(log["event"], log["hint"]) for log in logs] == [("guard_lost", error.hint)], "once"
 
 
-async def test_one_of_another_version_is_not_taken(tmp_path: Path) -> None:
+async def test_a_guard_of_another_version_is_not_used(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(str(tmp_path / SOCKET_NAME))
         listener.listen()
@@ -510,7 +510,7 @@ def test_the_types_are_those_of_the_interface(tmp_path: Path) -> None:
 async def test_a_program_gets_its_user_and_nothing_of_the_daemons(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, account: dict[str, Any], said: str
 ) -> None:
-    """Uid, gid, all groups, name; of the environment no more than a few variables and NEFIA_..."""
+    """It gets the uid, gid, groups and name, but only a few variables and those of NEFIA_."""
     monkeypatch.setenv("TOKEN", "the daemon's")
     script = "echo $(id -u) $(id -g) $(id -G) $USER $TOKEN $NEFIA_TERM > /dev/stderr; exit 1"
     config = HookConfig(name="h", on_promote=("sh", "-c", script), **account)
@@ -530,7 +530,7 @@ async def test_a_user_that_is_gone_by_now_is_no_root(tmp_path: Path) -> None:
 
 
 async def test_a_guard_that_cleans_up_is_not_available(tmp_path: Path) -> None:
-    """Else a node whose clean-up never ends would be given the lead, and keep it."""
+    """Otherwise a node whose cleanup never ends would be given the leadership, and keep it."""
     waits = ("sh", "-c", f"until test -e {tmp_path}/go; do sleep 0.02; done")
     config = HookConfig(name="hook", on_promote=("true",), on_demote=waits)
     async with open_guard([config], tmp_path, CLOCK) as guard:

@@ -28,11 +28,11 @@ from tests.services.test_guard_client import CLOCK, STOP_BUDGET, TENURE, begin, 
 from tests.waiting import eventually
 
 
-def stand_still(seconds: float) -> None:
+def freeze(seconds: float) -> None:
     time.sleep(seconds)
 
 
-async def test_one_that_wakes_a_little_later_cleans_up(tmp_path: Path) -> None:
+async def test_a_guard_that_wakes_a_little_later_cleans_up(tmp_path: Path) -> None:
     config, budget = hook("true", f"touch {tmp_path}/demoted"), 2.0
     async with open_guard([config], tmp_path, CLOCK) as guard:
         await over(guard)
@@ -41,7 +41,7 @@ async def test_one_that_wakes_a_little_later_cleans_up(tmp_path: Path) -> None:
         pid = guard_of(tmp_path)
         os.kill(pid, signal.SIGSTOP)
         guard.end("the lease is over")
-        stand_still(budget)
+        freeze(budget)
         await trio.sleep(3 * RECEIVE_SECONDS)
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGCONT)
@@ -49,10 +49,10 @@ async def test_one_that_wakes_a_little_later_cleans_up(tmp_path: Path) -> None:
         assert (tmp_path / "demoted").exists()
 
 
-async def test_what_it_has_said_counts_though_it_is_not_read_yet(
+async def test_its_messages_count_although_they_are_not_read_yet(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a pause the task that reads and the one that watches run in either order."""
+    """After a pause, the reading task and the watching task run in either order."""
     receive, reads_at = GuardConnection._receive, 0.0
 
     async def late(connection: GuardConnection) -> FromGuard:
@@ -73,10 +73,10 @@ async def test_a_tenure_may_be_over_before_its_beginning_is_heard_of(tmp_path: P
     async with open_guard([], tmp_path, CLOCK) as guard:
         await over(guard)
         pid = guard_of(tmp_path)
-        os.kill(pid, signal.SIGSTOP)  # so that its answer does not come before the pause
+        os.kill(pid, signal.SIGSTOP)  # This keeps its answer from arriving before the pause.
         soon = trio.lowlevel.current_trio_token().run_sync_soon
         soon(os.kill, pid, signal.SIGCONT)
-        soon(stand_still, 0.4)
+        soon(freeze, 0.4)
         with suppress(GuardLost):
             await guard.begin(1, boottime() + 0.2, STOP_BUDGET)
         guard.end("the lease is over")
@@ -85,10 +85,10 @@ async def test_a_tenure_may_be_over_before_its_beginning_is_heard_of(tmp_path: P
 
 
 @pytest.mark.parametrize("listens", [False, True])
-async def test_one_that_stands_still_before_its_hello_is_killed(
+async def test_a_guard_frozen_before_its_hello_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listens: bool
 ) -> None:
-    """It has the lock that every later one would wait for."""
+    """It holds the lock that every later guard would wait for."""
     monkeypatch.setattr(guard_connection, "HELLO_SECONDS", 0.1)
     hello, stopped = GuardConnection.hello, list[int]()
 
@@ -96,7 +96,7 @@ async def test_one_that_stands_still_before_its_hello_is_killed(
         await connection._receive()
         stopped.append(connection.pid)
         os.kill(stopped[0], signal.SIGSTOP)
-        monkeypatch.setenv(UNIT_ONLY, "unit")  # no other is needed
+        monkeypatch.setenv(UNIT_ONLY, "unit")  # No other guard is needed.
         return await hello(connection, clock)
 
     monkeypatch.setattr(GuardConnection, "hello", of_a_stopped_one)
@@ -113,10 +113,10 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
-async def test_the_number_that_it_says_may_be_a_strangers(
+async def test_the_pid_that_it_reports_may_belong_to_another_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stranger: subprocess.Popen[bytes]
 ) -> None:
-    """As that of a guard in a PID namespace of its own is."""
+    """That is the case for a guard in its own PID namespace."""
     monkeypatch.setenv(UNIT_ONLY, "unit")
     with ExitStack() as stack:
         says = f"lambda version, _, refused: ipc.GuardHello(version, {stranger.pid}, refused)"

@@ -1,4 +1,4 @@
-"""Checks below a real helper, which misbehave as it does; and what the kernel says of links."""
+"""Misbehaving checks under a real helper, a misbehaving helper, and the kernel's link states."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def ask(checks: Checks, script: str, timeout: float = LIMIT_SECONDS) -> st
 
 
 async def abandon_one(checks: Checks, path: Path) -> int:
-    """A check that still runs, as after a reload; its pid."""
+    """Start a check and abandon it, as a reload does. Return its pid."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask, checks, f"echo $$ >{path}; exec sleep 100")
         await eventually(lambda: path.exists() and bool(path.read_text()))
@@ -57,9 +57,7 @@ async def helper_of(checks: Checks) -> int:
     return int((await ask(checks, "echo $PPID; false")).rpartition(" ")[2])
 
 
-async def test_a_check_that_nobody_awaits_does_not_fail_the_next(
-    checks: Checks, tmp_path: Path
-) -> None:
+async def test_an_abandoned_check_does_not_fail_the_next(checks: Checks, tmp_path: Path) -> None:
     pid = await abandon_one(checks, tmp_path / "pid")
     assert await ask(checks, "true") == ""
     assert not lives(pid)
@@ -86,14 +84,14 @@ async def test_a_check_is_over_when_it_exits(checks: Checks, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("script", ["yes", "exec sleep 100 >&- 2>&-"])
-async def test_or_when_its_time_is(checks: Checks, script: str) -> None:
+async def test_a_check_is_over_at_its_timeout(checks: Checks, script: str) -> None:
     helper = await helper_of(checks)
     assert await ask(checks, script, 0.1) == "sh took longer than 0.1 s"
     assert await helper_of(checks) == helper
 
 
 @needs()
-async def test_a_check_has_no_more_than_its_service(
+async def test_a_check_has_no_more_privileges_than_its_service(
     vitals: health.Health, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SECRET", "of the daemon")

@@ -67,7 +67,7 @@ def peer(key: str, endpoint: str = "192.0.2.7:1", handshake: int = 1) -> PeerSta
 
 
 class FakeStore:
-    """The replicated state's part, as a dict. `refuses`: nobody leads here any more."""
+    """The tunnel's replicated state, as a dict. With `refuses`, this node no longer leads."""
 
     def __init__(self, **known: str) -> None:
         self.known = known
@@ -128,7 +128,8 @@ async def remember(store: FakeStore, peers: list[PeerStatus]) -> None:
 
 
 class FakeTools:
-    """wg and ip. `dump` is what wg shows, `asked` when it did, `told` what was changed later."""
+    """Fakes wg and ip. `dump` is wg's output, `asked` records when it was read, and `told` later
+    changes."""
 
     def __init__(self, dump: str = DUMP) -> None:
         self.dump = dump
@@ -146,7 +147,8 @@ class FakeTools:
             self.told.append(" ".join([*argv, *text.split()]))
         await trio.lowlevel.checkpoint()
         if self.hangs:
-            async with trio.open_nursery() as nursery:  # cancelled, run_process raises a group
+            # When cancelled, run_process raises a group.
+            async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.sleep_forever)
         if self.fails:
             raise OSError("there is no wg")
@@ -195,12 +197,12 @@ def test_no_interface_has_no_peers() -> None:
 
 
 @pytest.mark.skipif(shutil.which("wg") is None, reason="needs wg")
-async def test_of_no_interface_wg_says_so() -> None:
+async def test_wg_reports_a_missing_interface() -> None:
     with pytest.raises(OSError, match="wg: Unable to access"):
         await execute(("wg", "show", "no-such-link", "dump"), "")
 
 
-async def test_what_is_new_is_remembered_once() -> None:
+async def test_a_new_endpoint_is_remembered_once() -> None:
     store, other = FakeStore(), peer(B, "192.0.2.8:1")
     for _ in range(2):
         await remember(store, [peer(A), other])
@@ -210,20 +212,20 @@ async def test_what_is_new_is_remembered_once() -> None:
 
 
 async def test_only_a_handshake_shows_where_a_peer_is() -> None:
-    """What this leader was told itself, and tries, is no news."""
+    """An endpoint that this leader has set itself, and is only trying, is not new information."""
     store = FakeStore(**{A: "192.0.2.1:1"})
     await remember(store, [peer(A, "192.0.2.9:9", handshake=0), peer(B, "")])
     assert store.changes == []
 
 
-async def test_a_peer_that_is_no_more_is_forgotten_but_not_one_that_wg_has_lost() -> None:
+async def test_a_removed_peer_is_forgotten_but_not_one_that_wg_has_lost() -> None:
     store = FakeStore(**{A: "192.0.2.7:1", "gone=": "192.0.2.9:1"})
     await endpoints.EndpointRecorder(store).update([], {A}, 0)
     await remember(store, [peer(A)])
     assert store.changes == [("gone=", "")]
 
 
-async def test_what_is_refused_is_left_to_the_next_time() -> None:
+async def test_a_refused_change_is_retried_next_time() -> None:
     store = FakeStore()
     for store.refuses in (True, False):
         await remember(store, [peer(A)])
@@ -253,7 +255,7 @@ async def test_changes_at_a_time_and_all_that_is_remembered_are_bounded() -> Non
     "said", ["1.2.3.4:5\nAllowedIPs=::/0", "example.org:1", "1.2.3:4", "1.2.3.4:70000", "[::1%x]:1"]
 )
 @simulated
-async def test_what_is_no_endpoint_does_not_come_to_wg(inner: FakeGuardService, said: str) -> None:
+async def test_an_invalid_endpoint_never_reaches_wg(inner: FakeGuardService, said: str) -> None:
     tools = FakeTools()
     await started(inner, tools, FakeStore(**{A: "192.0.2.1:7", B: said}))
     assert re.findall(r"Endpoint=(\S+)", tools.told[0]) == ["192.0.2.1:7", "192.0.2.3:7"]
@@ -304,7 +306,8 @@ class FakeGuardService:
 
 @pytest.fixture
 def inner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeGuardService:
-    """Of a file with the peers of `DUMP`. Simulated time would not wait for a thread."""
+    """A service for a file with the peers of `DUMP`. Threads run inline, as simulated time would
+    not wait."""
 
     async def at_once(function: Any, *arguments: object, **_: object) -> Any:
         await trio.lowlevel.checkpoint()
@@ -443,7 +446,7 @@ def dump_line(name: str) -> str:
 async def test_a_removed_key_never_comes_to_wg(
     inner: FakeGuardService, tmp_path: Path, is_removed: bool, service: str
 ) -> None:
-    """However the file writes it."""
+    """That holds however the file writes the key."""
     inner.config = WireguardConfig(name=service, config=tmp_path / "wg0.conf")
     write_tunnel(tmp_path, {}, {"PublicKey": A, "publickey": " ".join(key("stolen"))})
     store, tools = FakeStore(**{key("stolen"): "192.0.2.1:7"}), FakeTools("\n")
@@ -456,7 +459,7 @@ async def test_a_removed_key_never_comes_to_wg(
 
 
 @simulated
-async def test_peers_come_and_expire_at_once_and_nobody_else_is_touched(
+async def test_peers_come_and_expire_at_once_and_no_other_is_touched(
     inner: FakeGuardService,
 ) -> None:
     store, tools = FakeStore(), FakeTools()
@@ -556,7 +559,9 @@ async def test_a_route_that_is_refused_is_reported_and_retried(inner: FakeGuardS
 
 
 @simulated
-async def test_what_somebody_else_takes_from_peers_is_given_back(inner: FakeGuardService) -> None:
+async def test_settings_that_another_program_removes_from_peers_are_restored(
+    inner: FakeGuardService,
+) -> None:
     store, tools = (
         FakeStore(**{key("laptop"): "192.0.2.5:5"}),
         FakeTools(DUMP.replace("0.11/32", "0.0/24")),

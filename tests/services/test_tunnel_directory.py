@@ -1,4 +1,4 @@
-"""What the leader makes of a request about a tunnel's peers, with the tunnel's file."""
+"""How the leader resolves a request about a tunnel's peers against the tunnel's file."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_peers_of_a_file_have_names() -> None:
     assert [each.name for each in DIRECTORY.peers] == ["anna", "peer-10.0.0.9", "twin", "twin"]
 
 
-def test_what_the_file_gives_away_is_reserved() -> None:
+def test_addresses_of_the_file_are_reserved() -> None:
     command = DIRECTORY.addition(addition("new"), "", {})
     assert command.networks == ("10.0.0.0/24",)
     assert command.reserved == ("10.0.0.1/32", "10.0.0.2/32", "10.0.0.9/32")
@@ -58,7 +58,7 @@ def test_what_the_file_gives_away_is_reserved() -> None:
         ({"allowed_ips": ("192.0.2.0/24",)}, "of node-2"),
     ],
 )
-def test_nothing_is_taken_from_another(fields: dict[str, Any], part: str) -> None:
+def test_nothing_is_taken_from_another_peer(fields: dict[str, Any], part: str) -> None:
     with pytest.raises(Conflict, match=part):
         DIRECTORY.addition(addition("new", **fields), "", {"192.0.2.2/32": "node-2"})
 

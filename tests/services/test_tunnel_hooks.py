@@ -1,4 +1,4 @@
-"""A hub keeps what its hooks have set, puts back what is lost, and remembers all its peers."""
+"""A hub keeps the settings of its hooks, restores lost ones, and remembers all its peers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DUMPED = ("PresharedKey", "Endpoint", "AllowedIPs", "handshake", "rx", "tx", "Pe
 
 
 class Link(FakeTools):
-    """wg as it behaves: `peers` has what it was told, by public key."""
+    """Behaves like wg. `peers` holds the settings by public key."""
 
     def __init__(self):
         super().__init__()
@@ -67,7 +67,7 @@ def link():
 
 
 def with_post_up(inner, hook, line="x"):
-    """`hook` is what the guard does for the file's PostUp."""
+    """`hook` stands for the guard running the file's PostUp."""
     path = inner.config.config
     path.write_text(path.read_text().replace("[Interface]\n", f"[Interface]\nPostUp = {line}\n"))
 
@@ -79,7 +79,7 @@ def with_post_up(inner, hook, line="x"):
 
 
 @simulated
-async def test_post_up_finds_peers_and_routes_and_nobody_is_called_before_it(inner, link):
+async def test_post_up_finds_peers_and_routes_and_no_peer_is_called_before_it(inner, link):
     found = {}
     inner.config.config.write_text(inner.config.config.read_text() + "AllowedIPs = 10.8.0.0/16\n")
     with_post_up(inner, lambda: found.update(dump=link.dump, routes={*link.routes}))
@@ -91,7 +91,7 @@ async def test_post_up_finds_peers_and_routes_and_nobody_is_called_before_it(inn
 
 
 @simulated
-async def test_what_a_hook_has_set_stays_in_force(inner, link):
+async def test_settings_of_a_hook_stay_in_force(inner, link):
     def hook():
         link.private_key = key("hub")
         link.set(A, PresharedKey=SECRET, AllowedIPs="10.77.0.11/32,10.77.0.13/32")
@@ -161,7 +161,7 @@ async def test_a_hook_for_all_peers_finds_a_disabled_one(inner, link, sets_keys)
 
 @simulated
 async def test_a_hook_takes_nothing_from_the_peers_of_the_cluster(inner, link):
-    """Neither by giving its network to a removed key, nor by loading the file again."""
+    """It cannot give their network to a removed key, nor undo them by loading the file again."""
 
     def hook():
         link.set(key("old"), AllowedIPs="10.8.0.0/16")
@@ -202,7 +202,7 @@ async def test_a_keepalive_waits_for_an_endpoint(inner, link, tmp_path):
 
 @simulated
 @pytest.mark.parametrize("lost", ["10.8.0.0/16", "fd08::/64", "10.77.0.0/24"])
-async def test_a_route_that_somebody_deletes_returns(inner, link, lost):
+async def test_a_deleted_route_returns(inner, link, lost):
     store = FakeStore()
     add(store.driver, "site", allowed_ips=("10.8.0.0/16", "fd08::/64"))
     tunnel = await started(inner, link, store)

@@ -23,7 +23,7 @@ from tests.storage.memory_store import Disk
 
 def snapshot_index(disk: Disk) -> int:
     """The index of the newest sound snapshot, or 0."""
-    held = disk.shelf.snapshots.values()
+    held = disk.snapshot_area.snapshots.values()
     return max([info.place.index for info, data in held if is_sound(info, data)], default=0)
 
 
@@ -73,7 +73,7 @@ class Copies:
                 return super().pop(snapshot_id, default)
 
         disk._apply = watched_apply
-        disk.shelf.snapshots = WatchedSnapshots(disk.shelf.snapshots)
+        disk.snapshot_area.snapshots = WatchedSnapshots(disk.snapshot_area.snapshots)
 
     @contextmanager
     def _deleting(self, name: str) -> Iterator[None]:
@@ -89,11 +89,13 @@ def corrupt(disk: Disk, random: Random) -> str:
         [("snapshots",), ("snapshots",), ("log",), ("log",), ("snapshots", "log")]
     )
     if "snapshots" in kinds:
-        held = sorted(disk.shelf.snapshots.items(), key=lambda each: each[1][0].order, reverse=True)
+        held = sorted(
+            disk.snapshot_area.snapshots.items(), key=lambda each: each[1][0].order, reverse=True
+        )
         for snapshot_id, (info, data) in held[: random.choice([1, len(held), len(held)])]:
             flipped = bytearray(data)
             flipped[random.randrange(len(data))] ^= 1 << random.randrange(8)
-            disk.shelf.snapshots[snapshot_id] = info, bytes(flipped)
+            disk.snapshot_area.snapshots[snapshot_id] = info, bytes(flipped)
     if "log" in kinds and disk.entries and disk.corruption is None:
         first = random.choice(disk.entries).index
         disk.spoil(first, min(disk.last_index, first + random.choice([0, 0, 1, 5, 20])))

@@ -27,8 +27,8 @@ CALM_DELAY = 0.005
 def _copy_of(disk: Disk) -> Disk:
     """Return a copy on which a corruption can be tried out."""
     clone = copy.copy(disk)
-    clone.entries, clone.shelf = [*disk.entries], copy.copy(disk.shelf)
-    clone.shelf.snapshots = dict(disk.shelf.snapshots)
+    clone.entries, clone.snapshot_area = [*disk.entries], copy.copy(disk.snapshot_area)
+    clone.snapshot_area.snapshots = dict(disk.snapshot_area.snapshots)
     return clone
 
 

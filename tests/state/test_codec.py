@@ -1,4 +1,4 @@
-"""Bytes from outside decode to what was meant, or are `Malformed`; and formats never drift.
+"""Untrusted bytes decode to the intended value or raise `Malformed`, and formats never drift.
 
 `python -m tests.state.test_codec` (from the project's root) rewrites fixtures/wire/. Run it only
 for a deliberate change of a format.
@@ -130,7 +130,7 @@ def encode_batch(batch: Batch) -> bytes:
 
 
 def render() -> dict[str, str]:
-    """The text of each fixture file: a value on one line, its bytes on the next."""
+    """Return the text of each fixture file: a value on one line, and its bytes on the next."""
     encoded: dict[str, list[tuple[object, bytes]]] = {
         "messages.txt": [(value, MESSAGES.encode(value)) for value in MESSAGE_EXAMPLES],
         "batches.txt": [(value, encode_batch(value)) for value in BATCH_EXAMPLES],
@@ -165,7 +165,7 @@ def test_recorded_bytes_still_decode() -> None:
     assert tuple(RECORDS.decode_all(list(recorded("records.txt")))) == wire_records.RECORDS
 
 
-def test_one_that_does_not_decode_spoils_those_beside_it() -> None:
+def test_one_value_that_does_not_decode_fails_those_beside_it() -> None:
     sound = RECORDS.encode(wire_records.RECORDS[0])
     assert RECORDS.decode_all([]) == []
     for spoilt in (b"", b"\xff", sound[:-1], sound + b"\0"):
@@ -249,11 +249,11 @@ class Greeting:
 
 
 @frozen
-class Farewell:
+class Goodbye:
     pass
 
 
-GREETINGS: Codec[Greeting | Farewell] = Codec({7: Greeting, 8: Farewell})
+GREETINGS: Codec[Greeting | Goodbye] = Codec({7: Greeting, 8: Goodbye})
 GREETING = Greeting(
     version=3, parts=(Inner(1.5), Inner(-0.0, "n")), labels={"a": "b"}, secret=b"\x00", final=True
 )
@@ -261,8 +261,8 @@ GREETING = Greeting(
 
 def test_other_packages_make_codecs_of_their_own() -> None:
     assert GREETINGS.decode(GREETINGS.encode(GREETING)) == GREETING
-    assert GREETINGS.decode(GREETINGS.encode(Farewell())) == Farewell()
-    assert GREETINGS.encode(Farewell()) == bytes([8, 0x90])
+    assert GREETINGS.decode(GREETINGS.encode(Goodbye())) == Goodbye()
+    assert GREETINGS.encode(Goodbye()) == bytes([8, 0x90])
 
 
 def test_an_integer_in_a_float_field_is_sent_as_a_float() -> None:
@@ -272,7 +272,7 @@ def test_an_integer_in_a_float_field_is_sent_as_a_float() -> None:
     assert type(decoded.parts[0].weight) is float
 
 
-# What is refused.
+# Refusals.
 
 GOOD: list[Any] = [3, [[1.5, None]], {"a": "b"}, b"s", False]
 
@@ -284,7 +284,7 @@ def greeting_bytes(position: int, value: object) -> bytes:
     return b"\x07" + packed
 
 
-def test_the_unspoilt_greeting_decodes() -> None:
+def test_the_valid_greeting_decodes() -> None:
     assert isinstance(GREETINGS.decode(greeting_bytes(0, 4)), Greeting)
 
 
@@ -348,7 +348,7 @@ def test_garbage_is_malformed(data: bytes) -> None:
     assert len(str(caught.value)) < codec.MAX_REASON_CHARACTERS + 100
 
 
-def test_more_than_the_limit_is_not_even_looked_at() -> None:
+def test_input_above_the_limit_is_not_parsed() -> None:
     with pytest.raises(Malformed, match="more than"):
         GREETINGS.decode(b"\x08\x90" + bytes(codec.MAX_ENCODED_BYTES))
 
@@ -375,7 +375,7 @@ def packed_entry(*fields: object) -> bytes:
     ],
     ids=lambda data: data.hex(),
 )
-def test_what_is_no_entry_is_malformed(data: bytes) -> None:
+def test_an_invalid_entry_is_malformed(data: bytes) -> None:
     with pytest.raises(Malformed):
         codec.decode_entries(b"\x91" + data)
 
@@ -392,7 +392,7 @@ NOTE = ["", "", "", 0, 0, ""]
 
 
 def append(*entries: object) -> bytes:
-    """An AppendEntries of an encoder that has no limits."""
+    """Return an AppendEntries from an encoder without limits."""
     fields = ["node-1", "node-2", 3, 0, 0, entries, 0, 1]
     packed: bytes = msgpack.packb(fields)
     return b"\x05" + packed
@@ -425,7 +425,7 @@ def append(*entries: object) -> bytes:
         "deep",
     ],
 )
-def test_what_no_node_sends_is_refused_before_it_is_decoded(message: bytes) -> None:
+def test_a_message_that_no_node_sends_is_refused_before_it_is_decoded(message: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(Malformed):
@@ -433,11 +433,11 @@ def test_what_no_node_sends_is_refused_before_it_is_decoded(message: bytes) -> N
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 4 * MAX_APPEND_BYTES  # the long ones have half a million objects and more
+    assert peak_bytes < 4 * MAX_APPEND_BYTES  # The long ones have half a million objects or more.
 
 
 def test_the_largest_messages_of_a_leader_decode() -> None:
-    """By what `Log.in_memory` lets into one."""
+    """Their size is the most that `Log.in_memory` returns."""
     keys = tuple(f"{i:064x}" for i in range(MAX_KEYS))
     members = tuple(Member(f"node-{i}", f"10.99.0.{i}:9700", True, keys=keys) for i in range(7))
     locks = tuple(RevokedKey(f"{i:064x}", 2**53, 2**63 - 1) for i in range(MAX_REVOCATIONS))
@@ -479,7 +479,7 @@ def test_a_lone_surrogate_cannot_be_encoded(text: str) -> None:
         codec.encode_change(Change(1, text, c.AdvanceTime()))
 
 
-# Anything at all decodes to a value or is malformed.
+# Any bytes decode to a value or are malformed.
 
 
 @given(st.binary(max_size=200))
@@ -491,7 +491,7 @@ def test_random_bytes(data: bytes) -> None:
             continue
 
 
-def damaged(data: bytes, random: Random) -> bytes:
+def corrupted(data: bytes, random: Random) -> bytes:
     at = random.randrange(len(data))
     match random.randrange(4):
         case 0:
@@ -506,17 +506,17 @@ def damaged(data: bytes, random: Random) -> bytes:
 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 2**32))
-def test_damaged_encodings(seed: int) -> None:
+def test_corrupted_encodings(seed: int) -> None:
     random = Random(seed)
     for message in MESSAGE_EXAMPLES:
         try:
-            decoded = MESSAGES.decode(damaged(MESSAGES.encode(message), random))
+            decoded = MESSAGES.decode(corrupted(MESSAGES.encode(message), random))
         except Malformed:
             continue
         assert MESSAGES.decode(MESSAGES.encode(decoded)) == decoded
     for batch in BATCH_EXAMPLES:
         try:
-            decoded_batch = decode_batch(damaged(encode_batch(batch), random))
+            decoded_batch = decode_batch(corrupted(encode_batch(batch), random))
         except Malformed:
             continue
         assert decode_batch(encode_batch(decoded_batch)) == decoded_batch

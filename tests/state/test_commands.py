@@ -139,12 +139,12 @@ BAD: list[tuple[type[NefiaError], Command]] = [
 
 
 @pytest.mark.parametrize("command", GOOD, ids=lambda command: type(command).__name__)
-def test_what_is_right_passes(command: Command) -> None:
+def test_a_valid_command_passes(command: Command) -> None:
     validate(command, "a request")
 
 
 @pytest.mark.parametrize(("error", "command"), BAD)
-def test_what_is_wrong_is_refused(error: type[NefiaError], command: Command) -> None:
+def test_an_invalid_command_is_refused(error: type[NefiaError], command: Command) -> None:
     with pytest.raises(error) as caught:
         validate(command)
     assert caught.value.message.endswith(".")

@@ -51,8 +51,13 @@ def test_a_configuration_change_is_recorded_with_its_entry() -> None:
         machine, members("a", "b", kind=ADDED, node_id="b", reason="more room", time_ms=9_000)
     )
     configure(machine, members("a", "b", kind=MOVED, node_id="b", time_ms=9_500))
-    founded, by, added, moved = machine.history(10)
-    assert (founded.number, founded.index, founded.term, founded.kind) == (1, 1, 1, BOOTSTRAPPED)
+    initialized, by, added, moved = machine.history(10)
+    assert (initialized.number, initialized.index, initialized.term, initialized.kind) == (
+        1,
+        1,
+        1,
+        BOOTSTRAPPED,
+    )
     assert (by.kind, by.node_id, by.detail) == ("elected", "a", "no leader is known")
     assert (added.kind, added.node_id, added.reason) == (ADDED, "b", "more room")
     assert added.detail == "voters: a; learners: b"

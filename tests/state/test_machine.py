@@ -1,4 +1,4 @@
-"""The machine as a whole: time, digest, snapshots, and that `apply` takes anything."""
+"""The state machine as a whole: time, digest, snapshots, and that `apply` accepts any command."""
 
 from __future__ import annotations
 
@@ -145,14 +145,14 @@ def test_kinds_name_the_classes_of_records() -> None:
     assert all(type(record) is KINDS[kind] for kind, record in records)
 
 
-def test_a_snapshot_without_counters_is_damaged() -> None:
+def test_a_snapshot_without_counters_is_corrupt() -> None:
     records = [pair for pair in busy().machine.snapshot_records() if pair[0] != "counters"]
     with pytest.raises(DataDamaged):
         Machine.from_records(records)
 
 
 def test_the_digest_depends_on_the_state_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not on when it was asked for, nor on what came and went between."""
+    """It depends neither on when it was requested, nor on records that came and went in between."""
     digests = set()
     for max_unhashed_records, asked_often in ((1000, False), (1000, True), (0, False)):
         monkeypatch.setattr(tables, "MAX_UNHASHED_RECORDS", max_unhashed_records)
@@ -188,7 +188,7 @@ def test_the_digest_differs_when_anything_differs(change: Command) -> None:
     assert driver.machine.digest() != other.machine.digest()
 
 
-def test_a_table_forgets_what_came_and_went_unseen() -> None:
+def test_a_table_forgets_records_that_came_and_went_unseen() -> None:
     table: tables.Table[int, Counters] = tables.Table()
     empty = table.digest()
     record = Counters(1, 2, 3, 4, 5, 6)
@@ -222,7 +222,7 @@ def test_the_hash_seed_makes_no_difference() -> None:
     assert len(outputs.pop()) > 1000
 
 
-# Anything goes in.
+# Arbitrary commands.
 
 HUGE = 2**70
 NO_TEXT = "\ud800\0"
@@ -282,7 +282,7 @@ STRANGE: list[Command] = [
 
 
 def test_apply_never_raises() -> None:
-    """But for what `test_state_application` is about."""
+    """The exception is an embedded machine's failure: see `test_application`."""
     driver = Driver.of(Words)
     assert {type(command) for command in STRANGE} == set(commands.COMMAND_KINDS)
     for attempt, now_ms in enumerate((5, -HUGE, 50_000, HUGE)):
@@ -292,7 +292,7 @@ def test_apply_never_raises() -> None:
             driver.do(command, f"{NO_TEXT}{attempt}.{number}")
             driver.do(command, f"{NO_TEXT}{attempt}.{number}")
     driver.machine.digest()
-    with pytest.raises(DataDamaged):  # but no such state is let in
+    with pytest.raises(DataDamaged):  # Such a state cannot be loaded.
         driver.restored()
 
 
@@ -343,7 +343,7 @@ def test_a_change_that_fails_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (caught.value.index, caught.value.position) == (2, 2)
 
 
-def test_what_failed_changes_nothing_and_what_followed_is_to_be_repeated() -> None:
+def test_a_failed_change_has_no_effect_and_later_ones_must_be_repeated() -> None:
     driver = Driver()
     driver.push()
     claim = Change(driver.now_ms, "r-1", ClaimTasks("w", "", "", 30_000, 1))
@@ -357,7 +357,7 @@ def test_what_failed_changes_nothing_and_what_followed_is_to_be_repeated() -> No
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError, OSError])
-def test_what_a_node_lacks_is_no_fault_of_a_command(
+def test_a_lack_of_resources_is_no_fault_of_a_command(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = Driver()

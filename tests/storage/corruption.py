@@ -1,7 +1,7 @@
-"""Corrupts the files of a log, and checks what the log then reports.
+"""Corrupts the files of a log, and checks the log's diagnosis.
 
-Run at length: `python -m tests.storage.corruption --flips 20000 --seed 7`. A share of it is in
-`test_damage`.
+For a long run, use `python -m tests.storage.corruption --flips 20000 --seed 7`. `test_corruption`
+runs a sample.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ SMALL_SEGMENT_BYTES = 32 * 1024
 VOTERS = Configuration((Member("node-1", "a:1", voter=True), Member("node-2", "b:1", voter=True)))
 
 Files = dict[str, bytes]
-"""Content of a data directory by name, such as `raft.db/state.1`."""
-Damage = Callable[[Files], Files]
+"""The contents of a data directory by file name, such as `raft.db/state.1`."""
+FileFault = Callable[[Files], Files]
 
 
 class Case(NamedTuple):
-    """A log at rest: what it holds, its files, older ones of them, and those of another node."""
+    """A closed log: its contents, its files, older versions of them, and another node's files."""
 
     stored: Stored
     written: frozenset[Entry]
-    """All entries that there have ever been."""
+    """All entries that were ever written."""
     files: Files
     older: list[Files]
     others: Files
@@ -64,7 +64,7 @@ def files_in(log: Path) -> Files:
 
 
 def lay_out(files: Files, data_dir: Path) -> Path:
-    """The path of the log there."""
+    """Write the files to `data_dir`, and return the path of the log."""
     shutil.rmtree(data_dir, ignore_errors=True)
     (data_dir / DIRECTORY).mkdir(parents=True)
     for name, data in files.items():
@@ -81,7 +81,7 @@ def reopened(log: LogFiles, path: Path) -> LogFiles:
 
 
 def live(path: Path, random: Random, writes: int, older: list[Files]) -> Iterator[Entry]:
-    """A life of a log, as a node makes it; gives out each entry that is written."""
+    """Write a random log as a node would, and yield each entry that is written."""
     log_files.create(path, Identity("node-1", random.randbytes(8).hex(), "cluster-a"))
     log = LogFiles(path)
     log.begin()
@@ -94,7 +94,7 @@ def live(path: Path, random: Random, writes: int, older: list[Files]) -> Iterato
             term += 1
             hard_state = HardState(term, random.choice(["node-1", "node-2", None]), 900)
         if kind < 0.04 and last > first + 3:
-            start = last - random.randrange(3)  # an old leader's entries make way
+            start = last - random.randrange(3)  # An old leader's entries are replaced.
         last = start + random.choice([0, 0, 0, 1, 9])
         entries = [
             Entry(index, term, random.randbytes(random.choice([20, 150, 900])))
@@ -121,7 +121,7 @@ def live(path: Path, random: Random, writes: int, older: list[Files]) -> Iterato
 
 
 def add_to(path: Path) -> frozenset[Entry]:
-    """Some writes just before the process ends."""
+    """Add some writes just before the process exits."""
     log = reopened(LogFiles(path), path)
     stored = log.load(0)
     last, term = stored.last_index, stored.hard_state.term
@@ -133,7 +133,7 @@ def add_to(path: Path) -> frozenset[Entry]:
 
 
 def make_case(directory: Path, seed: int, writes: int = 120, *, at_rest: bool = True) -> Case:
-    """Unless it is `at_rest`, the end of the log is noted nowhere else yet."""
+    """Build a case. Unless it is `at_rest`, the end of the log is not yet recorded elsewhere."""
     random = Random(seed)
     path, other = directory / "one" / DIRECTORY, directory / "other" / DIRECTORY
     path.parent.mkdir()
@@ -151,35 +151,35 @@ def make_case(directory: Path, seed: int, writes: int = 120, *, at_rest: bool = 
     return Case(stored, written, files_in(path), older, files_in(other))
 
 
-# Kinds of damage. Each makes other files of the sound ones.
+# Kinds of corruption. Each maps the sound files to corrupt ones.
 
 
-def flipped(name: str, bit: int) -> Damage:
-    def damage(files: Files) -> Files:
+def flipped(name: str, bit: int) -> FileFault:
+    def corrupt(files: Files) -> Files:
         data = bytearray(files[name])
         data[bit // 8] ^= 1 << bit % 8
         return files | {name: bytes(data)}
 
-    return damage
+    return corrupt
 
 
-def replaced(name: str, data: bytes | None) -> Damage:
-    """None: the file is missing."""
+def replaced(name: str, data: bytes | None) -> FileFault:
+    """Replace a file's contents. None deletes the file."""
 
-    def damage(files: Files) -> Files:
+    def corrupt(files: Files) -> Files:
         rest = {each: content for each, content in files.items() if each != name}
         return rest if data is None else rest | {name: data}
 
-    return damage
+    return corrupt
 
 
-def sector_set(name: str, sector: int, data: bytes) -> Damage:
-    def damage(files: Files) -> Files:
+def sector_set(name: str, sector: int, data: bytes) -> FileFault:
+    def corrupt(files: Files) -> Files:
         content = bytearray(files[name])
         content[sector * SECTOR_BYTES : sector * SECTOR_BYTES + len(data)] = data
         return files | {name: bytes(content)}
 
-    return damage
+    return corrupt
 
 
 def sector_of(data: bytes, sector: int) -> bytes:
@@ -190,8 +190,8 @@ def used_sectors(data: bytes) -> int:
     return -(-len(data.rstrip(b"\0")) // SECTOR_BYTES)
 
 
-def header_bits(case: Case) -> Iterator[tuple[str, Damage]]:
-    """Every bit of how each file begins."""
+def header_bits(case: Case) -> Iterator[tuple[str, FileFault]]:
+    """Flip each bit at the start of each file."""
     for name, data in case.files.items():
         begins = [0] if name in STATES else [0, BLOCK_BYTES]
         size = min(len(data.rstrip(b"\0")), 400) if name in STATES else 66
@@ -200,7 +200,7 @@ def header_bits(case: Case) -> Iterator[tuple[str, Damage]]:
                 yield f"bit {bit} of {name}", flipped(name, bit)
 
 
-def random_bits(case: Case, random: Random, count: int) -> Iterator[tuple[str, Damage]]:
+def random_bits(case: Case, random: Random, count: int) -> Iterator[tuple[str, FileFault]]:
     names = sorted(case.files)
     for _ in range(count):
         name = random.choice(names)
@@ -208,8 +208,8 @@ def random_bits(case: Case, random: Random, count: int) -> Iterator[tuple[str, D
         yield f"bit {bit} of {name}", flipped(name, bit)
 
 
-def bits_of_the_end(case: Case, random: Random, count: int) -> Iterator[tuple[str, Damage]]:
-    """Of the newest frames."""
+def bits_of_the_end(case: Case, random: Random, count: int) -> Iterator[tuple[str, FileFault]]:
+    """Flip random bits of the newest frames."""
     name = max(set(case.files) - STATES)
     end = used_sectors(case.files[name]) * SECTOR_BYTES
     for _ in range(count):
@@ -217,8 +217,8 @@ def bits_of_the_end(case: Case, random: Random, count: int) -> Iterator[tuple[st
         yield f"bit {bit} of {name}", flipped(name, bit)
 
 
-def sectors(case: Case, random: Random) -> Iterator[tuple[str, Damage]]:
-    """Each sector in use: zeroed, as it was before, another one's."""
+def sectors(case: Case, random: Random) -> Iterator[tuple[str, FileFault]]:
+    """Replace each used sector by zeros, by an older version, and by another sector."""
     for name, data in case.files.items():
         for at in range(used_sectors(data)):
             yield f"sector {at} of {name} zeroed", sector_set(name, at, bytes(SECTOR_BYTES))
@@ -234,8 +234,8 @@ def sectors(case: Case, random: Random) -> Iterator[tuple[str, Damage]]:
             yield f"sector {other} of {source} at {at} of {name}", sector_set(name, at, what)
 
 
-def whole_files(case: Case, random: Random) -> Iterator[tuple[str, Damage]]:
-    """Cut, missing, as they were before, swapped, of another node."""
+def whole_files(case: Case, random: Random) -> Iterator[tuple[str, FileFault]]:
+    """Truncate, delete, roll back or swap whole files, or replace them by another node's."""
     names = sorted(case.files)
     for name, data in case.files.items():
         yield f"{name} missing", replaced(name, None)
@@ -254,11 +254,11 @@ def whole_files(case: Case, random: Random) -> Iterator[tuple[str, Damage]]:
                 yield f"{name} and {other} swapped", lambda f, both=both: both[1](both[0](f))  # type: ignore[misc]
 
 
-# The judgement.
+# Checking the diagnosis.
 
 
 def judge(case: Case, path: Path) -> str:
-    """What the log makes of its files. Raises AssertionError if that is not the truth."""
+    """Return the log's diagnosis of its files. Raises AssertionError if it is wrong."""
     log = LogFiles(path)
     found, sound = log.load(ALL_BYTES), case.stored
     assert found.hard_state == sound.hard_state, "term or vote forgotten"
@@ -283,7 +283,7 @@ def judge(case: Case, path: Path) -> str:
 
 
 def repair(case: Case, path: Path) -> None:
-    """Fill the gaps of a damaged log from another that is sound, some entries at a time."""
+    """Fill the gaps of a corrupt log from a sound one, a few entries at a time."""
     sound = case.stored
     log = LogFiles(path)
     log.write(Write(1, hard_state=sound.hard_state))
@@ -295,15 +295,15 @@ def repair(case: Case, path: Path) -> None:
 
 
 def sweep(
-    case: Case, damages: Iterator[tuple[str, Damage]], directory: Path
+    case: Case, corruptions: Iterator[tuple[str, FileFault]], directory: Path
 ) -> tuple[Counter[str], list[str]]:
-    """(how often each judgement was made, what was judged wrongly)"""
+    """Return how often each diagnosis was made, and the cases that were diagnosed wrongly."""
     data_dir = directory / "damaged"
     path = lay_out(case.files, data_dir)
     judged: Counter[str] = Counter()
     wrong: list[str] = []
-    for name, damage in damages:
-        files = damage(case.files)
+    for name, corrupt in corruptions:
+        files = corrupt(case.files)
         changed = [
             each for each in {*files, *case.files} if files.get(each) != case.files.get(each)
         ]
@@ -322,7 +322,7 @@ def sweep(
     return judged, wrong
 
 
-def all_damages(case: Case, random: Random, flips: int) -> Iterator[tuple[str, Damage]]:
+def all_corruptions(case: Case, random: Random, flips: int) -> Iterator[tuple[str, FileFault]]:
     yield from header_bits(case)
     yield from random_bits(case, random, flips)
     yield from sectors(case, random)
@@ -337,8 +337,8 @@ def main() -> int:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with tempfile.TemporaryDirectory() as directory:
         case = make_case(Path(directory), options.seed)
-        damages = all_damages(case, Random(options.seed), options.flips)
-        judged, wrong = sweep(case, damages, Path(directory))
+        corruptions = all_corruptions(case, Random(options.seed), options.flips)
+        judged, wrong = sweep(case, corruptions, Path(directory))
     print(f"seed {options.seed}: {dict(judged)}, wrong: {len(wrong)}")
     print("\n".join(wrong[:40]))
     return bool(wrong)

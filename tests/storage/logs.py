@@ -22,7 +22,9 @@ def marked(index: int) -> Entry:
 
 
 async def filled(data_dir: Path, count: int = 200) -> Path:
-    """A closed store with `count` entries, a vote, a base; the path of its log."""
+    """Write a store with `count` entries, a vote and a base. Close it, and return its log's
+    path.
+    """
     store = await open_store(data_dir, "node-1")
     await store.join("cluster-a")
     await store.write(Write(1, snapshot=SnapshotMeta(0, 0, Configuration(), 0)))
@@ -35,7 +37,7 @@ async def filled(data_dir: Path, count: int = 200) -> Path:
 
 
 def loaded(path: Path) -> Stored:
-    """What there is, without changing it."""
+    """Return the log's contents, without changing it."""
     return LogFiles(path).load(ALL_BYTES)
 
 

@@ -32,42 +32,42 @@ def is_sound(info: SnapshotInfo, data: bytes) -> bool:
     return hasher.digest() == info.data_checksum
 
 
-class SnapshotShelf:
-    """What of the snapshots survives a crash."""
+class SnapshotArea:
+    """The snapshots on a disk, which survive a crash."""
 
     def __init__(self) -> None:
         self.snapshots: dict[str, tuple[SnapshotInfo, bytes]] = {}
         self.staged: tuple[SnapshotInfo, bytearray] | None = None
 
     def crash(self, random: Random) -> None:
-        """The end of what was coming in may not have reached the disk."""
+        """The end of a snapshot in transit may not have reached the disk."""
         if self.staged is not None:
             data = self.staged[1]
             del data[random.randint(0, len(data)) :]
 
     def corrupt(self, random: Random) -> None:
-        """Of the newest snapshot some byte is not what it was."""
+        """Corrupt one byte of the newest snapshot."""
         info, data = max(self.snapshots.values(), key=lambda each: each[0].order)
-        spoilt = bytearray(data)
-        spoilt[random.randrange(len(spoilt))] ^= 0xFF
-        self.snapshots[info.id] = info, bytes(spoilt)
+        corrupted = bytearray(data)
+        corrupted[random.randrange(len(corrupted))] ^= 0xFF
+        self.snapshots[info.id] = info, bytes(corrupted)
 
 
 class MemorySnapshots:
-    """A `SnapshotStore`. Each step takes the time of a write and meets the faults of the disk."""
+    """A `SnapshotStore`. Each step takes as long as a write, and suffers the disk's faults."""
 
-    def __init__(self, store: MemoryStore, shelf: SnapshotShelf) -> None:
+    def __init__(self, store: MemoryStore, snapshot_area: SnapshotArea) -> None:
         self._store = store
-        self._shelf = shelf
+        self._area = snapshot_area
 
     @property
     def available(self) -> tuple[SnapshotInfo, ...]:
-        infos = [info for info, _ in self._shelf.snapshots.values()]
+        infos = [info for info, _ in self._area.snapshots.values()]
         return tuple(sorted(infos, key=lambda info: info.order, reverse=True))
 
     async def create(self, described: SnapshotOrigin) -> _MemoryWriter:
         await self.step()
-        return _MemoryWriter(self, self._shelf, described)
+        return _MemoryWriter(self, self._area, described)
 
     async def step(self) -> None:
         await self._store.step()
@@ -89,64 +89,64 @@ class MemorySnapshots:
             raise
 
     def _data(self, info: SnapshotInfo) -> bytes:
-        if info.id not in self._shelf.snapshots:
+        if info.id not in self._area.snapshots:
             raise gone(info)
-        return self._shelf.snapshots[info.id][1]
+        return self._area.snapshots[info.id][1]
 
     async def set_aside(self, info: SnapshotInfo) -> None:
         await self.step()
-        self._shelf.snapshots.pop(info.id, None)
+        self._area.snapshots.pop(info.id, None)
 
     discard = set_aside
 
     async def reinstate(self) -> bool:
-        """What this disk corrupts stays corrupt."""
+        """Corruption on this disk is permanent, so there is nothing to reinstate."""
         await self.step()
         return False
 
     async def prune(self, retain: int) -> None:
         await self.step()
         for info in self.available[retain:]:
-            del self._shelf.snapshots[info.id]
+            del self._area.snapshots[info.id]
 
     async def stage(self, info: SnapshotInfo) -> int:
         await self.step()
         if self._adopted(info):
-            self._shelf.staged = None
+            self._area.staged = None
             return info.data_bytes
-        staged = self._shelf.staged
+        staged = self._area.staged
         if staged is None or staged[0] != info:
-            self._shelf.staged = staged = info, bytearray()
+            self._area.staged = staged = info, bytearray()
         return len(staged[1])
 
     async def add_staged(self, data: bytes) -> int:
         await self.step()
-        assert self._shelf.staged is not None
-        self._shelf.staged[1].extend(data)
-        return len(self._shelf.staged[1])
+        assert self._area.staged is not None
+        self._area.staged[1].extend(data)
+        return len(self._area.staged[1])
 
     async def adopt(self, info: SnapshotInfo) -> None:
         await self.step()
         if self._adopted(info):
             return
-        assert self._shelf.staged is not None
-        staged, data = self._shelf.staged
+        assert self._area.staged is not None
+        staged, data = self._area.staged
         assert staged == info
-        self._shelf.staged = None
+        self._area.staged = None
         if not is_sound(info, bytes(data)):
             raise corrupt(f"the snapshot {info.id} from another node", "it has a bad checksum")
-        self._shelf.snapshots[info.id] = info, bytes(data)
+        self._area.snapshots[info.id] = info, bytes(data)
 
     def _adopted(self, info: SnapshotInfo) -> bool:
-        return info.id in self._shelf.snapshots and self._shelf.snapshots[info.id][0] == info
+        return info.id in self._area.snapshots and self._area.snapshots[info.id][0] == info
 
 
 class _MemoryWriter:
     def __init__(
-        self, store: MemorySnapshots, shelf: SnapshotShelf, described: SnapshotOrigin
+        self, store: MemorySnapshots, snapshot_area: SnapshotArea, described: SnapshotOrigin
     ) -> None:
         self._store = store
-        self._shelf = shelf
+        self._area = snapshot_area
         self._described = described
         self._sealer = Sealer()
         self._data = bytearray()
@@ -158,7 +158,7 @@ class _MemoryWriter:
     async def finish(self, kinds: tuple[KindSize, ...]) -> SnapshotInfo:
         await self._store.step()
         info = self._sealer.info(self._described, kinds)
-        self._shelf.snapshots[info.id] = info, bytes(self._data)
+        self._area.snapshots[info.id] = info, bytes(self._data)
         return info
 
     async def abandon(self) -> None:

@@ -1,8 +1,8 @@
-"""A `LogStore` for simulation: a disk in memory that can be slow, full, stalled or dead.
+"""A `LogStore` for simulation, on an in-memory disk that can be slow, full, stalled or dead.
 
-A `Disk` is what survives a crash, as a directory would; a `MemoryStore` is opened on it. All of it
-runs in the event loop and on the node's own clock, because a mock clock takes a task that waits
-for a thread to be idle.
+A `Disk` survives a crash, as a directory would, and a `MemoryStore` is opened on it. Everything
+runs in the event loop and on the node's own clock, because a mock clock takes a task that waits for
+a thread to be idle.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, SnapshotMeta
 from nefia.storage.interface import DiskSpace, Ended, Identity, Stored
 from nefia.storage.wal.reader import END_MISSING
-from tests.storage.memory_snapshots import MemorySnapshots, SnapshotShelf
+from tests.storage.memory_snapshots import MemorySnapshots, SnapshotArea
 
 SURVIVAL_PROBABILITY = 0.5
-"""Of a write that was under way when its node crashed."""
+"""The chance that a write in flight survives a crash."""
 
 
 ENOUGH_BYTES = 1 << 40
@@ -37,13 +37,13 @@ def _at_once() -> float:
 
 
 class Disk:
-    """What one node has on its disk, and the faults of that disk.
+    """One node's disk: its contents and its faults.
 
-    `write_latency` and `read_latency` give the seconds that the next operation takes. A fault holds
-    for every write that is not yet finished when it is set.
+    `write_latency` and `read_latency` return the seconds that the next operation takes. A fault
+    applies to every write that is unfinished when it is set.
 
-    The log is `entries`. Behind them, if the disk is damaged, come those that are `lost`, and what
-    can still be read `behind` these.
+    The log is `entries`. On a corrupt disk they are followed by the `lost` entries, and then by
+    those that are still readable `behind` the gap.
     """
 
     def __init__(
@@ -62,10 +62,10 @@ class Disk:
         self.behind: list[Entry] = []
         self.end_is_missing = False
         self.owner: MemoryStore | None = None
-        self.shelf = SnapshotShelf()
+        self.snapshot_area = SnapshotArea()
         self.space = DiskSpace(ENOUGH_BYTES, ENOUGH_BYTES)
         self._in_flight: deque[Write] = deque()
-        self._full: bool | None = None  # None: the disk is in order
+        self._full: bool | None = None  # None means that the disk works.
         self._failed_writes_land = False
         self._moving = trio.Event()
         self._moving.set()
@@ -88,7 +88,7 @@ class Disk:
     # Faults.
 
     def stall(self) -> None:
-        """No write finishes until `release`. Reads go on."""
+        """Hold all writes until `release`. Reads continue."""
         if self._moving.is_set():
             self._moving = trio.Event()
 
@@ -96,7 +96,7 @@ class Disk:
         self._moving.set()
 
     def fail(self, *, full: bool = False, lands: bool = False) -> None:
-        """Writes fail until `repair`; `lands`: what failed is on the disk nevertheless."""
+        """Make writes fail until `repair`. With `lands`, a failed write still reaches the disk."""
         self._full = full
         self._failed_writes_land = lands
 
@@ -104,30 +104,30 @@ class Disk:
         self._full = None
 
     def crash(self, random: Random) -> None:
-        """The node dies: of the writes under way the first so many survive, each whole.
+        """Crash the node. A random prefix of the writes in flight survives, each one whole.
 
-        The store is of no further use; another may be opened.
+        The store is then unusable, and another may be opened.
         """
         while self._in_flight and random.random() < SURVIVAL_PROBABILITY:
             self._apply(self._in_flight.popleft())
         self._in_flight.clear()
-        self.shelf.crash(random)
+        self.snapshot_area.crash(random)
         self.owner = None
 
     def spoil(self, first: int, last: int) -> None:
-        """Entries `first`..`last` can no longer be read. The next who opens it finds that."""
+        """Make the entries `first`..`last` unreadable. The next open finds that."""
         begin, end = first - self.base_index - 1, last - self.base_index
         assert 0 <= begin < end <= len(self.entries)
         self.lost, self.behind = self.entries[begin:end], self.entries[end:]
         del self.entries[begin:]
 
     def cut(self, last: int) -> None:
-        """The log ends with `last`, and it shows that there was more."""
+        """Cut the log after `last`, leaving evidence that there was more."""
         del self.entries[last - self.base_index :]
         self.end_is_missing = True
 
-    def mend(self) -> None:
-        """What was spoilt can be read after all."""
+    def restore_lost(self) -> None:
+        """Make the lost entries readable again."""
         self.entries += self.lost + self.behind
         self.lost, self.behind = [], []
 
@@ -154,7 +154,7 @@ class Disk:
         return bool(self._in_flight)
 
     def settle(self) -> None:
-        """Bring what is in flight to its end, unless the disk is stalled. Raises `DiskFailed`."""
+        """Complete the writes in flight, unless the disk is stalled. Raises `DiskFailed`."""
         if not self._moving.is_set() or not self._in_flight:
             return
         while self._in_flight:
@@ -175,7 +175,7 @@ class Disk:
         self.entries += found
         del self.lost[: len(found)]
         if not self.lost:
-            self.mend()
+            self.restore_lost()
 
     def _apply(self, write: Write) -> None:
         self.end_is_missing = False
@@ -200,7 +200,7 @@ class Disk:
             self.base = write.compact
 
     def _keep_after(self, place: SnapshotMeta, lost: list[Entry], behind: list[Entry]) -> None:
-        """As `Runs.spans_after`."""
+        """Keep the entries after `place`, as `Runs.spans_after` does."""
         nearest = next((each for each in behind if each.index >= place.index), None)
         if nearest is None or nearest.term < place.term:
             return
@@ -209,7 +209,7 @@ class Disk:
         self.lost = [each for each in lost if each.index > place.index]
         self.behind = [each for each in behind if each.index > place.index]
         if not self.lost:
-            self.mend()
+            self.restore_lost()
 
 
 async def open_memory(
@@ -244,9 +244,9 @@ class MemoryStore:
         self._identity = identity
         self._writing = False
         self._failure: errors.DiskFailed | None = None
-        self._damage = disk.corruption
+        self._corruption = disk.corruption
         self._nursery: trio.Nursery
-        self.snapshots = MemorySnapshots(self, disk.shelf)
+        self.snapshots = MemorySnapshots(self, disk.snapshot_area)
         disk.owner = self
 
     @property
@@ -262,10 +262,10 @@ class MemoryStore:
         return stored_on(disk, tail_bytes, self._still_missing(disk))
 
     def _still_missing(self, disk: Disk) -> Corruption | None:
-        """Of what was when it was opened."""
-        if not isinstance(self._damage, Gap) or disk.lost:
-            return disk.corruption or self._damage
-        reached = self._damage.place
+        """Return the part of the corruption found at opening that is not yet repaired."""
+        if not isinstance(self._corruption, Gap) or disk.lost:
+            return disk.corruption or self._corruption
+        reached = self._corruption.place
         if disk.last_place[::-1] >= reached[::-1]:
             return None
         return Gap(disk.last_index + 1, reached, reached)
@@ -327,7 +327,7 @@ class MemoryStore:
         return next((each.term for each in disk.lost if each.index == place[0] - 1), None)
 
     async def salvageable(self) -> Sequence[Entry]:
-        """What this disk loses never comes back."""
+        """Entries that this disk loses never come back."""
         await self._read_disk()
         return ()
 
@@ -359,7 +359,7 @@ class MemoryStore:
         await trio.lowlevel.checkpoint()
 
     async def step(self) -> None:
-        """One step of the snapshots: it takes time, and may fail, as a write does."""
+        """Perform one step of a snapshot operation, which takes time and may fail like a write."""
         self._check_usable()
         await sleep(self._clock, self._disk.write_latency())
         await self._disk.moving()
@@ -370,7 +370,7 @@ class MemoryStore:
         self._check_usable()
         await sleep(self._clock, self._disk.read_latency())
         self._check_usable()
-        if not self._writing:  # then what is in flight was left by a cancelled caller
+        if not self._writing:  # Any write in flight was left by a cancelled caller.
             with suppress(errors.DiskFailed):
                 self._settle()
         return self._disk
@@ -387,7 +387,7 @@ class MemoryStore:
             raise errors.DiskFailed("The node has crashed (simulated)", full=False)
 
 
-def stored_on(disk: Disk, tail_bytes: int, damage: Corruption | None = None) -> Stored:
+def stored_on(disk: Disk, tail_bytes: int, corruption: Corruption | None = None) -> Stored:
     """See `LogStore.load`."""
     return Stored(
         hard_state=disk.hard_state,
@@ -397,7 +397,7 @@ def stored_on(disk: Disk, tail_bytes: int, damage: Corruption | None = None) -> 
         term_starts=_term_starts(disk.entries),
         configurations=_configurations(disk.entries),
         tail=_tail(disk.entries, tail_bytes),
-        corruption=damage,
+        corruption=corruption,
     )
 
 

@@ -16,7 +16,7 @@ from tests.storage.sample_snapshots import described
 
 
 def state() -> tuple[Record, ...]:
-    """One that has all kinds of records of format 1."""
+    """Return a state with all kinds of records of format 1."""
     driver = Driver.of(Words)
     driver.open()
     driver.push(key="once")

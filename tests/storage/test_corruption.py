@@ -1,4 +1,4 @@
-"""A sample of the cases in `corruption`: each is detected as what it is."""
+"""A sample of the cases in `corruption`. Each is diagnosed correctly."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from nefia.storage.wal.reader import STATE_OLD
 from tests.storage.corruption import (
     STATES,
     Case,
-    Damage,
+    FileFault,
     bits_of_the_end,
     files_in,
     header_bits,
@@ -35,7 +35,7 @@ from tests.storage.corruption import (
 from tests.storage.logs import ALL_BYTES, marked
 
 SHARE = 400
-Kinds: TypeAlias = Callable[[Case, Random], Iterator[tuple[str, Damage]]]
+Kinds: TypeAlias = Callable[[Case, Random], Iterator[tuple[str, FileFault]]]
 
 
 @pytest.fixture(scope="module")
@@ -55,8 +55,8 @@ def case(tmp_path_factory: pytest.TempPathFactory) -> Case:
 )
 def test_no_corruption_is_taken_for_anything_else(case: Case, tmp_path: Path, kinds: Kinds) -> None:
     random = Random(1)
-    damages = list(kinds(case, random))
-    some = random.sample(damages, min(SHARE, len(damages)))
+    corruptions = list(kinds(case, random))
+    some = random.sample(corruptions, min(SHARE, len(corruptions)))
     judged, wrong = sweep(case, iter(some), tmp_path)
     assert not wrong
     assert len(judged) > 1, "what it is made of is not all the same"
@@ -64,8 +64,8 @@ def test_no_corruption_is_taken_for_anything_else(case: Case, tmp_path: Path, ki
 
 def test_gaps_can_be_filled(case: Case, tmp_path: Path) -> None:
     repaired = 0
-    for _, damage in Random(1).sample(list(sectors(case, Random(1))), 25):
-        log = lay_out(damage(case.files), tmp_path / "damaged")
+    for _, corrupt_with in Random(1).sample(list(sectors(case, Random(1))), 25):
+        log = lay_out(corrupt_with(case.files), tmp_path / "damaged")
         if judge(case, log) == "gap":
             with small_segments():
                 repair(case, log)
@@ -73,16 +73,16 @@ def test_gaps_can_be_filled(case: Case, tmp_path: Path) -> None:
     assert repaired > 2
 
 
-def test_a_corrupt_end_is_told_from_one_that_was_never_written(tmp_path: Path) -> None:
-    """The last frame, which nothing vouches for yet."""
+def test_a_corrupt_end_is_distinguished_from_one_that_was_never_written(tmp_path: Path) -> None:
+    """This concerns the last frame, which no later write vouches for."""
     case = make_case(tmp_path, seed=2, at_rest=False)
     judged, wrong = sweep(case, bits_of_the_end(case, Random(1), SHARE), tmp_path)
     assert not wrong
     assert judged.keys() <= {"gap", "forgotten"}
 
 
-def test_a_state_that_knows_not_all_segments_is_noticed(tmp_path: Path) -> None:
-    """Else the log would end with those it knows, and nobody miss the rest."""
+def test_a_state_that_does_not_list_all_segments_is_noticed(tmp_path: Path) -> None:
+    """Otherwise the log would silently end with the segments that it knows."""
     path = tmp_path / "one" / DIRECTORY
     path.parent.mkdir()
     log_files.create(path, Identity("node-1", "aa", "cluster-a"))
@@ -99,8 +99,8 @@ def test_a_state_that_knows_not_all_segments_is_noticed(tmp_path: Path) -> None:
     assert LogFiles(lay_out(files_in(path) | states, tmp_path / "old")).corruption == STATE_OLD
 
 
-def test_states_that_were_set_back_together_are_noticed(case: Case, tmp_path: Path) -> None:
-    """By what was written since. A vote alone leaves no trace elsewhere."""
+def test_states_that_were_rolled_back_together_are_noticed(case: Case, tmp_path: Path) -> None:
+    """Later writes reveal it. A vote alone leaves no trace elsewhere."""
     sound, forgotten = case.stored, 0
     for older in case.older:
         states = {name: data for name, data in older.items() if name in STATES}

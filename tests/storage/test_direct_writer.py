@@ -1,6 +1,6 @@
-"""Writes that the kernel carries out by itself, and the store that rests on them.
+"""Asynchronous direct writes, and the store that uses them.
 
-Elsewhere than on Linux with ext4 or XFS these tests skip, and the store writes in its thread.
+These tests need Linux with ext4 or XFS. Elsewhere they skip, and the store writes in its thread.
 """
 
 from __future__ import annotations
@@ -91,9 +91,7 @@ def content(path: Path) -> bytes:
     return path.read_bytes()
 
 
-async def test_what_is_written_is_in_its_place(
-    writer: DirectWriter, file: File, path: Path
-) -> None:
+async def test_written_data_is_at_its_offset(writer: DirectWriter, file: File, path: Path) -> None:
     for begin, count in ((0, 1), (3, 2), (1, 12)):
         data, offset = os.urandom(count * file.unit * SECTOR_BYTES), begin * BLOCK_BYTES
         (await result_of(writer, file, data, offset)).unwrap()
@@ -103,13 +101,13 @@ async def test_what_is_written_is_in_its_place(
         assert len(content(path)) == FILE_BYTES
 
 
-async def test_what_the_disk_refuses_is_an_error(writer: DirectWriter, file: File) -> None:
+async def test_a_write_that_the_disk_refuses_is_an_error(writer: DirectWriter, file: File) -> None:
     with pytest.raises(OSError, match="Invalid argument"):
         (await result_of(writer, file, b"\1" * BLOCK_BYTES, 7)).unwrap()
     (await result_of(writer, file, b"\1" * BLOCK_BYTES, 0)).unwrap()
 
 
-async def test_a_write_in_part_is_an_error(
+async def test_a_partial_write_is_an_error(
     writer: DirectWriter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "_event", direct_writer._EVENT.pack(BLOCK_BYTES // 2))
@@ -135,7 +133,7 @@ async def test_a_signal_that_comes_first_ends_nothing(
     assert not interrupted
 
 
-async def test_what_the_kernel_cannot_take_now_is_not_begun(
+async def test_a_write_that_the_kernel_cannot_take_now_is_not_begun(
     writer: DirectWriter, file: File, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[Result] = []
@@ -168,7 +166,7 @@ def test_the_file_system_is_known(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("device", "kind"), [("254:0", "ext4"), ("254:1", ""), ("0:5", "tmpfs"), ("9:9", "")]
 )
-def test_what_is_mounted_says_which_file_system_it_is(device: str, kind: str) -> None:
+def test_the_mount_table_gives_the_file_system(device: str, kind: str) -> None:
     mounts = (
         "21 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw,discard\n"
         "22 21 254:1 / /srv rw shared:2 master:3 - ext4 /dev/vdb rw,data=journal\n"
@@ -178,7 +176,7 @@ def test_what_is_mounted_says_which_file_system_it_is(device: str, kind: str) ->
     assert direct_writer._type_of(device, mounts) == kind
 
 
-def test_what_cannot_be_opened_leaves_nothing_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_open_leaves_nothing_open(monkeypatch: pytest.MonkeyPatch) -> None:
     before = os.listdir("/proc/self/fd")
 
     def fail(*_: object) -> None:
@@ -196,7 +194,7 @@ def test_what_cannot_be_opened_leaves_nothing_open(monkeypatch: pytest.MonkeyPat
 
 @needs_mount
 def test_any_mount_point_may_be_there(path: Path, tmp_path: Path) -> None:
-    """The kernel writes most bytes of its name as they are."""
+    """The kernel prints most bytes of a mount point's name unescaped."""
     strange = os.fsencode(tmp_path) + b"/b\374ro\x0b\x1c"
     os.mkdir(strange)
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", strange], check=True)
@@ -226,7 +224,7 @@ async def store(tmp_path: Path, file: File, nursery: trio.Nursery) -> AsyncItera
 
 
 class Ends:
-    """What `begin_write` has told."""
+    """Records the results that `begin_write` reports."""
 
     def __init__(self) -> None:
         self.told: list[Exception | None] = []
@@ -245,7 +243,7 @@ def extend(store: FileStore, index: int) -> Ends:
 
 
 async def as_a_crash_leaves_it(data_dir: Path) -> list[int]:
-    """The indexes of the log in a copy of the files as they are now."""
+    """Return the indexes of the log in a copy of its current files."""
     copy = data_dir.with_name("copy")
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(data_dir, copy, ignore=shutil.ignore_patterns("*.sock"))
@@ -256,7 +254,7 @@ async def as_a_crash_leaves_it(data_dir: Path) -> list[int]:
 
 
 def threads_write(store: FileStore, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Names of what the writing thread of `store` is asked to write from now on."""
+    """Return a list that records the jobs of the store's writing thread from now on."""
     asked: list[str] = []
     for name in ("write", "add"):
         call = getattr(store._files, name)
@@ -269,7 +267,7 @@ def threads_write(store: FileStore, monkeypatch: pytest.MonkeyPatch) -> list[str
     return asked
 
 
-async def test_what_extends_the_log_needs_no_thread(
+async def test_an_append_needs_no_thread(
     store: FileStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = threads_write(store, monkeypatch)
@@ -280,7 +278,7 @@ async def test_what_extends_the_log_needs_no_thread(
     assert await store.read(1, 9, ALL_BYTES) == tuple(marked(i) for i in range(1, 6))
 
 
-async def test_nothing_is_told_before_the_write_has_ended(
+async def test_nothing_is_reported_before_the_write_has_ended(
     store: FileStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held: list[Callable[[], None]] = []
@@ -318,7 +316,7 @@ async def test_after_a_failed_write_all_are_refused(
     assert (await as_a_crash_leaves_it(tmp_path / "cluster"))[0] == 1
 
 
-async def test_what_the_kernel_cannot_take_the_thread_writes(
+async def test_the_thread_writes_if_the_kernel_cannot_take_the_write(
     store: FileStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = threads_write(store, monkeypatch)
@@ -330,7 +328,7 @@ async def test_what_the_kernel_cannot_take_the_thread_writes(
     assert await as_a_crash_leaves_it(tmp_path / "cluster") == [1, 2]
 
 
-async def test_a_write_waits_for_what_the_thread_writes(
+async def test_a_write_waits_for_the_threads_writes(
     store: FileStore, tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
@@ -351,10 +349,10 @@ async def test_a_write_waits_for_what_the_thread_writes(
     assert await as_a_crash_leaves_it(tmp_path / "cluster") == [1]
 
 
-async def test_writes_go_on_while_the_thread_sees_to_the_rest(
+async def test_writes_continue_during_the_threads_housekeeping(
     store: FileStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next segment, and how far the log goes."""
+    """The thread prepares the next segment, and records the end of the log."""
     asked = threads_write(store, monkeypatch)
     go_on = threading.Event()
     record_end = LogFiles.record_end
@@ -393,10 +391,10 @@ async def test_no_write_waits_for_the_next_segment(
     assert await as_a_crash_leaves_it(tmp_path / "cluster") == list(range(1, 201))
 
 
-async def test_how_far_the_log_goes_is_noted_once_writes_rest(
+async def test_the_end_of_the_log_is_recorded_once_writes_rest(
     store: FileStore, tmp_path: Path
 ) -> None:
-    """So an end that goes missing is missed."""
+    """This lets a start notice that the end is missing."""
     log = tmp_path / "cluster" / "raft.db"
     before = {each.name: each.read_bytes() for each in log.glob("*.log")}
     assert await extend(store, 1).wait(1) == [None]

@@ -1,4 +1,4 @@
-"""What only the real store has: files, processes, threads and corruption."""
+"""Behaviour that only the real store has: files, processes, threads and corruption."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_only_the_owner_can_read_what_is_stored(tmp_path: Path) -> None:
     assert {each.stat().st_mode & 0o777 for each in path.iterdir()} == {0o600}
 
 
-async def test_a_creation_that_was_cut_short_is_begun_again(tmp_path: Path) -> None:
+async def test_an_interrupted_creation_is_restarted(tmp_path: Path) -> None:
     (tmp_path / "raft.new").mkdir()
     (tmp_path / "raft.new" / "state.1").write_bytes(b"half")
     store = await open_store(tmp_path, "node-1")
@@ -85,13 +85,13 @@ async def test_segments_go_once_all_that_they_hold_is_compacted(tmp_path: Path) 
     await store.close()
 
 
-# Whose it is.
+# Identity.
 
 
-async def test_a_state_that_the_disk_does_not_give_back(
+async def test_a_state_file_that_cannot_be_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There are two; and while the disk gives back nothing at all, nothing is lost."""
+    """There are two copies. While the disk returns nothing at all, no data is discarded."""
     await filled(tmp_path)
     read = files.read_regular
 
@@ -143,10 +143,10 @@ def loop(path: Path) -> None:
 
 @pytest.mark.parametrize("make", [pipe, directory, loop])
 @pytest.mark.parametrize("name", ["{last}", "state.1", "state.2", "../identity"])
-async def test_what_is_no_file_is_as_good_as_a_missing_one(
+async def test_a_special_file_counts_as_a_missing_one(
     tmp_path: Path, name: str, make: Callable[[Path], None]
 ) -> None:
-    """It neither ends the node nor holds it up."""
+    """It neither stops nor blocks the node."""
     path = await filled(tmp_path)
     last = max(each.name for each in path.glob("*.log") if each.read_bytes().count(b"<payload"))
     place = path / name.format(last=last)
@@ -155,8 +155,8 @@ async def test_what_is_no_file_is_as_good_as_a_missing_one(
     for _ in range(2):
         with trio.fail_after(CHILD_TIMEOUT_SECONDS):
             store = await open_store(tmp_path, "node-1")
-        damage = (await store.load(0)).corruption
-        assert (damage is not None) is (place.suffix == ".log")
+        corrupt_with = (await store.load(0)).corruption
+        assert (corrupt_with is not None) is (place.suffix == ".log")
         await store.close()
     store = await open_store(tmp_path, "node-1")
     await store.write(Write(1, hard_state=HardState(9)))
@@ -231,11 +231,11 @@ async def test_free_space_is_looked_at(tmp_path: Path, monkeypatch: pytest.Monke
     ("free_gib", "size_gib", "is_low"),
     [(0.9, 5, True), (1.1, 5, False), (9, 100, True), (11, 100, False), (0, 1, True)],
 )
-def test_when_room_is_low(free_gib: float, size_gib: int, is_low: bool) -> None:
+def test_low_disk_space(free_gib: float, size_gib: int, is_low: bool) -> None:
     assert DiskSpace(int(free_gib * 2**30), size_gib * 2**30).is_low is is_low
 
 
-# One process a directory.
+# One process for each directory.
 
 SECOND = """
 import sys, trio
@@ -289,7 +289,8 @@ trio.run(main)
 
 
 def killed_after(lines: int, data_dir: Path) -> int:
-    """Run a writer, kill it once it has printed so many lines; the last index it acknowledged."""
+    """Kill a writer once it has printed this many lines. Return the last index that it
+    acknowledged."""
     writer = subprocess.Popen(python(WRITER, str(data_dir)), stdout=subprocess.PIPE)
     assert writer.stdout is not None
     with writer.stdout:
@@ -300,7 +301,7 @@ def killed_after(lines: int, data_dir: Path) -> int:
     return int(printed[-1])
 
 
-async def test_what_was_acknowledged_before_kill_9_is_there(tmp_path: Path) -> None:
+async def test_acknowledged_entries_survive_kill_9(tmp_path: Path) -> None:
     for lines in (1, 40, 120):
         acknowledged = killed_after(lines, tmp_path)
         store = await open_store(tmp_path, "node-1")
@@ -315,14 +316,14 @@ async def test_what_was_acknowledged_before_kill_9_is_there(tmp_path: Path) -> N
 # The disk.
 
 
-def test_a_full_disk_is_told_from_a_failed_one(tmp_path: Path) -> None:
+def test_a_full_disk_is_distinguished_from_a_failed_one(tmp_path: Path) -> None:
     for number, full in ((errno.ENOSPC, True), (errno.EDQUOT, True), (errno.EIO, False)):
         assert disk_failed(tmp_path, OSError(number, "")).details["full"] is full
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Callable[[str], Path]]:
-    """Mounts, or resizes, a file system of a given size. Needs root."""
+    """Mount or resize a file system of a given size. It needs root."""
     path = tmp_path / "disk"
     path.mkdir()
 
@@ -369,7 +370,7 @@ async def test_a_full_disk_loses_nothing_and_works_again_with_more_room(
 async def stuck(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> tuple[FileStore, threading.Event]:
-    """A store with one entry whose next write hangs in the middle until told to go on."""
+    """A store with one entry, whose next write hangs midway until it is released."""
     store = await open_store(tmp_path, "node-1")
     await store.write(Write(1, entries=(marked(1),)))
     go_on = threading.Event()
@@ -399,7 +400,7 @@ async def test_a_hung_write_stops_neither_the_loop_nor_reads(
     await store.close()
 
 
-async def test_closing_does_not_wait_for_ever_but_keeps_the_lock(
+async def test_closing_does_not_wait_forever_but_keeps_the_lock(
     stuck: tuple[FileStore, threading.Event],
     tmp_path: Path,
     autojump_clock: trio.testing.MockClock,
@@ -422,7 +423,7 @@ async def test_closing_does_not_wait_for_ever_but_keeps_the_lock(
 async def test_a_write_that_ends_after_the_closing_asks_for_nothing_more(
     stuck: tuple[FileStore, threading.Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such as the next segment."""
+    """For example, it does not request the next segment."""
     monkeypatch.setattr(file_store, "CLOSE_TIMEOUT_SECONDS", 0.01)
     store, go_on = stuck
     ended: list[Exception | None] = []
@@ -437,7 +438,8 @@ async def test_a_write_that_ends_after_the_closing_asks_for_nothing_more(
 async def test_the_lock_is_kept_until_the_snapshots_are_through(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What their thread still writes would go into the directory of the next who opens it."""
+    """Otherwise their thread could still write into the directory after another store has opened
+    it."""
     monkeypatch.setattr(file_store, "CLOSE_TIMEOUT_SECONDS", 0.3)
     store = await open_store(tmp_path, "node-1")
     go_on = threading.Event()
@@ -460,7 +462,7 @@ async def test_the_lock_is_kept_until_the_snapshots_are_through(
 
 
 async def test_two_threads_read_one_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What one has just read the other may have forgotten."""
+    """One thread may evict data that the other has just read."""
     path = await filled(tmp_path)
     log = LogFiles(path)
     scan = LogReader.scan
@@ -492,7 +494,7 @@ async def test_reads_are_right_while_writes_go_on(tmp_path: Path) -> None:
     await store.close()
 
 
-async def test_a_failed_opening_can_be_tried_again_at_once(tmp_path: Path) -> None:
+async def test_a_failed_opening_can_be_retried_at_once(tmp_path: Path) -> None:
     await filled(tmp_path)
     for _ in range(3):
         with pytest.raises(errors.OtherNode):
@@ -504,10 +506,10 @@ async def test_a_failed_opening_can_be_tried_again_at_once(tmp_path: Path) -> No
 CALLS = ("open", "write", "pwrite", "preadv", "fsync", "fdatasync", "ftruncate", "fstat", "statvfs")
 
 
-async def test_whatever_fails_at_an_opening_leaves_nothing_open(
+async def test_any_failure_at_opening_leaves_nothing_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node tries again until its disk works, and then has to succeed."""
+    """A node retries until its disk works, and must then succeed."""
     await filled(tmp_path)
     await (await open_store(tmp_path, "node-1")).close()
     left = 0

@@ -28,26 +28,26 @@ ROUNDS = 40
 
 
 class PowerCut(BaseException):
-    """The process is no more."""
+    """The process has died."""
 
 
 class Disk:
-    """Every step on a file goes through it. One of the next may be cut short, or fail.
+    """Intercepts every file operation, and can interrupt or fail one of the next.
 
-    What has failed once, or what a process that is no more has written, may not be synced again.
+    Data whose write has failed, or that a dead process has written, must not be synced again.
     """
 
     def __init__(self, random: Random, monkeypatch: pytest.MonkeyPatch) -> None:
         self.random = random
         self.left = 0
-        """Steps until it happens; 0: never."""
+        """The steps until the fault, or 0 for never."""
         self.error: Callable[[], BaseException] = PowerCut
         self.spent: dict[int, int] = {}
-        """Files that nobody may write to any more: by inode, descriptors that keep that taken."""
+        """The files that must not be written again, as descriptors that keep each inode in use."""
         self._unsynced: set[Path] = set()
         self._cached: list[tuple[int, int, bytes]] = []
-        """What a failed write has left in the kernel's cache alone: inode, offset, and what the
-        disk has there."""
+        """Data that a failed write has left only in the page cache: inode, offset, and the disk's
+        contents."""
         for module, name, is_write in (
             (File, "write", True),
             (files, "write_at", True),
@@ -84,7 +84,7 @@ class Disk:
         return step
 
     def _land(self, fd: int, data: bytes, offset: int) -> None:
-        """Any subset of the sectors of a write reaches the disk, or all of them the cache."""
+        """Let any subset of a write's sectors reach the disk, or all of them reach the cache."""
         share = 0.5
         with open(f"/proc/self/fd/{fd}", "r+b") as file:
             if self.random.random() < 0.3 and self.error is not PowerCut:
@@ -97,7 +97,7 @@ class Disk:
                     file.write(data[begin : begin + SECTOR_BYTES])
 
     def drop_cache(self) -> None:
-        """What was only there can be read no more."""
+        """Lose the data that was only in the cache."""
         for inode, offset, data in reversed(self._cached):
             with open(f"/proc/self/fd/{self.spent[inode]}", "r+b") as file:
                 file.seek(offset)
@@ -121,7 +121,9 @@ def entries(random: Random, first: int, last: int, term: int) -> tuple[Entry, ..
 
 
 def next_write(random: Random, stored: Stored, sequence: int) -> Write:
-    """An append, at times large, with a vote or over what is there; a compaction; a snapshot."""
+    """Return a random append (sometimes large, with a vote or overwriting), compaction or
+    snapshot.
+    """
     term, last = stored.hard_state.term + 1, stored.last_index
     match random.randrange(10):
         case 0 if last > stored.first_index + 2:
@@ -139,19 +141,19 @@ def next_write(random: Random, stored: Stored, sequence: int) -> Write:
         case 4:
             return Write(sequence, HardState(term, "node-1"))
         case kind:
-            many = 40 if kind == 5 else 1  # which take more than a segment
+            many = 40 if kind == 5 else 1  # Forty of them take more than a segment.
             last_term = max(1, stored.hard_state.term)
             return Write(sequence, None, entries(random, last + 1, last + many, last_term))
 
 
 def may_be(before: Stored, after: Stored, found: Stored) -> bool:
-    """All of a write or nothing; of one with a vote and entries, the vote may be there alone."""
+    """A write lands completely or not at all, except that its vote may land without its entries."""
     vote_alone = found.hard_state == after.hard_state and found.tail == before.tail
     return found in (before, after) or (vote_alone and found.snapshot == before.snapshot)
 
 
 def expected(before: Stored, write: Write) -> Stored:
-    """By a store that nothing happens to."""
+    """Return the contents of a store that suffers no faults."""
     from tests.storage.memory_store import Disk as MemoryDisk
     from tests.storage.memory_store import stored_on
 
@@ -170,7 +172,7 @@ def path(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_a_first_write_that_needs_more_than_a_segment(path: Path) -> None:
-    """As a node is sent that has only just been added. The segment that was there stays empty."""
+    """A node that has just been added gets such a write. The existing segment stays empty."""
     log = LogFiles(path)
     log.begin()
     log.write(Write(1, HardState(1), entries(Random(1), 1, 60, 1)))
@@ -229,8 +231,8 @@ def test_a_log_that_is_replaced_while_it_is_read_is_not_corrupt(
 
 
 def test_a_long_log_is_copied_whole(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a damage, on a disk with large sectors, where each frame of the copy ends with a block
-    that is hardly used."""
+    """The copy follows a corruption, on a disk with large sectors, so each of its frames ends with
+    a nearly empty block."""
     monkeypatch.setattr(log_files, "open_file", lambda path: open_file(path)._replace(unit=8))
     log = LogFiles(path)
     log.begin()
@@ -249,7 +251,7 @@ def test_a_long_log_is_copied_whole(path: Path, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("fails", [False, True], ids=["power cut", "failing disk"])
 @pytest.mark.parametrize("seed", range(4))
-def test_what_was_told_survives(
+def test_acknowledged_writes_survive(
     path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, fails: bool
 ) -> None:
     random = Random(seed)

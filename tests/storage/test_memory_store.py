@@ -102,7 +102,7 @@ async def test_a_hung_write_keeps_the_next_store_out() -> None:
 
 
 @pytest.mark.parametrize("lands", [False, True])
-async def test_what_failed_may_be_there_nevertheless(lands: bool) -> None:
+async def test_a_failed_write_may_land_nevertheless(lands: bool) -> None:
     disk = Disk()
     store = await opened(disk)
     disk.fail(lands=lands)
@@ -113,7 +113,7 @@ async def test_what_failed_may_be_there_nevertheless(lands: bool) -> None:
     assert (await (await opened(disk)).load(0)).last_index == (1 if lands else 0)
 
 
-async def test_what_was_spoilt_can_be_mended() -> None:
+async def test_corrupt_entries_can_be_repaired() -> None:
     disk = Disk()
     store = await opened(disk)
     for index in range(1, 6):
@@ -121,6 +121,6 @@ async def test_what_was_spoilt_can_be_mended() -> None:
     await store.close()
     disk.spoil(2, 3)
     assert disk.corruption == Gap(2, (5, 1), (4, 1))
-    disk.mend()
+    disk.restore_lost()
     assert disk.corruption is None
     assert (await (await opened(disk)).load(0)).last_index == 5

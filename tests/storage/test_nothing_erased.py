@@ -1,4 +1,4 @@
-"""Only a checksum condemns data, and what is condemned is kept and can be used again."""
+"""Only a checksum can mark data as corrupt, and such data is kept and can be used again."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ pytestmark = pytest.mark.usefixtures("small_files")
 
 
 async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int = LAST) -> Path:
-    """A stopped node with one frame for each entry, whose log begins behind its last snapshot."""
+    """Create a stopped node with one frame for each entry, whose log begins after its last
+    snapshot."""
     store = await open_store(directory / name, name)
     await store.join("cluster-a")
     await store.write(Write(0, HardState(2), (Entry(1, 1, MEMBERS),)))
@@ -58,7 +59,7 @@ async def node(directory: Path, *snapshots: int, name: str = "node-1", last: int
 
 
 async def start(data_dir: Path) -> tuple[HardState, int, int]:
-    """The hard state, the index of the state and the end of the log that a daemon starts with."""
+    """Return the hard state, the state's index and the log's end that a daemon starts with."""
     store = await open_store(data_dir, data_dir.name)
     try:
         hard_state, log, machine = await restore(store, Random(1))
@@ -169,7 +170,7 @@ async def test_corrupt_snapshots_are_kept_until_a_sound_one_is_durable(tmp_path:
     assert set(os.listdir(data_dir / "snapshots")) == {"2-25", "damaged-2-19", "damaged-2-20"}
 
 
-async def test_a_snapshot_that_was_misread_is_taken_back(tmp_path: Path) -> None:
+async def test_a_snapshot_that_was_misread_is_reinstated(tmp_path: Path) -> None:
     data_dir = await node(tmp_path, 20)
     flip(data_dir / "snapshots" / "2-20" / "data")
     assert await start(data_dir) == (HardState(2), 0, LAST)
@@ -178,7 +179,7 @@ async def test_a_snapshot_that_was_misread_is_taken_back(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("index", [25, LAST])
-async def test_entries_that_were_misread_are_taken_back(tmp_path: Path, index: int) -> None:
+async def test_entries_that_were_misread_are_reinstated(tmp_path: Path, index: int) -> None:
     data_dir = await node(tmp_path, 20)
     (segment,) = (data_dir / "raft.db").glob("*.log")
     offset = segment.read_bytes().index(b"<entry %02d>" % index)
@@ -191,7 +192,7 @@ async def test_entries_that_were_misread_are_taken_back(tmp_path: Path, index: i
 
 async def test_the_head_of_a_corrupt_frame_says_which_entry_is_lost(tmp_path: Path) -> None:
     data_dir = await node(tmp_path)
-    store = await open_store(data_dir, "node-1")  # It copies all entries into one piece.
+    store = await open_store(data_dir, "node-1")  # Opening copies all entries into one frame.
     await store.write(Write(0, HardState(3), (Entry(LAST + 1, 3),)))
     await store.close()
     (segment,) = (data_dir / "raft.db").glob("*.log")
@@ -236,7 +237,7 @@ async def test_entries_outlive_the_state_files(
 async def test_a_repair_that_fails_at_any_step_loses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str, call: str
 ) -> None:
-    """Each start fails one step later than the one before, on the files that that one left."""
+    """Each start fails one step later than the previous one, on the files that it left."""
     data_dir = await node(tmp_path, 20)
     (segment,) = (data_dir / "raft.db").glob("*.log")
     offset = segment.read_bytes().index(b"<entry 25>")

@@ -48,7 +48,7 @@ STEPS = (
 REMOVE = files.remove
 MAX_STEPS = 60
 FEW = 2_500
-"""Tasks, which fill a chunk and a part of the next."""
+"""This many tasks fill one chunk and part of the next."""
 
 
 class Killed(BaseException):
@@ -56,7 +56,7 @@ class Killed(BaseException):
 
 
 class Crasher:
-    """Ends the process before step `at`, counted from 0; `steps` counts those that were taken."""
+    """Kills the process before step `at`, counted from 0. `steps` counts the steps taken."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.at = MAX_STEPS
@@ -67,7 +67,7 @@ class Crasher:
     def _counted(self, step: Callable[..., object]) -> Callable[..., object]:
         def counted(*args: object) -> object:
             if step is REMOVE and isinstance(args[0], Path) and args[0].is_dir():
-                for file in args[0].iterdir():  # a directory does not go all at once
+                for file in args[0].iterdir():  # A directory is not removed atomically.
                     self._take_step(file.unlink)
             return self._take_step(step, *args)
 
@@ -103,10 +103,10 @@ async def make_closed(path: Path) -> SnapshotInfo:
 
 
 async def to_the_end(path: Path, crasher: Crasher, work: Callable[[], Awaitable[object]]) -> int:
-    """Perform `work` in a directory of its own once for each of its steps, killed there.
+    """Perform `work` once for each of its steps, in a fresh directory, and kill it at that step.
 
-    After each the directory is opened again and must hold what it held or what `work` makes;
-    returns how many steps there were.
+    The reopened directory must then hold either its old contents or the result of `work`. Returns
+    the number of steps.
     """
     for at in range(MAX_STEPS):
         crasher.begin(at)
@@ -120,7 +120,7 @@ async def to_the_end(path: Path, crasher: Crasher, work: Callable[[], Awaitable[
 
 
 async def test_a_crash_at_any_step_of_saving(tmp_path: Path, crasher: Crasher) -> None:
-    """Or of what follows, the end of the one before: at least one is always there, and sound."""
+    """That includes removing the previous snapshot. At least one sound snapshot always exists."""
     await make(await opened(tmp_path), 5, state(5, FEW))
     seen: list[int] = []
 
@@ -142,7 +142,7 @@ async def test_a_crash_at_any_step_of_saving(tmp_path: Path, crasher: Crasher) -
 
 
 async def test_a_crash_at_any_step_of_an_install(tmp_path: Path, crasher: Crasher) -> None:
-    """Killed at each step in turn, it goes on with what is staged and comes to its end."""
+    """Killed at each step in turn, the install resumes from the staged data and completes."""
     source = (await open_memory(Disk(), "node-2", TrioNodeClock(), "bb")).snapshots
     info = await make(source, 50, state(50, FEW))
     reader = await source.reader(info)
@@ -189,10 +189,10 @@ async def test_a_full_disk_ends_the_snapshot_and_not_the_store(
     assert [each.place.index for each in store.available] == [7, 5]
 
 
-async def test_a_failed_sync_of_what_comes_in_is_never_believed(
+async def test_a_failed_sync_of_incoming_data_is_never_trusted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel says so once; a second sync succeeds though the disk has lost the data."""
+    """The kernel reports the failure once. A second sync succeeds, although the data is lost."""
     source = (await open_memory(Disk(), "node-2", TrioNodeClock(), "bb")).snapshots
     info = await make(source, 50, state(50))
     data = await (await source.reader(info)).read(0, info.data_bytes)
@@ -216,8 +216,8 @@ async def test_a_failed_sync_of_what_comes_in_is_never_believed(
 async def test_no_descriptor_is_closed_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file system without inodes takes the data, and not the metadata. By the time that the
-    snapshot is given up another file has the number of the first."""
+    """A file system out of inodes takes the data but not the metadata. By the time the snapshot is
+    abandoned, another file has reused the first one's descriptor."""
     store = await opened(tmp_path)
     encoder = Encoder(state(6))
     writer = await store.create(described(6))
@@ -236,7 +236,7 @@ async def test_no_descriptor_is_closed_twice(
     assert (tmp_path / "others").read_bytes() == b"whole"
 
 
-def test_what_a_disk_has_lost_is_told_from_a_disk_that_fails(
+def test_lost_data_is_distinguished_from_a_failing_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "file").write_bytes(b"x" * 20_000)
@@ -262,7 +262,7 @@ def test_what_a_disk_has_lost_is_told_from_a_disk_that_fails(
         list(files.read_past_cache(tmp_path / "file"))
 
 
-async def test_what_cannot_be_read_of_a_snapshot_is_corruption(
+async def test_an_unreadable_part_of_a_snapshot_is_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the node would restart for ever, and a leader offer it again and again."""
@@ -284,7 +284,7 @@ async def test_what_cannot_be_read_of_a_snapshot_is_corruption(
     reader.close()
 
 
-async def test_what_nobody_waits_for_any_more_is_closed(tmp_path: Path) -> None:
+async def test_a_file_that_no_caller_waits_for_is_closed(tmp_path: Path) -> None:
     store = await opened(tmp_path)
     info = await make(store, 5)
     before = len(os.listdir("/proc/self/fd"))
@@ -299,11 +299,11 @@ async def test_what_nobody_waits_for_any_more_is_closed(tmp_path: Path) -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-# Damage.
+# Corruption.
 
 
 def spots(data: bytes) -> Iterator[int]:
-    """Offsets of every class: header, checksum, body, the second chunk, the end."""
+    """Return offsets of every class: header, checksum, body, the second chunk and the end."""
     first = 20 + int.from_bytes(data[:4])
     yield from (0, 3, 4, 19, 20, first // 2, first - 1, first, first + 4, first + 20, len(data) - 1)
 
@@ -332,7 +332,7 @@ async def test_every_kind_of_corruption_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: path.symlink_to(path)])
 @pytest.mark.parametrize("name", ["data", "metadata.json", ""])
-async def test_what_is_no_file_is_corruption(
+async def test_a_special_file_is_corruption(
     tmp_path: Path, name: str, make: Callable[[Path], None]
 ) -> None:
     info = await make_closed(tmp_path)
@@ -354,8 +354,8 @@ async def test_a_file_in_place_of_all_snapshots_is_set_aside(tmp_path: Path) -> 
     assert (tmp_path / "damaged-snapshots").read_bytes() == b"what is this?"
 
 
-async def test_whole_data_of_another_snapshot_are_found_out(tmp_path: Path) -> None:
-    """Each chunk is as it was written, and there are as many records of each kind."""
+async def test_intact_data_of_another_snapshot_is_detected(tmp_path: Path) -> None:
+    """Each chunk is intact, and the number of records of each kind matches."""
     store = await opened(tmp_path)
     older, newer = await make(store, 5), await make(store, 6)
     data = tmp_path / "snapshots" / older.id / "data"
@@ -364,7 +364,7 @@ async def test_whole_data_of_another_snapshot_are_found_out(tmp_path: Path) -> N
         await contents(store, newer)
 
 
-async def damaged_at_start(path: Path, info: SnapshotInfo) -> SnapshotStore:
+async def corrupt_at_start(path: Path, info: SnapshotInfo) -> SnapshotStore:
     store = await opened(path)
     assert info not in store.available
     assert (path / "snapshots" / f"damaged-{info.id}").exists()
@@ -373,7 +373,9 @@ async def damaged_at_start(path: Path, info: SnapshotInfo) -> SnapshotStore:
 
 @pytest.mark.parametrize("name", ["data", "metadata.json"])
 @pytest.mark.parametrize("how", ["missing", "short", "empty"])
-async def test_what_can_be_seen_at_once_is_set_aside(tmp_path: Path, name: str, how: str) -> None:
+async def test_corruption_that_shows_at_once_is_set_aside(
+    tmp_path: Path, name: str, how: str
+) -> None:
     store = await opened(tmp_path)
     older, info = await make(store, 5), await make(store, 6)
     path = tmp_path / "snapshots" / info.id / name
@@ -381,7 +383,7 @@ async def test_what_can_be_seen_at_once_is_set_aside(tmp_path: Path, name: str, 
         path.unlink()
     else:
         path.write_bytes(path.read_bytes()[:-3] if how == "short" else b"")
-    assert (await damaged_at_start(tmp_path, info)).available == (older,)
+    assert (await corrupt_at_start(tmp_path, info)).available == (older,)
 
 
 async def test_metadata_that_were_changed_are_set_aside(tmp_path: Path) -> None:
@@ -389,7 +391,7 @@ async def test_metadata_that_were_changed_are_set_aside(tmp_path: Path) -> None:
     info = await make(store, 6)
     path = tmp_path / "snapshots" / info.id / "metadata.json"
     path.write_bytes(path.read_bytes().replace(b'"index": 6', b'"index": 7'))
-    await damaged_at_start(tmp_path, info)
+    await corrupt_at_start(tmp_path, info)
 
 
 async def test_a_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

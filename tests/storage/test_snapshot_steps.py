@@ -18,7 +18,7 @@ from tests.storage.logs import filled, loaded, marked
 async def test_a_snapshot_that_is_cut_short_leaves_the_old_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entries: tuple[Entry, ...]
 ) -> None:
-    """The old log is dropped, and then the process never comes to write down the new base."""
+    """The old log is dropped, and the process dies before it records the new base."""
     path = await filled(tmp_path)
     before = loaded(path)
     store = await open_store(tmp_path, "node-1")

@@ -21,8 +21,8 @@ MANY = 3_000
 """Tasks that fill several chunks."""
 
 
-class Place:
-    """A data directory or a disk in memory; what is opened on it is closed before the next."""
+class Backend:
+    """A data directory or an in-memory disk. Each open closes the previous store."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -44,7 +44,7 @@ class Place:
 
     def spoil(self, info: SnapshotInfo) -> None:
         if self._path is None:
-            self._disk.shelf.corrupt(Random(1))
+            self._disk.snapshot_area.corrupt(Random(1))
             return
         data = self._path / "snapshots" / info.id / "data"
         spoilt = bytearray(data.read_bytes())
@@ -53,18 +53,18 @@ class Place:
 
 
 @pytest.fixture(params=["files", "memory"])
-async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
-    place = Place(tmp_path / "data" if request.param == "files" else None)
-    yield place
-    await place.close()
+async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Backend]:
+    backend = Backend(tmp_path / "data" if request.param == "files" else None)
+    yield backend
+    await backend.close()
 
 
-async def test_a_snapshot_is_there_after_reopening(place: Place) -> None:
-    store = await place.open()
+async def test_a_snapshot_is_there_after_reopening(backend: Backend) -> None:
+    store = await backend.open()
     assert not store.available
     before = state(20, MANY)
     info = await make(store, 20, before)
-    store = await place.open()
+    store = await backend.open()
     assert store.available == (info,)
     assert info.place.index == 20
     assert info.id == "2-20"
@@ -73,9 +73,9 @@ async def test_a_snapshot_is_there_after_reopening(place: Place) -> None:
     assert await contents(store, info) == before
 
 
-async def test_a_snapshot_that_has_gone_is_not_found(place: Place) -> None:
-    """Between its choice and its reading another was taken; that is no fault of the disk."""
-    store = await place.open()
+async def test_a_snapshot_that_has_gone_is_not_found(backend: Backend) -> None:
+    """A newer snapshot replaced it between its choice and its reading, which is no disk fault."""
+    store = await backend.open()
     old = await make(store, 5)
     reader = await store.reader(old)
     await make(store, 90)
@@ -90,28 +90,28 @@ async def test_a_snapshot_that_has_gone_is_not_found(place: Place) -> None:
     assert [info.place.index for info in store.available] == [90]
 
 
-async def test_the_newest_is_found_first_and_the_oldest_goes(place: Place) -> None:
-    store = await place.open()
+async def test_the_newest_is_found_first_and_the_oldest_goes(backend: Backend) -> None:
+    store = await backend.open()
     made = [await make(store, index) for index in (5, 90, 1_000)]
     assert store.available == tuple(reversed(made))
     await store.prune(2)
-    store = await place.open()
+    store = await backend.open()
     assert store.available == (made[2], made[1])
 
 
-async def test_what_is_not_finished_is_no_snapshot(place: Place) -> None:
-    store = await place.open()
+async def test_an_unfinished_snapshot_does_not_count(backend: Backend) -> None:
+    store = await backend.open()
     writer = await store.create(described(5))
     await writer.add(b"")
     assert not store.available
     abandoned = await store.create(described(6))
     await abandoned.abandon()
-    store = await place.open()
+    store = await backend.open()
     assert not store.available
 
 
-async def test_a_reader_keeps_its_data(place: Place) -> None:
-    store = await place.open()
+async def test_a_reader_keeps_its_data(backend: Backend) -> None:
+    store = await backend.open()
     info = await make(store, 5, state(5, MANY))
     reader = await store.reader(info)
     await make(store, 6)
@@ -122,15 +122,15 @@ async def test_a_reader_keeps_its_data(place: Place) -> None:
     reader.close()
 
 
-async def test_corruption_is_found_when_it_is_read_and_set_aside(place: Place) -> None:
-    store = await place.open()
+async def test_corruption_is_found_when_it_is_read_and_set_aside(backend: Backend) -> None:
+    store = await backend.open()
     older, newer = await make(store, 5), await make(store, 6)
-    place.spoil(newer)
+    backend.spoil(newer)
     with pytest.raises(DataDamaged):
         await contents(store, newer)
     await store.set_aside(newer)
     assert store.available == (older,)
-    store = await place.open()
+    store = await backend.open()
     assert store.available == (older,)
 
 
@@ -147,12 +147,12 @@ async def source(tmp_path: Path) -> tuple[SnapshotInfo, bytes]:
     return info, data
 
 
-async def test_what_is_staged_goes_on_after_a_restart(place: Place, tmp_path: Path) -> None:
+async def test_a_staged_snapshot_resumes_after_a_restart(backend: Backend, tmp_path: Path) -> None:
     info, data = await source(tmp_path)
-    store = await place.open()
+    store = await backend.open()
     assert await store.stage(info) == 0
     assert await store.add_staged(data[:1000]) == 1000
-    store = await place.open()
+    store = await backend.open()
     assert not store.available
     assert await store.stage(info) == 1000
     assert await store.add_staged(data[1000:]) == len(data)
@@ -160,13 +160,13 @@ async def test_what_is_staged_goes_on_after_a_restart(place: Place, tmp_path: Pa
     assert store.available == (info,)
     assert await store.stage(info) == len(data)
     assert await contents(store, info) == state(50, MANY)
-    store = await place.open()
+    store = await backend.open()
     assert store.available == (info,)
 
 
-async def test_another_snapshot_begins_again(place: Place, tmp_path: Path) -> None:
+async def test_another_snapshot_begins_again(backend: Backend, tmp_path: Path) -> None:
     info, data = await source(tmp_path)
-    store = await place.open()
+    store = await backend.open()
     await store.stage(info)
     await store.add_staged(data[:1000])
     other = await make(await _memory(), 51)
@@ -179,9 +179,11 @@ async def _memory() -> SnapshotStore:
 
 
 @pytest.mark.parametrize("spoilt", ["cut", "longer", "other"])
-async def test_what_is_not_whole_is_not_adopted(place: Place, tmp_path: Path, spoilt: str) -> None:
+async def test_an_incomplete_snapshot_is_not_adopted(
+    backend: Backend, tmp_path: Path, spoilt: str
+) -> None:
     info, data = await source(tmp_path)
-    store = await place.open()
+    store = await backend.open()
     await store.stage(info)
     wrong = {"cut": data[:-1], "longer": data + b"x", "other": b"x" + data[1:]}[spoilt]
     await store.add_staged(wrong)

@@ -37,7 +37,7 @@ ALL_BYTES = 1 << 30
 VOTERS = Configuration((Member("node-1", "a:1", voter=True), Member("node-2", "b:1", voter=True)))
 
 
-class RealPlace:
+class FileBackend:
     """A data directory."""
 
     def __init__(self, path: Path) -> None:
@@ -47,7 +47,7 @@ class RealPlace:
         return await open_store(self.path, node_id)
 
     def spoil(self, first: int, last: int) -> None:
-        """Entries `first`..`last`, each of which is a piece."""
+        """Corrupt the entries `first`..`last`, each of which is a frame."""
         log = LogFiles(self.path / DIRECTORY)._runs.log
         for span in log.spans(first, last):
             with (self.path / DIRECTORY / name_of(span.place.segment)).open("r+b") as file:
@@ -55,7 +55,7 @@ class RealPlace:
                 file.write(b"?")
 
     def cut(self, last: int) -> None:
-        """Zeros behind entry `last`."""
+        """Zero the log after entry `last`."""
         [span] = LogFiles(self.path / DIRECTORY)._runs.log.spans(last + 1, last + 1)
         path = self.path / DIRECTORY / name_of(span.place.segment)
         data = path.read_bytes()
@@ -63,7 +63,7 @@ class RealPlace:
         path.write_bytes(data[:begin] + bytes(len(data) - begin))
 
 
-class SimulatedPlace:
+class MemoryBackend:
     """A disk in memory."""
 
     def __init__(self) -> None:
@@ -81,12 +81,12 @@ class SimulatedPlace:
         self.disk.cut(last)
 
 
-Place: TypeAlias = RealPlace | SimulatedPlace
+Backend: TypeAlias = FileBackend | MemoryBackend
 
 
 @pytest.fixture(params=["files", "memory"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Place:
-    return RealPlace(tmp_path) if request.param == "files" else SimulatedPlace()
+def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Backend:
+    return FileBackend(tmp_path) if request.param == "files" else MemoryBackend()
 
 
 def command(index: int, term: int = 1, size_bytes: int = 4) -> Entry:
@@ -101,9 +101,9 @@ def base(index: int, term: int = 1) -> SnapshotMeta:
     return SnapshotMeta(index, term, VOTERS, configuration_index=1)
 
 
-async def reopened(place: Place, store: AnyStore) -> AnyStore:
+async def reopened(backend: Backend, store: AnyStore) -> AnyStore:
     await store.close()
-    return await place.open()
+    return await backend.open()
 
 
 async def contents(store: LogStore) -> Stored:
@@ -121,8 +121,8 @@ EMPTY = Stored(
 )
 
 
-async def test_a_new_store_is_empty_and_has_an_identity(place: Place) -> None:
-    store = await place.open()
+async def test_a_new_store_is_empty_and_has_an_identity(backend: Backend) -> None:
+    store = await backend.open()
     assert await contents(store) == EMPTY
     assert store.identity.node_id == "node-1"
     assert store.identity.cluster_id == ""
@@ -132,19 +132,19 @@ async def test_a_new_store_is_empty_and_has_an_identity(place: Place) -> None:
     await store.close()
 
 
-async def test_the_identity_stays(place: Place) -> None:
-    store = await place.open()
+async def test_the_identity_stays(backend: Backend) -> None:
+    store = await backend.open()
     identity = store.identity
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert store.identity == identity
     await store.close()
 
 
-async def test_what_was_written_is_there_after_reopening(place: Place) -> None:
-    store = await place.open()
+async def test_written_data_is_there_after_reopening(backend: Backend) -> None:
+    store = await backend.open()
     entries = (Entry(1, 1, VOTERS), Entry(2, 1), command(3, 2), command(4, 2))
     await store.write(Write(1, hard_state=HardState(2, "node-2"), entries=entries))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert await contents(store) == Stored(
         hard_state=HardState(2, "node-2"),
         snapshot=None,
@@ -157,16 +157,16 @@ async def test_what_was_written_is_there_after_reopening(place: Place) -> None:
     await store.close()
 
 
-async def test_a_write_without_a_vote_leaves_the_vote(place: Place) -> None:
-    store = await place.open()
+async def test_a_write_without_a_vote_leaves_the_vote(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, hard_state=HardState(2, "node-2")))
     await store.write(Write(2, entries=commands(1, 2)))
     assert (await contents(store)).hard_state == HardState(2, "node-2")
     await store.close()
 
 
-async def test_entries_replace_everything_from_the_first_of_them_on(place: Place) -> None:
-    store = await place.open()
+async def test_entries_replace_everything_from_the_first_of_them_on(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=(*commands(1, 4), Entry(5, 1, VOTERS), *commands(6, 9))))
     await store.write(Write(2, entries=commands(4, 5, term=3)))
     stored = await contents(store)
@@ -178,11 +178,11 @@ async def test_entries_replace_everything_from_the_first_of_them_on(place: Place
     await store.close()
 
 
-async def test_a_snapshot_replaces_the_log(place: Place) -> None:
-    store = await place.open()
+async def test_a_snapshot_replaces_the_log(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=commands(1, 9)))
     await store.write(Write(2, snapshot=base(20, 4)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert (stored.first_index, stored.last_index, stored.tail) == (21, 20, ())
     assert stored.snapshot == base(20, 4)
@@ -191,8 +191,8 @@ async def test_a_snapshot_replaces_the_log(place: Place) -> None:
     await store.close()
 
 
-async def test_a_snapshot_and_the_entries_behind_it_in_one_write(place: Place) -> None:
-    store = await place.open()
+async def test_a_snapshot_and_the_entries_behind_it_in_one_write(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=commands(1, 9)))
     await store.write(Write(2, snapshot=base(5), entries=commands(6, 7, term=2)))
     stored = await contents(store)
@@ -201,8 +201,8 @@ async def test_a_snapshot_and_the_entries_behind_it_in_one_write(place: Place) -
     await store.close()
 
 
-async def test_a_compacted_log_begins_behind_its_base(place: Place) -> None:
-    store = await place.open()
+async def test_a_compacted_log_begins_behind_its_base(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=(Entry(1, 1, VOTERS), *commands(2, 9))))
     await store.write(Write(2, compact=base(6)))
     for _ in range(2):
@@ -214,46 +214,46 @@ async def test_a_compacted_log_begins_behind_its_base(place: Place) -> None:
         assert stored.tail == commands(7, 9)
         with pytest.raises(KeyError):
             await store.read(6, 9, ALL_BYTES)
-        store = await reopened(place, store)
+        store = await reopened(backend, store)
     await store.close()
 
 
-async def test_compaction_through_the_last_entry_keeps_the_place(place: Place) -> None:
-    store = await place.open()
+async def test_compaction_through_the_last_entry_keeps_the_place(backend: Backend) -> None:
+    store = await backend.open()
     last = 300
     await store.write(Write(1, entries=commands(1, last)))
     await store.write(Write(2, compact=base(last)))
     stored = await contents(store)
     assert (stored.first_index, stored.last_index, stored.tail) == (last + 1, last, ())
     await store.write(Write(3, entries=commands(last + 1, last + 2, term=2)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert stored.tail == commands(last + 1, last + 2, term=2)
     assert stored.term_starts == ((last + 1, 2),)
     await store.close()
 
 
-async def test_what_was_replaced_does_not_come_back_once_that_is_compacted(place: Place) -> None:
-    store = await place.open()
+async def test_replaced_entries_do_not_return_after_a_compaction(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=commands(1, 9)))
     await store.write(Write(2, entries=commands(4, 5, term=2)))
     await store.write(Write(3, compact=base(5, term=2)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert (stored.first_index, stored.last_index, stored.tail) == (6, 5, ())
     await store.close()
 
 
-async def test_a_snapshot_entries_and_a_compaction_in_one_write(place: Place) -> None:
-    store = await place.open()
+async def test_a_snapshot_entries_and_a_compaction_in_one_write(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, snapshot=base(5), entries=commands(6, 9), compact=base(7)))
     stored = await contents(store)
     assert (stored.snapshot, stored.tail) == (base(7), commands(8, 9))
     await store.close()
 
 
-async def test_read_returns_at_least_one_entry_and_then_keeps_the_limit(place: Place) -> None:
-    store = await place.open()
+async def test_read_returns_at_least_one_entry_and_then_keeps_the_limit(backend: Backend) -> None:
+    store = await backend.open()
     entries = tuple(command(index, size_bytes=100) for index in range(1, 10))
     await store.write(Write(1, entries=entries))
     each = ENTRY_OVERHEAD_BYTES + 100
@@ -268,8 +268,8 @@ async def test_read_returns_at_least_one_entry_and_then_keeps_the_limit(place: P
     await store.close()
 
 
-async def test_load_returns_the_newest_entries_within_the_limit(place: Place) -> None:
-    store = await place.open()
+async def test_load_returns_the_newest_entries_within_the_limit(backend: Backend) -> None:
+    store = await backend.open()
     entries = tuple(command(index, size_bytes=100) for index in range(1, 10))
     await store.write(Write(1, entries=entries))
     each = ENTRY_OVERHEAD_BYTES + 100
@@ -280,107 +280,107 @@ async def test_load_returns_the_newest_entries_within_the_limit(place: Place) ->
     await store.close()
 
 
-async def test_large_entries(place: Place) -> None:
-    store = await place.open()
+async def test_large_entries(backend: Backend) -> None:
+    store = await backend.open()
     entries = tuple(Entry(i, 1, Random(i).randbytes(256 * 1024)) for i in range(1, 6))
     await store.write(Write(1, entries=entries))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert (await contents(store)).tail == entries
     await store.close()
 
 
-async def test_a_cluster_is_joined_once(place: Place) -> None:
-    store = await place.open()
+async def test_a_cluster_is_joined_once(backend: Backend) -> None:
+    store = await backend.open()
     await store.join("cluster-a")
     await store.join("cluster-a")
     with pytest.raises(errors.OtherCluster):
         await store.join("cluster-b")
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert store.identity.cluster_id == "cluster-a"
     with pytest.raises(errors.OtherCluster):
         await store.join("cluster-b")
     await store.close()
 
 
-async def test_another_node_is_refused_and_the_right_one_still_let_in(place: Place) -> None:
-    store = await place.open()
+async def test_another_node_is_refused_and_the_right_one_still_let_in(backend: Backend) -> None:
+    store = await backend.open()
     await store.write(Write(1, entries=commands(1, 3)))
     await store.close()
     with pytest.raises(errors.OtherNode, match="node-1"):
-        await place.open("node-2")
-    store = await place.open()
+        await backend.open("node-2")
+    store = await backend.open()
     assert (await contents(store)).last_index == 3
     await store.close()
 
 
-async def test_a_second_store_is_refused_until_the_first_is_closed(place: Place) -> None:
-    store = await place.open()
+async def test_a_second_store_is_refused_until_the_first_is_closed(backend: Backend) -> None:
+    store = await backend.open()
     with pytest.raises(errors.DataInUse):
-        await place.open()
-    store = await reopened(place, store)
+        await backend.open()
+    store = await reopened(backend, store)
     await store.close()
 
 
-async def test_closing_twice_is_closing_once(place: Place) -> None:
-    store = await place.open()
+async def test_closing_twice_is_closing_once(backend: Backend) -> None:
+    store = await backend.open()
     await store.close()
     await store.close()
 
 
-async def test_a_cancelled_write_is_carried_out_in_its_turn(place: Place) -> None:
-    store = await place.open()
+async def test_a_cancelled_write_is_carried_out_in_its_turn(backend: Backend) -> None:
+    store = await backend.open()
     for index in range(1, 6):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.write, Write(index, entries=(command(index),)))
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
     await store.write(Write(6, entries=(command(6),)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert (await contents(store)).tail == commands(1, 6)
     await store.close()
 
 
-# Damage.
+# Corruption.
 
 
-async def one_by_one(place: Place, last: int) -> None:
-    store = await place.open()
+async def one_by_one(backend: Backend, last: int) -> None:
+    store = await backend.open()
     await store.write(Write(0, hard_state=HardState(1)))
     for entry in commands(1, last):
         await store.write(Write(entry.index, entries=(entry,)))
     await store.close()
 
 
-async def test_the_log_goes_up_to_a_gap(place: Place) -> None:
-    await one_by_one(place, 9)
-    place.spoil(4, 5)
-    store = await place.open()
+async def test_the_log_goes_up_to_a_gap(backend: Backend) -> None:
+    await one_by_one(backend, 9)
+    backend.spoil(4, 5)
+    store = await backend.open()
     repair_state = RepairState(5, term=1, index=9)
-    for _ in range(2):  # what is behind the gap stays, whatever happens to the node
+    for _ in range(2):  # The entries behind the gap survive any restart.
         stored = await contents(store)
         assert (stored.tail, stored.last_index) == (commands(1, 3), 3)
         assert stored.corruption == Gap(4, place=(9, 1), behind=(6, 1))
         await store.write(Write(1, hard_state=HardState(2, "node-1", repair=repair_state)))
-        store = await reopened(place, store)
+        store = await reopened(backend, store)
     await store.fill(commands(4, 4))
     assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     await store.fill(commands(5, 7))
     for _ in range(2):
         stored = await contents(store)
         assert (stored.tail, stored.corruption) == (commands(1, 9), None)
         assert stored.hard_state == HardState(2, "node-1", repair=repair_state)
-        store = await reopened(place, store)
+        store = await reopened(backend, store)
     await store.close()
 
 
-async def test_what_a_leader_sends_into_a_gap_replaces_the_rest(place: Place) -> None:
-    await one_by_one(place, 9)
-    place.spoil(4, 5)
-    store = await place.open()
+async def test_entries_that_a_leader_sends_into_a_gap_replace_the_rest(backend: Backend) -> None:
+    await one_by_one(backend, 9)
+    backend.spoil(4, 5)
+    store = await backend.open()
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, entries=commands(4, 6, term=3)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert (stored.tail, stored.corruption) == ((*commands(1, 3), *commands(4, 6, term=3)), None)
     await store.close()
@@ -390,55 +390,55 @@ async def test_what_a_leader_sends_into_a_gap_replaces_the_rest(place: Place) ->
     ("at", "term", "kept"), [(7, 1, 9), (7, 2, 7), (5, 1, 9), (5, 2, 5), (12, 1, 12)]
 )
 async def test_a_snapshot_that_reaches_over_a_gap_loses_nothing(
-    place: Place, at: int, term: int, kept: int
+    backend: Backend, at: int, term: int, kept: int
 ) -> None:
-    await one_by_one(place, 9)
-    place.spoil(4, 5)
-    store = await place.open()
+    await one_by_one(backend, 9)
+    backend.spoil(4, 5)
+    store = await backend.open()
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(at, term)))
     reached = kept >= 9 or term == 2
     gap = None if reached else Gap(at + 1, place=(9, 1), behind=(9, 1))
     assert (await contents(store)).corruption == gap
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     stored = await contents(store)
     assert (stored.snapshot, stored.corruption) == (base(at, term), None)
     assert stored.tail == commands(at + 1, kept)
     await store.close()
 
 
-async def test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap(place: Place) -> None:
-    await one_by_one(place, 9)
-    place.spoil(4, 5)
-    store = await place.open()
+async def test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap(backend: Backend) -> None:
+    await one_by_one(backend, 9)
+    backend.spoil(4, 5)
+    store = await backend.open()
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(4)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
     await store.fill(commands(5, 6))
     assert (await contents(store)).tail == commands(5, 9)
     await store.close()
 
 
-async def test_entries_that_come_with_a_snapshot_replace_what_was_behind_a_gap(
-    place: Place,
+async def test_entries_that_come_with_a_snapshot_replace_those_behind_a_gap(
+    backend: Backend,
 ) -> None:
-    await one_by_one(place, 9)
-    place.spoil(4, 5)
-    store = await place.open()
+    await one_by_one(backend, 9)
+    backend.spoil(4, 5)
+    store = await backend.open()
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(6), entries=commands(7, 8, term=3)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert (await contents(store)).tail == commands(7, 8, term=3)
     await store.close()
 
 
 async def test_the_last_entries_may_be_missing_though_it_is_known_how_far_they_went(
-    place: Place,
+    backend: Backend,
 ) -> None:
-    await one_by_one(place, 9)
-    place.spoil(8, 9)
-    store = await place.open()
+    await one_by_one(backend, 9)
+    backend.spoil(8, 9)
+    store = await backend.open()
     assert (await contents(store)).corruption == Gap(8, place=(9, 1), behind=(9, 1))
     await store.fill(commands(8, 9))
     stored = await contents(store)
@@ -446,15 +446,15 @@ async def test_the_last_entries_may_be_missing_though_it_is_known_how_far_they_w
     await store.close()
 
 
-async def test_an_end_that_is_missing_is_missed(place: Place) -> None:
-    await one_by_one(place, 9)
-    place.cut(6)
-    store = await place.open()
+async def test_a_missing_end_is_noticed(backend: Backend) -> None:
+    await one_by_one(backend, 9)
+    backend.cut(6)
+    store = await backend.open()
     stored = await contents(store)
     assert stored.tail == commands(1, 6)
     assert isinstance(stored.corruption, Amnesia)
     await store.write(Write(1, hard_state=HardState(2)))
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert (await contents(store)).corruption is None, "whoever has noted it goes on from there"
     await store.close()
 
@@ -463,12 +463,12 @@ async def test_an_end_that_is_missing_is_missed(place: Place) -> None:
 
 
 @pytest.fixture
-def broken(place: Place, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int], None]]:
-    """Makes every write from now on fail with an error number."""
+def broken(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int], None]]:
+    """Return a function that makes every later write fail with an error number."""
 
     def break_disk(number: int) -> None:
-        if isinstance(place, SimulatedPlace):
-            place.disk.fail(full=number == FULL)
+        if isinstance(backend, MemoryBackend):
+            backend.disk.fail(full=number == FULL)
             return
 
         def fail(*_: object) -> None:
@@ -483,8 +483,8 @@ def broken(place: Place, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
             monkeypatch.setattr(f"nefia.storage.{call}", fail)
 
     yield break_disk
-    if isinstance(place, SimulatedPlace):
-        place.disk.repair()
+    if isinstance(backend, MemoryBackend):
+        backend.disk.repair()
 
 
 FULL = 28  # ENOSPC
@@ -493,25 +493,25 @@ BROKEN = 5  # EIO
 
 @pytest.mark.parametrize("number", [FULL, BROKEN])
 async def test_after_a_failed_write_all_are_refused_until_reopened(
-    place: Place,
+    backend: Backend,
     broken: Callable[[int], None],
     monkeypatch: pytest.MonkeyPatch,
     number: int,
 ) -> None:
-    store = await place.open()
+    store = await backend.open()
     await store.write(Write(1, entries=commands(1, 3)))
     broken(number)
     for _ in range(2):
         with pytest.raises(errors.DiskFailed) as caught:
             await store.write(Write(2, entries=commands(4, 5)))
         assert caught.value.details["full"] is (number == FULL)
-        if isinstance(place, SimulatedPlace):
-            place.disk.repair()
+        if isinstance(backend, MemoryBackend):
+            backend.disk.repair()
         monkeypatch.undo()
     with pytest.raises(errors.DiskFailed):
         await store.join("cluster-a")
     assert await store.read(1, 3, ALL_BYTES) == commands(1, 3)
-    store = await reopened(place, store)
+    store = await reopened(backend, store)
     assert store.identity.cluster_id == ""
     await store.write(Write(3, entries=commands(4, 4)))
     assert (await contents(store)).tail == commands(1, 4)
@@ -519,7 +519,7 @@ async def test_after_a_failed_write_all_are_refused_until_reopened(
 
 
 async def written(store: AnyStore, write: Write) -> Exception | None:
-    """What `begin_write` tells in the end."""
+    """Return the result that `begin_write` reports."""
     ends: list[Exception | None] = []
     told = trio.Event()
 
@@ -537,10 +537,10 @@ async def written(store: AnyStore, write: Write) -> Exception | None:
     return end
 
 
-async def test_a_write_that_is_begun_tells_its_end(
-    place: Place, broken: Callable[[int], None]
+async def test_a_write_that_is_begun_reports_its_end(
+    backend: Backend, broken: Callable[[int], None]
 ) -> None:
-    store = await place.open()
+    store = await backend.open()
     assert await written(store, Write(1, entries=commands(1, 3))) is None
     assert await store.read(1, 9, ALL_BYTES) == commands(1, 3)
     broken(BROKEN)

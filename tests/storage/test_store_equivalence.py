@@ -1,4 +1,4 @@
-"""The real store and the one in memory behave alike, also with corruption."""
+"""The real store and the in-memory one behave the same, even with corruption."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from nefia.storage.wal import log_files
 from tests.storage.test_store_contract import (
     VOTERS,
     AnyStore,
-    RealPlace,
-    SimulatedPlace,
+    FileBackend,
+    MemoryBackend,
     base,
     commands,
     contents,
@@ -25,7 +25,8 @@ from tests.storage.test_store_contract import (
 
 
 def random_writes(random: Random, count: int) -> Iterator[Write]:
-    """A plausible life: appends, conflicts above the commit index, compactions, a snapshot."""
+    """Generate plausible writes: appends, conflicts above the commit index, compactions, a
+    snapshot."""
     first, last, term = 1, 0, 1
     for sequence in range(1, count + 1):
         term += random.random() < 0.3
@@ -49,7 +50,7 @@ def random_writes(random: Random, count: int) -> Iterator[Write]:
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_same_writes_leave_the_same_contents(seed: int, tmp_path: Path) -> None:
-    real_place, simulated_place = RealPlace(tmp_path), SimulatedPlace()
+    real_place, simulated_place = FileBackend(tmp_path), MemoryBackend()
     real, simulated = await real_place.open(), await simulated_place.open()
     for write in random_writes(Random(seed), 60):
         await real.write(write)
@@ -69,7 +70,7 @@ async def test_the_same_writes_leave_the_same_contents(seed: int, tmp_path: Path
 
 
 async def do_something(random: Random, stores: Sequence[AnyStore], stored: Stored) -> None:
-    """What a node, or its leader, does with a log that may have a gap."""
+    """Do one thing that a node or its leader does to a log that may have a gap."""
     first, last, gap = stored.first_index, stored.last_index, stored.corruption
     term = stored.hard_state.term + 1
     repair_state = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
@@ -91,7 +92,8 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
         if write is None:
             await store.fill(fill)
             continue
-        if write.entries and not write.snapshot:  # each of them a frame, to be damaged alone
+        # Give each entry its own frame, so that it can be corrupted alone.
+        if write.entries and not write.snapshot:
             for entry in write.entries:
                 await store.write(Write(1, entries=(entry,)))
         else:
@@ -104,7 +106,7 @@ async def test_corruption_leaves_the_same_contents(
 ) -> None:
     monkeypatch.setattr(log_files, "COPIED_BYTES", 1)
     random = Random(seed)
-    places = RealPlace(tmp_path), SimulatedPlace()
+    places = FileBackend(tmp_path), MemoryBackend()
     for round_ in range(25):
         stores = [await place.open() for place in places]
         for _ in range(4):

@@ -1,4 +1,6 @@
-"""Certificates good and bad, made from fixtures/certificates/recipes.toml for each test run."""
+"""Valid and invalid certificates, generated from fixtures/certificates/recipes.toml for each
+run.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +31,10 @@ USAGES = {
 
 @frozen(kw_only=True)
 class Recipe:
-    """See the file. `ca`: this is an authority itself. `addresses`: for who is met by them.
+    """The file explains most fields.
 
-    `names_signer`: by its key identifier, which Python asks for by default from 3.13 on.
+    `ca` makes the certificate a CA. `addresses` are the IP addresses that clients verify.
+    `names_signer` adds the authority key identifier, which Python requires by default from 3.13 on.
     """
 
     usages: tuple[str, ...] | None = None
@@ -84,12 +87,12 @@ class Baked:
 
 @cache
 def signer(name: str) -> Baked:
-    """The same for a whole run, so that all that it signs belongs together."""
+    """Return a signer. It stays the same for a whole run, so that its certificates match."""
     return _bake(SIGNERS[name], f"the {name}")
 
 
 def bake(recipe: str | Recipe, node_id: str) -> KeyPair:
-    """A new certificate for `node_id`; with its chain, if it is to be sent."""
+    """Return a new certificate for `node_id`, with its chain if the recipe sends one."""
     chosen = RECIPES[recipe] if isinstance(recipe, str) else recipe
     baked = _bake(chosen, node_id)
     chain = signer(chosen.sends).pem if chosen.sends else b""
@@ -129,7 +132,7 @@ def _bake(recipe: Recipe, name: str) -> Baked:
 
 
 def spoiled(certificate: bytes) -> bytes:
-    """PEM of the same certificate, of a version that there is not; its signature is wrong now."""
+    """Return the certificate's PEM with an invalid version, which also breaks its signature."""
     der = bytearray(ssl.PEM_cert_to_DER_cert(certificate.decode()))
     version = der.index(bytes.fromhex("a003020102"))
     der[version + 4] = 66
@@ -137,7 +140,7 @@ def spoiled(certificate: bytes) -> bytes:
 
 
 def write(directory: Path, pair: KeyPair, *, ca: bytes | None = None) -> TlsFiles:
-    """Files as `nefia.yaml` names them; `ca` is by default the authority of most recipes."""
+    """Write the files that `nefia.yaml` names. `ca` defaults to the CA of most recipes."""
     directory.mkdir(parents=True, exist_ok=True)
     files = TlsFiles(directory / "cert.pem", directory / "key.pem", directory / "ca.pem")
     files.ca.write_bytes(signer("authority").pem if ca is None else ca)

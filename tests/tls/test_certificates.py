@@ -1,4 +1,4 @@
-"""Certificates made and read, and what a node's own files have to be."""
+"""Creating and reading certificates, and the requirements on a node's own files."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ DAY = timedelta(days=1)
 
 
 @pytest.fixture(scope="module")
-def authority() -> KeyPair:
+def cluster_ca() -> KeyPair:
     return make_ca("nefia", 100 * DAY, NOW)
 
 
 class TestMaking:
-    def test_an_authority(self, authority: KeyPair) -> None:
-        [certificate] = parse_certificates(authority.certificate)
+    def test_a_ca(self, cluster_ca: KeyPair) -> None:
+        [certificate] = parse_certificates(cluster_ca.certificate)
         described = describe(certificate)
         assert described.subject == described.issuer == "CN=nefia"
         assert described.is_ca
@@ -44,9 +44,9 @@ class TestMaking:
             "its own certificate is not a node's"
         )
 
-    def test_a_node(self, authority: KeyPair) -> None:
+    def test_a_node(self, cluster_ca: KeyPair) -> None:
         [certificate] = parse_certificates(
-            make_node(authority, "node-1", 30 * DAY, NOW).certificate
+            make_node(cluster_ca, "node-1", 30 * DAY, NOW).certificate
         )
         described = describe(certificate)
         assert (described.subject, described.issuer) == ("CN=node-1", "CN=nefia")
@@ -56,37 +56,37 @@ class TestMaking:
         assert not described.is_ca
         assert why_not_node_certificate(described) is None
 
-    def test_no_node_outlives_its_authority(self, authority: KeyPair) -> None:
+    def test_no_node_outlives_its_ca(self, cluster_ca: KeyPair) -> None:
         [certificate] = parse_certificates(
-            make_node(authority, "node-1", 999 * DAY, NOW).certificate
+            make_node(cluster_ca, "node-1", 999 * DAY, NOW).certificate
         )
         assert certificate.not_valid_after_utc == NOW + 100 * DAY
 
-    def test_what_is_made_is_accepted(self, authority: KeyPair, tmp_path: Path) -> None:
-        node = make_node(authority, "node-1", 30 * DAY, NOW)
-        files = write(tmp_path, node, ca=authority.certificate)
+    def test_a_generated_certificate_is_accepted(self, cluster_ca: KeyPair, tmp_path: Path) -> None:
+        node = make_node(cluster_ca, "node-1", 30 * DAY, NOW)
+        files = write(tmp_path, node, ca=cluster_ca.certificate)
         assert [d.subject for d in load_credentials(files, "node-1").path] == [
             "CN=node-1",
             "CN=nefia",
         ]
 
-    def test_only_an_authority_signs(self, authority: KeyPair) -> None:
-        node = make_node(authority, "node-1", 30 * DAY, NOW)
+    def test_only_a_ca_signs(self, cluster_ca: KeyPair) -> None:
+        node = make_node(cluster_ca, "node-1", 30 * DAY, NOW)
         with pytest.raises(ValueError, match="not a CA certificate"):
             make_node(node, "node-2", 30 * DAY, NOW)
 
-    def test_the_key_has_to_be_the_authoritys(self, authority: KeyPair) -> None:
-        mixed = evolve(authority, key=make_ca("other", DAY, NOW).key)
+    def test_the_key_has_to_be_the_cas(self, cluster_ca: KeyPair) -> None:
+        mixed = evolve(cluster_ca, key=make_ca("other", DAY, NOW).key)
         with pytest.raises(ValueError, match="the key does not match"):
             make_node(mixed, "node-2", 30 * DAY, NOW)
 
-    def test_what_is_no_node_id(self, authority: KeyPair) -> None:
+    def test_invalid_node_ids(self, cluster_ca: KeyPair) -> None:
         with pytest.raises(ValueError, match="is not a node id"):
-            make_node(authority, "a/b", DAY, NOW)
+            make_node(cluster_ca, "a/b", DAY, NOW)
 
-    def test_keys_are_not_shown(self, authority: KeyPair, tmp_path: Path) -> None:
-        node = make_node(authority, "node-1", 30 * DAY, NOW)
-        credentials = load_credentials(write(tmp_path, node, ca=authority.certificate))
+    def test_keys_are_not_shown(self, cluster_ca: KeyPair, tmp_path: Path) -> None:
+        node = make_node(cluster_ca, "node-1", 30 * DAY, NOW)
+        credentials = load_credentials(write(tmp_path, node, ca=cluster_ca.certificate))
         for shown in (repr(node), repr(credentials), str(credentials)):
             assert "PRIVATE" not in shown
             assert "key=" not in shown
@@ -127,7 +127,9 @@ IN_TIME = [name for name in RECIPES if "valid" not in name and "expired" not in 
 
 class TestFiles:
     @pytest.mark.parametrize("recipe", IN_TIME)
-    def test_what_others_would_refuse_is_refused_here(self, recipe: str, tmp_path: Path) -> None:
+    def test_files_that_peers_would_refuse_are_refused_here(
+        self, recipe: str, tmp_path: Path
+    ) -> None:
         if RECIPES[recipe].good:
             load_credentials(write(tmp_path, bake(recipe, "node-1")), "node-1")
         else:
@@ -136,12 +138,12 @@ class TestFiles:
             assert str(tmp_path / "cert.pem") in error.message
             assert re.search(WHY_REFUSED[recipe], error.message)
 
-    def test_an_intermediate_may_be_the_authority(self, tmp_path: Path) -> None:
+    def test_an_intermediate_may_be_the_ca(self, tmp_path: Path) -> None:
         pair = bake("intermediate-not-sent", "node-1")
         load_credentials(write(tmp_path, pair, ca=signer("intermediate").pem))
 
-    def test_several_authorities(self, tmp_path: Path) -> None:
-        """As while one is being replaced by another."""
+    def test_several_cas(self, tmp_path: Path) -> None:
+        """That is the case while one CA replaces another."""
         ca = signer("other").pem + signer("authority").pem
         for recipe in ("both", "other-authority"):
             load_credentials(write(tmp_path / recipe, bake(recipe, "node-1"), ca=ca))
@@ -153,12 +155,12 @@ class TestFiles:
     @pytest.mark.parametrize(
         ("field", "name"), [("certificate", "tls_cert_file"), ("key", "tls_key_file")]
     )
-    def test_what_is_not_pem(self, field: str, name: str, tmp_path: Path) -> None:
+    def test_a_file_that_is_not_pem(self, field: str, name: str, tmp_path: Path) -> None:
         error = refusal(tmp_path, evolve(bake("both", "node-1"), **{field: b"-----BEGIN\n"}))
         assert "that can be read" in error.message
         assert error.details == {"key": name}
 
-    def test_an_authority_that_is_none(self, tmp_path: Path) -> None:
+    def test_a_ca_file_without_a_ca(self, tmp_path: Path) -> None:
         assert refusal(tmp_path, bake("both", "node-1"), ca=b"").details == {"key": "tls_ca_file"}
 
     def test_a_key_with_a_passphrase(self, tmp_path: Path) -> None:
@@ -219,17 +221,17 @@ class TestTime:
         [(365, 31, False), (365, 29, True), (3, 1.1, False), (3, 0.9, True)],
     )
     def test_in_time(self, days: float, left: float, due: bool, tmp_path: Path) -> None:
-        """Thirty days before the end, or in the last third of a short life."""
-        authority = make_ca("nefia", 1000 * DAY, NOW)
-        node = make_node(authority, "node-1", days * DAY, NOW)
-        found = load_credentials(write(tmp_path, node, ca=authority.certificate))
+        """The warning comes thirty days before expiry, or in the last third of a short lifetime."""
+        cluster_ca = make_ca("nefia", 1000 * DAY, NOW)
+        node = make_node(cluster_ca, "node-1", days * DAY, NOW)
+        found = load_credentials(write(tmp_path, node, ca=cluster_ca.certificate))
         warning = found.warning(NOW + (days - left) * DAY)
         assert (warning is not None and "CN=node-1 expires soon" in warning) == due
 
-    def test_the_authority_counts_too(self, tmp_path: Path) -> None:
-        authority = make_ca("nefia", 20 * DAY, NOW - 15 * DAY)
-        node = make_node(authority, "node-1", 5 * DAY, NOW)
-        found = load_credentials(write(tmp_path, node, ca=authority.certificate))
+    def test_the_ca_counts_too(self, tmp_path: Path) -> None:
+        cluster_ca = make_ca("nefia", 20 * DAY, NOW - 15 * DAY)
+        node = make_node(cluster_ca, "node-1", 5 * DAY, NOW)
+        found = load_credentials(write(tmp_path, node, ca=cluster_ca.certificate))
         warning = found.warning(NOW)
         assert warning is not None
         assert "CN=nefia expires soon" in warning

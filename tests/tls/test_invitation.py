@@ -1,4 +1,4 @@
-"""What a token proves, and to whom."""
+"""Invitation tokens and their proofs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from nefia.tls.invitation import (
 from nefia.tls.openssl import ec, serialization, x509
 
 NOW = datetime(2026, 12, 17, tzinfo=UTC)
-AUTHORITY = make_ca("ours", CA_LIFETIME, NOW)
+CA = make_ca("ours", CA_LIFETIME, NOW)
 OTHER = make_ca("theirs", CA_LIFETIME, NOW)
 
 
@@ -40,22 +40,22 @@ def certificate(pair: KeyPair) -> x509.Certificate:
     return parse_certificates(pair.certificate)[0]
 
 
-def leaf(authority: KeyPair) -> bytes:
-    pair = make_node(authority, "node-1", NODE_LIFETIME, NOW)
+def leaf(cluster_ca: KeyPair) -> bytes:
+    pair = make_node(cluster_ca, "node-1", NODE_LIFETIME, NOW)
     return certificate(pair).public_bytes(serialization.Encoding.DER)
 
 
-def test_a_token_is_one_word_with_a_secret_and_the_authority() -> None:
-    token = Token.make(certificate(AUTHORITY))
+def test_a_token_is_one_word_with_a_secret_and_the_ca() -> None:
+    token = Token.make(certificate(CA))
     assert SECRET_BYTES * 8 >= 128
     assert Token.parse(f" {token}\n") == token
     assert "=" not in str(token), "a shell and a mouse take it whole"
-    assert token.secret != Token.make(certificate(AUTHORITY)).secret
+    assert token.secret != Token.make(certificate(CA)).secret
     assert str(token.secret) not in repr(token)
 
 
 @pytest.mark.parametrize("text", ["", "x", "ä" * 64, "A" * 63, "A" * 68])
-def test_what_is_no_token_is_not_repeated(text: str) -> None:
+def test_an_invalid_token_is_not_quoted(text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         Token.parse(text)
     assert not text or text not in refused.value.message + refused.value.hint
@@ -78,19 +78,19 @@ def test_a_proof_holds_for_one_purpose_one_connection_and_one_text() -> None:
 
 
 def test_only_members_of_the_inviting_cluster_are_shown_a_proof() -> None:
-    token = Token.make(certificate(AUTHORITY))
-    ours, theirs = AUTHORITY.certificate, OTHER.certificate
-    require_ca(token, leaf(AUTHORITY), [ours])
-    require_ca(token, leaf(AUTHORITY), [theirs, ours])
+    token = Token.make(certificate(CA))
+    ours, theirs = CA.certificate, OTHER.certificate
+    require_ca(token, leaf(CA), [ours])
+    require_ca(token, leaf(CA), [theirs, ours])
     for shown, presented in (
         (leaf(OTHER), [theirs]),
         (leaf(OTHER), [ours]),
         (leaf(OTHER), [theirs, ours]),
-        (leaf(AUTHORITY), [theirs]),
-        (leaf(AUTHORITY), []),
-        (leaf(AUTHORITY), [b"garbage"]),
+        (leaf(CA), [theirs]),
+        (leaf(CA), []),
+        (leaf(CA), [b"garbage"]),
         (b"garbage", [ours]),
-        (certificate(AUTHORITY).public_bytes(serialization.Encoding.DER), [ours]),
+        (certificate(CA).public_bytes(serialization.Encoding.DER), [ours]),
     ):
         with pytest.raises(
             TLSFailed, match="not a member of the cluster that issued the invitation"
@@ -98,7 +98,7 @@ def test_only_members_of_the_inviting_cluster_are_shown_a_proof() -> None:
             require_ca(token, shown, presented)
 
 
-def test_a_certificate_is_made_for_who_has_the_key() -> None:
+def test_a_certificate_is_made_for_the_holder_of_the_key() -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     request = ask_for_certificate(key)
     assert requested_key(request) == key.public_key()
@@ -110,21 +110,21 @@ def test_a_certificate_is_made_for_who_has_the_key() -> None:
             requested_key(wrong)
 
 
-def test_only_the_authority_vouches_for_who_was_invited() -> None:
+def test_only_the_ca_vouches_for_an_invited_node() -> None:
     said: dict[str, Any] = {
         "cluster_id": "c1",
         "node_id": "node-4",
         "address": "h:1",
         "first_second": 7,
     }
-    authorities = [certificate(OTHER), certificate(AUTHORITY)]
-    text = vouch_for(AUTHORITY, until=100.0, **said)
-    assert is_vouched(text, authorities, now=99.0, **said)
-    assert not is_vouched(text, authorities, now=100.0, **said), "it was long ago"
-    assert not is_vouched(text, authorities[:1], now=99.0, **said)
+    cas = [certificate(OTHER), certificate(CA)]
+    text = vouch_for(CA, until=100.0, **said)
+    assert is_vouched(text, cas, now=99.0, **said)
+    assert not is_vouched(text, cas, now=100.0, **said), "it was long ago"
+    assert not is_vouched(text, cas[:1], now=99.0, **said)
     for key in said:
-        assert not is_vouched(text, authorities, now=99.0, **{**said, key: "other"})
-    member = make_node(AUTHORITY, "node-2", NODE_LIFETIME, NOW)
-    assert not is_vouched(vouch_for(member, until=100.0, **said), authorities, now=99.0, **said)
+        assert not is_vouched(text, cas, now=99.0, **{**said, key: "other"})
+    member = make_node(CA, "node-2", NODE_LIFETIME, NOW)
+    assert not is_vouched(vouch_for(member, until=100.0, **said), cas, now=99.0, **said)
     for garbage in ("", "é", "AAAA", "W10="):
-        assert not is_vouched(garbage, authorities, now=99.0, **said)
+        assert not is_vouched(garbage, cas, now=99.0, **said)

@@ -1,4 +1,4 @@
-"""Meshes over TLS on real sockets: who may speak for whom, and new certificates under way."""
+"""Meshes over TLS on real sockets: node identities, and replacing certificates while running."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def start(nursery: trio.Nursery, *nodes: Node) -> None:
 
 
 async def load_files(node: Node, files: TlsFiles) -> int:
-    """Give `node` other certificates; returns how many connections that has cut."""
+    """Give `node` other certificates, and return how many connections that has closed."""
     assert isinstance(node.network, TlsNetwork)
     return await node.network.replace(prepare(load_credentials(files)))
 
@@ -83,7 +83,7 @@ async def test_a_closed_connection_is_freed_without_the_cycle_collector(
 
 
 async def test_no_member_speaks_in_anothers_name(make: Make, nursery: trio.Nursery) -> None:
-    """A node with the certificate of `three`, signed by the same authority, calls itself `two`."""
+    """A node with the certificate of `three`, signed by the same CA, calls itself `two`."""
     one, two = make("one"), make("two", certificate_of="three")
     await start(nursery, one, two)
     await eventually(lambda: one.events.reported("peer_refused"))
@@ -102,7 +102,7 @@ async def test_no_member_speaks_in_anothers_name(make: Make, nursery: trio.Nurse
 async def test_the_dialling_side_learns_why_it_is_refused(
     make: Make, nursery: trio.Nursery
 ) -> None:
-    """The alert comes after its own handshake is done, in place of an answer to its hello."""
+    """The alert arrives after its own handshake is done, in place of an answer to its hello."""
     one, two = make("one"), make("two", recipe="expired")
     await start(nursery, one, two)
     for _ in range(10):
@@ -129,7 +129,7 @@ async def test_plaintext_on_either_side(make: Make, nursery: trio.Nursery) -> No
 async def test_new_certificates_for_all_connections(
     make: Make, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
-    """Lane by lane: the peer is never without one, and so is never taken for lost."""
+    """Lanes are replaced one at a time, so the peer always has one and never counts as lost."""
     one, two = make("one"), make("two")
     await connect(nursery, one, two)
     assert await load_files(one, write(tmp_path / "new", bake("any", "one"))) == 0
@@ -141,7 +141,7 @@ async def test_new_certificates_for_all_connections(
     nursery.cancel_scope.cancel()
 
 
-async def test_nothing_is_cut_for_certificates_that_the_peer_refuses(
+async def test_nothing_is_closed_for_certificates_that_the_peer_refuses(
     make: Make, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
     one, two = make("one"), make("two")
@@ -156,7 +156,7 @@ async def test_nothing_is_cut_for_certificates_that_the_peer_refuses(
     nursery.cancel_scope.cancel()
 
 
-async def test_whoever_is_no_longer_trusted_is_cut_on_both_sides(
+async def test_a_peer_that_is_no_longer_trusted_is_disconnected_on_both_sides(
     make: Make, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
     one, two = make("one"), make("two")
@@ -170,7 +170,8 @@ async def test_whoever_is_no_longer_trusted_is_cut_on_both_sides(
 async def test_a_key_that_is_locked_out_is_told_so_and_heard_no_more(
     make: Make, nursery: trio.Nursery
 ) -> None:
-    """Its lanes end at once, the next ones after the TLS handshake; it learns since when."""
+    """Its lanes close at once, and later ones after the TLS handshake. It learns when it was
+    revoked."""
     one, thief = make("one"), make("thief")
     await connect(nursery, one, thief)
     stolen = certificate_of(thief.network)
@@ -238,9 +239,7 @@ async def test_a_key_that_is_locked_out_during_its_handshake_is_not_heard(
     nursery.cancel_scope.cancel()
 
 
-async def test_the_web_server_of_the_same_authority_is_no_node(
-    make: Make, nursery: trio.Nursery
-) -> None:
+async def test_the_web_server_of_the_same_ca_is_no_node(make: Make, nursery: trio.Nursery) -> None:
     """Nor is it believed when it says that a node was removed."""
     one, web = make("one"), make("web", recipe="no-id")
     one.trust = Trust(names_only=True)

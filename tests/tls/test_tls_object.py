@@ -1,4 +1,4 @@
-"""The adapter to pyOpenSSL: trio's own checks of streams, and what TLS must and must not do."""
+"""The pyOpenSSL adapter: Trio's own stream checks, and the required TLS behaviour."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ End = TlsObject | ssl.SSLObject
 
 
 class Wire:
-    """A client and a server without trio: what one writes is carried to the other by hand."""
+    """A client and a server without Trio. The test carries the bytes between them."""
 
     def __init__(self, client: Callable[..., End], server: Callable[..., End]) -> None:
         self.to_client, self.to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -85,7 +85,7 @@ class Wire:
         self.server = server(self.to_server, self.from_server, server_side=True)
 
     def carry(self) -> tuple[int, int]:
-        """How many bytes went to the server and to the client."""
+        """Carry pending bytes, and return how many went to the server and to the client."""
         return (
             self.to_server.write(self.from_client.read()),
             self.to_client.write(self.from_server.read()),
@@ -118,7 +118,7 @@ def ours(context: SSL.Context) -> Callable[..., End]:
 
 @pytest.fixture
 def python_context(tmp_path: Path) -> ssl.SSLContext:
-    """The standard library's, of a client that does not look at the server's name."""
+    """Return a standard library context for a client that ignores the server's name."""
     files = write(tmp_path / "python", bake("both", "node-2"))
     context = ssl.create_default_context(cafile=files.ca)
     context.check_hostname = False
@@ -127,12 +127,12 @@ def python_context(tmp_path: Path) -> ssl.SSLContext:
 
 
 GOOD_BUT_FOR_ITS_IDS = ("wrong-id",)
-"""Which ids a certificate may have is no matter of TLS: see test_tls_mesh."""
+"""The mesh checks a certificate's ids, and TLS does not: see test_tls_mesh."""
 
 
 @pytest.mark.parametrize("we_are_server", [True, False])
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_whose_certificate_is_accepted(
+def test_the_certificates_that_are_accepted(
     context: SSL.Context, tmp_path: Path, recipe: str, we_are_server: bool
 ) -> None:
     """The other side is Python's own TLS, which accepts anything here."""
@@ -179,7 +179,7 @@ WHY = {
 
 
 def test_tls_1_3_and_not_a_byte_after_the_handshake(context: SSL.Context) -> None:
-    """Session tickets would come right after it: there are none."""
+    """Session tickets would come right after the handshake, and none is sent."""
     wire = Wire(ours(context), ours(context)).handshake()
     assert wire.carry() == (0, 0)
     for end in (wire.client, wire.server):
@@ -190,7 +190,7 @@ def test_tls_1_3_and_not_a_byte_after_the_handshake(context: SSL.Context) -> Non
 
 
 def test_no_session_can_be_resumed(context: SSL.Context, python_context: ssl.SSLContext) -> None:
-    """Not even by a client that keeps whatever it is given, which by default resumes."""
+    """That holds even for a client that keeps every ticket, and resumes by default."""
     first = Wire(python_context.wrap_bio, ours(context)).handshake()
     assert first.carry() == (0, 0)
     first.server.write(b"x")
@@ -207,7 +207,7 @@ def test_no_session_can_be_resumed(context: SSL.Context, python_context: ssl.SSL
 
 
 def test_we_resume_no_session_either(context: SSL.Context, tmp_path: Path) -> None:
-    """Whatever tickets a server sends: each connection verifies its certificate again."""
+    """Each connection verifies the server's certificate again, whatever tickets it has sent."""
     files = write(tmp_path / "python", bake("both", "node-2"))
     python = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     python.load_cert_chain(files.cert, files.key)
@@ -224,7 +224,7 @@ def test_we_resume_no_session_either(context: SSL.Context, tmp_path: Path) -> No
 
 
 def test_an_alert_is_sent_before_the_error_is_raised(context: SSL.Context, tmp_path: Path) -> None:
-    """Else the other side would learn only that the connection has ended."""
+    """Otherwise the other side would learn only that the connection has closed."""
     files = write(tmp_path / "x", bake("other-authority", "node-2"), ca=signer("other").pem)
     wire = Wire(ours(tls_context(load_credentials(files))), ours(context))
     for end in (wire.client, wire.server):
@@ -263,7 +263,7 @@ def test_an_old_client_is_named(context: SSL.Context, python_context: ssl.SSLCon
 def test_a_certificate_that_the_library_cannot_read(
     context: SSL.Context, tmp_path: Path, leaf: bool
 ) -> None:
-    """It is not a ValueError by itself, and comes from whoever can reach the port."""
+    """The library's error is not a ValueError, and anyone who reaches the port can cause it."""
     files = write(tmp_path / "odd", bake("both", "node-2"))
     good = files.cert.read_bytes()
     files.cert.write_bytes(spoiled(good) if leaf else good + spoiled(good))
@@ -284,9 +284,9 @@ def test_a_certificate_that_the_library_cannot_read(
 def test_an_alert_in_place_of_a_handshake(
     context: SSL.Context, alert: str, we_are_server: bool, begun: bool
 ) -> None:
-    """The first says that all is over: no error after a handshake, but one before it is done.
+    """The first alert is close_notify, which is fine after a handshake but an error during one.
 
-    It may come from whoever reaches the port, and must not end more than its connection.
+    Anyone who reaches the port can send it, so it must end only its own connection.
     """
     wire = Wire(ours(context), ours(context))
     us, inbox = (wire.server, wire.to_server) if we_are_server else (wire.client, wire.to_client)
@@ -304,8 +304,8 @@ def test_an_alert_in_place_of_a_handshake(
     assert us.verdict.certificate is None
 
 
-async def test_a_cut_is_not_taken_for_an_end(context: SSL.Context) -> None:
-    """Only the other side's own word, under its keys, is an end of the data."""
+async def test_a_truncation_is_not_taken_for_an_end(context: SSL.Context) -> None:
+    """Only the other side's authenticated close_notify ends the data."""
     near, far = await shaken(wrapped(context, *trio.testing.memory_stream_pair()))
     assert isinstance(near.transport_stream, trio.StapledStream)
     await near.transport_stream.send_eof()

@@ -307,8 +307,8 @@ def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
             "trailing_logs": random.choice([1, 8, 40]),
             "snapshot_retain": random.choice([1, 2]),
         }
-        place = directory / str(ends.total())
-        with new_cluster(place, raft=TIMEOUTS | raft, of=ForkedDaemon) as cluster:
+        workdir = directory / str(ends.total())
+        with new_cluster(workdir, raft=TIMEOUTS | raft, of=ForkedDaemon) as cluster:
             form(cluster)
             acknowledged: set[str] = set()
             for _ in range(min(ROUNDS_PER_CLUSTER, count - ends.total())):
@@ -317,7 +317,7 @@ def double_corruptions(directory: Path, count: int, seed: int) -> Counter[str]:
                 print(f"{end} ({ends.total()})", flush=True)
                 if end != "repaired":
                     break
-        shutil.rmtree(place)
+        shutil.rmtree(workdir)
     return ends
 
 

@@ -28,7 +28,7 @@ from typing import Any, TypeAlias
 from attrs import frozen
 
 from nefia.guard.linux.syscalls import boottime
-from tests.end_to_end import lasting, serving
+from tests.end_to_end import recording_service, web_service
 from tests.end_to_end.cluster import Daemon
 from tests.end_to_end.sites import CLIENT_SIDE, Site
 from tests.opened import Opened
@@ -60,7 +60,7 @@ class Answer:
 class Scene(Opened):
     """A site whose leader has a virtual IP and a web server, which a client polls.
 
-    A third service records when it runs: see `lasting`.
+    A third service records when it runs: see `recording_service`.
     """
 
     def __init__(self, directory: Path, *nodes: dict[str, Any]) -> None:
@@ -74,7 +74,7 @@ class Scene(Opened):
     def open(self, stack: ExitStack) -> None:
         self.site = stack.enter_context(self._site)
         self.cluster = self.site.cluster.form()
-        ask = (sys.executable, "-I", "-S", serving.__file__, "ask", VIRTUAL_IP)
+        ask = (sys.executable, "-I", "-S", web_service.__file__, "ask", VIRTUAL_IP)
         self.site.outside.keep(*ask, output=self._answers)
 
     def _services(self) -> list[dict[str, Any]]:
@@ -91,12 +91,12 @@ class Scene(Opened):
             {
                 "name": "life",
                 "kind": "command",
-                "run": [*python, lasting.__file__, str(self._lives), "polite"],
+                "run": [*python, recording_service.__file__, str(self._lives), "polite"],
             },
             {
                 "name": "web",
                 "kind": "command",
-                "run": [*python, serving.__file__, "serve"],
+                "run": [*python, web_service.__file__, "serve"],
                 "check": ["curl", "-fsS", f"http://{VIRTUAL_IP}/"],
                 "on_failure": "yield",
                 **QUICK,
@@ -147,7 +147,7 @@ class Scene(Opened):
     def others(self, *left_out: Daemon) -> list[Daemon]:
         return [daemon for daemon in self.cluster.daemons if daemon not in left_out]
 
-    def mend(self) -> None:
+    def undo_faults(self) -> None:
         """Undo a trial's faults. The cluster still remembers them."""
         for daemon in self.cluster.daemons:
             if daemon not in self.cluster.running:
@@ -346,9 +346,9 @@ class Outcome:
 
 def attempt(kind: Kind) -> Outcome:
     """Run one trial on a fresh cluster."""
-    with tempfile.TemporaryDirectory(prefix="nefia-") as place:
+    with tempfile.TemporaryDirectory(prefix="nefia-") as workdir:
         try:
-            with Scene(Path(place), *kind.nodes) as scene:
+            with Scene(Path(workdir), *kind.nodes) as scene:
                 value = kind.trial(scene)
                 return Outcome(value, "; ".join(scene.overlaps()))
         except AssertionError as error:

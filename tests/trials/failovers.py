@@ -30,7 +30,7 @@ from attrs import frozen
 
 from nefia.base.errors import NefiaError
 from nefia.guard.linux.syscalls import boottime
-from tests.end_to_end import lasting
+from tests.end_to_end import recording_service
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster
 from tests.end_to_end.patched import patched_tree
 from tests.end_to_end.test_disk import LOST, SLOW, hung_disk
@@ -112,7 +112,7 @@ class Run:
 
 def _life(path: Path) -> Life:
     node_id, term, service, pid = path.name.rsplit(".", 3)
-    began, ended, had_lock = lasting.LIFE.unpack(path.read_bytes())
+    began, ended, had_lock = recording_service.LIFE.unpack(path.read_bytes())
     return Life(node_id, int(term), int(service), int(pid), began, ended, had_lock)
 
 
@@ -124,7 +124,7 @@ def runs_in(directory: Path) -> list[Run]:
 
 
 @frozen
-class HandOver:
+class Failover:
     """One failover or switchover, in seconds.
 
     `gap` runs from the old service's end to the new one's start, and `after` from the fault to that
@@ -167,7 +167,7 @@ class Scene:
     def host_of(self, daemon: Daemon) -> int:
         return self.cluster.daemons.index(daemon)
 
-    def try_once(self, fault: Fault) -> HandOver:
+    def try_once(self, fault: Fault) -> Failover:
         leader, old = self.settle()
         time.sleep(_random.uniform(0.1, 0.6))  # Let the fault fall anywhere between two heartbeats.
         self._old = old
@@ -179,7 +179,7 @@ class Scene:
             if not Path(f"/proc/{_life(path).pid}").exists():
                 path.unlink()
         overlaps = overlaps_of([old, new, *others])
-        return HandOver(new.began - old.ended, new.began - fault_at, overlaps)
+        return Failover(new.began - old.ended, new.began - fault_at, overlaps)
 
     def runs(self) -> list[Run]:
         """Return the runs since the last trial."""
@@ -225,16 +225,16 @@ def guard_of(daemon: Daemon) -> int | None:
 
 @contextmanager
 def staged(mode: str, *, on_hosts: bool, raft: Mapping[str, str] | None = None) -> Iterator[Scene]:
-    """Set up a scene. `mode` is explained in `lasting`. With `on_hosts`, each node has its own
-    host."""
+    """Set up a scene. `mode` is explained in `recording_service`. With `on_hosts`, each node has
+    its own host."""
     with ExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
-        stack.callback(_end_all_of, place)
-        lives = place / "lives"
+        workdir = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nefia-")))
+        stack.callback(_end_all_of, workdir)
+        lives = workdir / "lives"
         lives.mkdir()
         hosts = stack.enter_context(Hosts(3)) if on_hosts else None
-        cluster = Cluster(hosted_daemons(place, hosts)) if hosts else new_cluster(place)
-        run = [sys.executable, "-I", "-S", lasting.__file__, str(lives), mode]
+        cluster = Cluster(hosted_daemons(workdir, hosts)) if hosts else new_cluster(workdir)
+        run = [sys.executable, "-I", "-S", recording_service.__file__, str(lives), mode]
         service = {"name": "app", "kind": "command", "run": run, "stop_timeout": STOP_TIMEOUT}
         for daemon in cluster.daemons:
             values = json.loads(daemon.config.read_text()) | {"services": [service]}
@@ -244,13 +244,13 @@ def staged(mode: str, *, on_hosts: bool, raft: Mapping[str, str] | None = None) 
         yield scene
 
 
-def _end_all_of(place: Path) -> None:
+def _end_all_of(workdir: Path) -> None:
     """Kill the guards and services that a mutant has left, found by our directory in their
     command.
     """
     for path in Path("/proc").glob("[1-9]*/cmdline"):
         with suppress(OSError):
-            if os.fsencode(place) in path.read_bytes():
+            if os.fsencode(workdir) in path.read_bytes():
                 os.kill(int(path.parent.name), signal.SIGKILL)
 
 
@@ -399,7 +399,7 @@ KINDS = {
 
 def measure(
     names: Sequence[str], trials: int, raft: Mapping[str, str] | None = None
-) -> Iterator[tuple[str, HandOver]]:
+) -> Iterator[tuple[str, Failover]]:
     """Yield the results by kind, in order. Adjacent kinds share a cluster if they can."""
     for (mode, on_hosts), group in groupby(
         names, key=lambda name: (KINDS[name].mode, KINDS[name].on_hosts)
@@ -430,7 +430,7 @@ def measure_start() -> float:
     times: list[float] = []
     with tempfile.TemporaryDirectory() as name:
         for _ in range(START_SAMPLES):
-            argv = [sys.executable, "-I", "-S", lasting.__file__, name, "polite"]
+            argv = [sys.executable, "-I", "-S", recording_service.__file__, name, "polite"]
             at = boottime()
             pid = os.posix_spawn(sys.executable, argv, environment)
             path = until(lambda: next(Path(name).glob("[!.]*"), None), "it begins")
@@ -441,7 +441,7 @@ def measure_start() -> float:
     return statistics.median(times)
 
 
-def row(title: str, failovers: Sequence[HandOver]) -> str:
+def row(title: str, failovers: Sequence[Failover]) -> str:
     gaps = [each.gap * 1000 for each in failovers]
     afters = [each.after * 1000 for each in failovers]
     overlapped = sum(bool(each.overlaps) for each in failovers)
@@ -455,11 +455,11 @@ def row(title: str, failovers: Sequence[HandOver]) -> str:
 def tabulate(kinds: Sequence[str], trials: int, raft: Mapping[str, str]) -> bool:
     """Print the table, and return whether there was no overlap."""
     print(f"The service itself takes {measure_start() * 1000:.0f} ms to begin.\n")
-    print("| the leader | hand-overs | overlaps | gap | worst | from the fault | worst |")
+    print("| the leader | failovers | overlaps | gap | worst | from the fault | worst |")
     print("|---|---|---|---|---|---|---|", flush=True)
     is_well = True
     for name, group in groupby(measure(kinds, trials, raft), key=itemgetter(0)):
-        failovers: list[HandOver] = []
+        failovers: list[Failover] = []
         try:
             for _, failover in group:
                 failovers.append(failover)
@@ -474,7 +474,7 @@ def tabulate(kinds: Sequence[str], trials: int, raft: Mapping[str, str]) -> bool
 
 def try_mutants(names: Sequence[str]) -> bool:
     """Return whether every mutant causes an overlap."""
-    print("| taken away | hand-over | what is seen |", "|---|---|---|", sep="\n", flush=True)
+    print("| taken away | failover | what is seen |", "|---|---|---|", sep="\n", flush=True)
     survivors = 0
     for name in names or MUTANTS:
         seen = violation(MUTANTS[name])

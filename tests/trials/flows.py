@@ -24,7 +24,7 @@ from typing import TypeAlias
 
 from nefia.base.errors import NefiaError
 from tests.end_to_end.gateways import TARGETS, Gateways, KeepalivedGateways, NefiaGateways
-from tests.end_to_end.traffic import HABITS
+from tests.end_to_end.traffic import PATTERNS
 
 SITES: dict[str, Callable[[Path], Gateways]] = {
     "nefia": NefiaGateways,
@@ -103,7 +103,7 @@ def main() -> None:
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=EVENTS)
     parser.add_argument("--sites", nargs="+", choices=SITES, default=[*SITES][:-1])
     options = parser.parse_args()
-    names = [(way, pattern) for way in TARGETS for pattern in HABITS]
+    names = [(way, pattern) for way in TARGETS for pattern in PATTERNS]
     rows = {"all": names} | {", ".join(name): [name] for name in names}
     print(f"| site | connection | {' | '.join(options.events)} |")
     print("|---" * (2 + len(options.events)) + "|", flush=True)

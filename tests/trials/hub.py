@@ -18,9 +18,9 @@ from nefia.admin import SOCKET_NAME
 from nefia.admin.why import degradations
 from nefia.cli.drill.observers import Observer, Pusher, read_node_state
 from nefia.cli.node_client import NodeClient
-from tests.end_to_end.floating import on_one_host
 from tests.end_to_end.nspawn import LOOK_SECONDS, Machine
 from tests.end_to_end.tunnels import HUB_IN_TUNNEL, PORT, Ping, longest_gap, new_pair, write_tunnel
+from tests.end_to_end.virtual_ip_watch import on_one_host
 from tests.hosts import Host, Switch
 from tests.manual.pages import blocks
 from tests.opened import Opened
@@ -32,7 +32,9 @@ SETTLE_SECONDS = 2.0
 [_CLUSTER] = [block.text for block in blocks("README.md") if block.text.startswith("cluster:")]
 [_SERVICES] = [block.text for block in blocks("docs/wireguard.md") if "hub-address" in block.text]
 CONFIG = _CLUSTER + _SERVICES.replace("192.0.2.10", VIRTUAL_IP)
-"""With a tunnel's file of its own, since an earlier release has no `nefia tunnel init`."""
+"""This configuration has its own tunnel file, since an earlier release has no `nefia tunnel
+init`.
+"""
 
 
 class Hub(Opened):
@@ -72,9 +74,11 @@ class Hub(Opened):
     def add(self, name: str, address: str = "") -> Machine:
         """Boot a new machine. By default, `node-N` has the address 10.99.0.N."""
         address = address or f"10.99.0.{name.rpartition('-')[2]}"
-        place = self.directory / f"machine-{len(self._hosts) + 1}"
-        machine = self._stack.enter_context(Machine(self._image, place, name, self.switch, address))
-        self._hosts[f"{name} ({place.name})"] = machine.host
+        workdir = self.directory / f"machine-{len(self._hosts) + 1}"
+        machine = self._stack.enter_context(
+            Machine(self._image, workdir, name, self.switch, address)
+        )
+        self._hosts[f"{name} ({workdir.name})"] = machine.host
         self.machines.append(machine)
         return machine
 
@@ -208,7 +212,7 @@ def form(hub: Hub, count: int = 3, *, config: str = CONFIG, init: str = "--tls")
     return [first, *others]
 
 
-# What is watched meanwhile.
+# Observers that run during a scenario.
 
 
 @define
@@ -230,7 +234,7 @@ def listening(hub: Hub, what: str) -> Iterator[Silence]:
 
 
 def elections(hub: Hub) -> dict[int, str]:
-    """By term, why its leader was elected."""
+    """Return the cause of each term's election."""
     observer = Observer(hub.clients())
     for client in observer.clients:
         observer.remember_history(client)
@@ -240,7 +244,8 @@ def elections(hub: Hub) -> dict[int, str]:
 
 @contextmanager
 def changes_go_on(hub: Hub) -> Iterator[None]:
-    """At the end every node has each acknowledged change once. Raises AssertionError."""
+    """Make changes during the block. Raises AssertionError unless every node then has each
+    acknowledged change once."""
     pusher = Pusher(hub.clients(), QUEUE)
     pusher.start()
     try:

@@ -34,7 +34,7 @@ from tests.waiting import until
 from tools.debian_package import ROOT, build
 
 LATE_SECONDS = 3.0
-"""After its systemd has started nefia, a machine gets its address."""
+"""A machine gets its address this long after its systemd has started nefia."""
 
 
 # From bare machines to a hub.
@@ -57,7 +57,7 @@ def form_from(hub: Hub, package: Path) -> None:
     hub.say("The hub is there, and has passed a drill.")
 
 
-# What happens to it.
+# Faults.
 
 
 def transfer(hub: Hub, leader: Machine) -> None:
@@ -74,13 +74,13 @@ def kill_guard(hub: Hub, leader: Machine) -> None:
 
 def reboot(hub: Hub, leader: Machine) -> None:
     hub.say(f"{leader.name}# systemctl reboot")
-    leader.run("systemctl", "reboot", check=False)  # which may end the command itself
+    leader.run("systemctl", "reboot", check=False)  # The reboot may kill the command itself.
     leader.await_shutdown()
     leader.boot()
 
 
 def cut_power(hub: Hub, leader: Machine) -> None:
-    """It comes back without a network at first, as a machine that waits for DHCP."""
+    """The machine returns without a network at first, like one that waits for DHCP."""
     hub.say(f"{leader.name}: its power is cut; back, it gets its address {LATE_SECONDS:.0f} s late")
     leader.cut_power()
     leader.boot()
@@ -101,7 +101,7 @@ FAULTS: dict[str, Callable[[Hub, Machine], None]] = {
 
 
 def upgrade(hub: Hub, package: Path, directory: Path) -> None:
-    """By the playbook, with an `ssh` that enters the machines. The leader changes once."""
+    """Upgrade by the playbook, with an `ssh` that enters the machines. The leader changes once."""
     cases = (f'{m.name}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in hub.machines)
     scripts = {
         "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
@@ -126,7 +126,7 @@ def upgrade(hub: Hub, package: Path, directory: Path) -> None:
 
 
 def invocations(hub: Hub) -> set[str]:
-    """The ids that systemd has given the present runs of all daemons and guards."""
+    """Return systemd's invocation ids of all running daemons and guards."""
     show = ("systemctl", "show", "--value", "--property=InvocationID", "nefia", "nefia-guard")
     return {each for machine in hub.machines for each in machine.run(*show).stdout.split()}
 
@@ -146,7 +146,7 @@ def try_units(hub: Hub) -> None:
 
 
 def reinstall(hub: Hub, machine: Machine) -> None:
-    """The package that the playbook has left starts what ran before, whatever is enabled."""
+    """Reinstalling the package restarts the units that were running, whether enabled or not."""
     again = "dpkg --install /var/cache/apt/nefia.deb"
     hub.type(machine, f"systemctl stop nefia && {again} && ! systemctl is-active nefia")
     hub.type(machine, "systemctl disable nefia && systemctl start nefia")
@@ -167,7 +167,7 @@ def remove(hub: Hub) -> None:
 
 
 def packages(commit: str, release: str, directory: Path) -> tuple[Path, Path]:
-    """That of an earlier commit, and that of what is here."""
+    """Build the packages of an earlier commit and of this checkout."""
     source = directory / "earlier"
     subprocess.run(["git", "worktree", "add", "--quiet", "--detach", source, commit], check=True)
     try:

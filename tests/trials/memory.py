@@ -27,7 +27,7 @@ from nefia.admin.client import connect
 from nefia.base.errors import NefiaError
 from nefia.base.text import parse_size
 from tests.end_to_end.cluster import Cluster, Daemon, all_tasks, new_cluster
-from tests.end_to_end.floating import holders
+from tests.end_to_end.virtual_ip_watch import holders
 from tests.hosts import Hosts
 from tests.waiting import until
 

@@ -462,7 +462,10 @@ def withstands(name: str, cluster: Cluster) -> bool:
 
 
 def run_attack(name: str) -> bool:
-    with tempfile.TemporaryDirectory(prefix="nefia-") as place, new_cluster(Path(place)) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="nefia-") as workdir,
+        new_cluster(Path(workdir)) as cluster,
+    ):
         with_reactors(cluster, max_connections_per_address=1000)
         for daemon, port in zip(cluster.daemons, free_ports(3), strict=True):
             http = {"http": {"listen": f"127.0.0.1:{port}"}}

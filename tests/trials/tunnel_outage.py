@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.end_to_end.cluster import Cluster, Daemon
-from tests.end_to_end.tunnels import FLOATING, Network, Ping, longest_gap
+from tests.end_to_end.tunnels import VIRTUAL_IP, Network, Ping, longest_gap
 from tests.opened import Opened
 from tests.waiting import until
 
@@ -56,14 +56,14 @@ class Tunnelled(Opened):
             {
                 "name": "floating",
                 "kind": "address",
-                "address": f"{FLOATING}/24",
+                "address": f"{VIRTUAL_IP}/24",
                 "interface": "eth0",
             },
             {
                 "name": "tunnel",
                 "kind": "wireguard",
                 "config": str(self.network.hub_file),
-                "source": FLOATING,
+                "source": VIRTUAL_IP,
             },
         ]
 
@@ -71,7 +71,7 @@ class Tunnelled(Opened):
         """Return whether only the leader has a tunnel or the virtual IP."""
         leader = self.cluster.daemons.index(self.cluster.wait_leader())
         shown = [hub.run("ip", "-brief", "address") for hub in self.network.hubs]
-        has_either = [n for n, text in enumerate(shown) if "wg0 " in text or FLOATING in text]
+        has_either = [n for n, text in enumerate(shown) if "wg0 " in text or VIRTUAL_IP in text]
         return has_either == [leader]
 
     def remote_configurations(self) -> list[str]:

@@ -32,10 +32,10 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.guard.linux import cgroups
 from tests import ROOT
-from tests.end_to_end.floating import repeating
 from tests.end_to_end.nspawn import Machine
 from tests.end_to_end.patched import Patch, planted
 from tests.end_to_end.tunnels import new_pair, write_tunnel
+from tests.end_to_end.virtual_ip_watch import repeating
 from tests.hosts import Host, Switch
 from tests.manual.pages import blocks
 from tests.opened import Opened
@@ -92,7 +92,7 @@ CGROUPS = {
     "stubborn": "system-stubborn.slice/stubborn@*",
     "hidden": "nefia-guard.service/nefia-*/hidden-*",
 }
-"""By service, where its processes are, below system.slice."""
+"""The cgroup of each service's processes, below system.slice."""
 ALL = {*CGROUPS, V4, V6, TUNNEL}
 LIFETIME_SECONDS = 4.0
 """A virtual IP has a lifetime of 3 s, and the kernel may take another second to remove it."""
@@ -115,7 +115,7 @@ class Site(Opened):
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.lasted: dict[str, list[float]] = defaultdict(list)
-        """By service, the seconds that it has run on after each fault."""
+        """The seconds that each service kept running after each fault."""
 
     def open(self, stack: ExitStack) -> None:
         image = system("bookworm", f"--include={PACKAGES}")
@@ -171,7 +171,7 @@ class Site(Opened):
         self._observer = Observer(client, [V4, V6])
 
     def _software(self) -> Path:
-        """A layer above Debian with nefia, its units and the units that it is to run."""
+        """Build a layer above Debian with nefia, its units and the units that it runs."""
         root = self._directory / "software"
         needs = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
         pip = (sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore")
@@ -196,7 +196,8 @@ class Site(Opened):
                 print(f"=== {machine.name}\n{shown}")
 
     def settled(self) -> tuple[Machine, Machine]:
-        """The leader and a follower, once the leader alone runs all and every node could."""
+        """Return the leader and a follower, once only the leader runs services and all are
+        eligible."""
 
         def found() -> tuple[Machine, Machine] | None:
             statuses = {machine: call(machine, "status") for machine in self.machines}
@@ -214,7 +215,7 @@ class Site(Opened):
         return at_leisure(found, "one node runs all services", 120)
 
     def holders(self, service: str) -> list[Machine]:
-        """One round could see a service both before and after its move."""
+        """Check twice, because one pass could see a service both before and after its move."""
         first = [machine for machine in self.machines if runs(machine, service)]
         return [machine for machine in first if runs(machine, service)]
 
@@ -258,12 +259,12 @@ class Site(Opened):
             machine.run("systemctl", "stop", "nefia", "nefia-guard")
         for machine in self.machines:
             for name, text in files.items():
-                place = (
+                workdir = (
                     f"etc/systemd/system/{Path(name).name}"
                     if "packaging" in name
                     else f"{CODE}/{name}"
                 )
-                (machine.root / place).write_text(for_debian(text))
+                (machine.root / workdir).write_text(for_debian(text))
             machine.run("sh", "-c", "systemctl daemon-reload && systemctl start nefia")
 
 
@@ -305,7 +306,8 @@ def service(machine: Machine, name: str) -> dict:
 
 
 def signal_nefia(machine: Machine, number: signal.Signals, units: str = "nefia*") -> None:
-    """The daemon, the guard, their helpers and the fence units; not the guard's services."""
+    """Signal the daemon, the guard, their helpers and the fence units, but not the guard's
+    services."""
     for procs in list(system_slice(machine).glob(f"{units}.service/cgroup.procs")):
         with suppress(OSError):
             for pid in procs.read_text().split():
@@ -423,7 +425,9 @@ def planned(site: Site, _count: int) -> None:
 
 
 def gate(site: Site, _count: int) -> None:
-    """Neither a hand nor a connection starts a unit on a follower, and both work on the leader."""
+    """Neither an operator nor a connection starts a unit on a follower, but both do on the
+    leader.
+    """
     leader, follower = site.settled()
     follower.run("systemctl", "start", "nginx", "echo.socket")
     assert not is_active(follower, "nginx")
@@ -510,7 +514,7 @@ def broken(site: Site, _count: int) -> None:
 
 
 def reconfigure(site: Site, _count: int) -> None:
-    """A unit that is no service any more is as before, and nginx as a command says why it fails."""
+    """A unit that is no longer a service is restored, and nginx as a command says why it fails."""
     site.settled()
     command = "services: [{name: web, kind: command, run: [nginx, -g, 'daemon off;']}]"
     for services in (command, "", NGINX + OTHERS):

@@ -55,12 +55,12 @@ class Receiver:
         exec(program("docs/reactor.md", "signature.py"), documented)
         self.is_signed = documented["is_signed"]
 
-    def alert(self, place: Path) -> dict[str, Any]:
+    def alert(self, workdir: Path) -> dict[str, Any]:
         """Return the action that posts to this webhook."""
         files = {"secret_file": SECRET, "headers_file": f"Authorization: {AUTHORIZATION}"}
         for name, text in files.items():
-            (place / name).touch(mode=0o600)
-            (place / name).write_text(f"{text}\n")
+            (workdir / name).touch(mode=0o600)
+            (workdir / name).write_text(f"{text}\n")
         url = f"http://127.0.0.1:{self.port}{SECRET_PATH}"
         return {"action": "alert", "webhook": url} | {name: name for name in files}
 
@@ -111,16 +111,16 @@ def assert_no_secret_is_kept(cluster: Cluster) -> None:
             assert b"the-secret" not in path.read_bytes(), path
 
 
-def outage(place: Path, seconds: float, events: int) -> str:
+def outage(workdir: Path, seconds: float, events: int) -> str:
     """Send each event to a webhook that is down, one that hangs, a healthy one, and a command."""
     down, hung, sound = Receiver(), Receiver(), Receiver()
     hung.answers.clear()
-    touch = {"action": "exec", "run": ["/bin/touch", f"{place}/ran-${{id}}"]}
-    actions = [*(each.alert(place) for each in (down, hung, sound)), touch]
+    touch = {"action": "exec", "run": ["/bin/touch", f"{workdir}/ran-${{id}}"]}
+    actions = [*(each.alert(workdir) for each in (down, hung, sound)), touch]
     with ExitStack() as stack:
         stack.enter_context(hung.listening())
         stack.enter_context(sound.listening())
-        cluster = stack.enter_context(new_cluster(place))
+        cluster = stack.enter_context(new_cluster(workdir))
         urls = with_reactors(
             cluster, rules=[{"name": "all", "match": {"type": "trial"}, "do": actions}]
         )
@@ -131,7 +131,7 @@ def outage(place: Path, seconds: float, events: int) -> str:
             message = json.dumps({"id": name, "type": "trial", "host": "web-1"}).encode()
             trio.run(Sender(urls, TrioNodeClock()).send, message, LIMIT_SECONDS)
             time.sleep(seconds / events)
-        until(lambda: len(list(place.glob("ran-*"))) == len(sound.heard) == events, "the sound")
+        until(lambda: len(list(workdir.glob("ran-*"))) == len(sound.heard) == events, "the sound")
         assert down.heard == hung.heard == {}
         stack.enter_context(down.listening())
         hung.answers.set()
@@ -139,7 +139,7 @@ def outage(place: Path, seconds: float, events: int) -> str:
         until(lambda: len(down.heard) == len(hung.heard) == events, "all alerts", CATCH_UP_SECONDS)
         tasks = all_tasks(cluster.wait_leader(), queue="_reactor")
         assert_no_secret_is_kept(cluster)
-    ran = [(place / f"ran-{name}").stat().st_mtime - at for name, at in sent.items()]
+    ran = [(workdir / f"ran-{name}").stat().st_mtime - at for name, at in sent.items()]
     return (
         f"commands, from the event: {spread(ran)}\n"
         f"the sound webhook, likewise: {spread([sound.heard[n][1] - sent[n] for n in sent])}\n"
@@ -165,7 +165,7 @@ def kill_leader(cluster: Cluster) -> Daemon:
     return leader
 
 
-def failovers(place: Path, rounds: int, in_a_row: int) -> list[float]:
+def failovers(workdir: Path, rounds: int, in_a_row: int) -> list[float]:
     """Return the seconds from each election until a Reactor without `listen` has called a webhook.
 
     The cluster is large enough that `in_a_row` leaders can be killed before any returns.
@@ -175,8 +175,8 @@ def failovers(place: Path, rounds: int, in_a_row: int) -> list[float]:
     def heard() -> dict[int, float]:
         return {event["data"]["term"]: at for event, at in hook.of_type("leader_changed")}
 
-    with hook.listening(), new_cluster(place, 2 * in_a_row + 1) as cluster:
-        with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(place)]}])
+    with hook.listening(), new_cluster(workdir, 2 * in_a_row + 1) as cluster:
+        with_reactors(cluster, listen="", rules=[{"name": "own", "do": [hook.alert(workdir)]}])
         before = max(elections(cluster.form().wait_leader()))
         for _ in range(rounds):
             killed = [kill_leader(cluster) for _ in range(in_a_row)]
@@ -203,8 +203,8 @@ def main() -> None:
             print(outage(Path(directory), options.seconds, options.events))
         else:
             for in_a_row in (1, 3):
-                place = Path(tempfile.mkdtemp(dir=directory))
-                delays = failovers(place, options.rounds, in_a_row)
+                workdir = Path(tempfile.mkdtemp(dir=directory))
+                delays = failovers(workdir, options.rounds, in_a_row)
                 print(f"failovers, {in_a_row} in a row, heard after the election: {spread(delays)}")
                 assert max(delays) <= HEARD_WITHIN_SECONDS
     print(f"load average: {os.getloadavg()[1]:.1f}")

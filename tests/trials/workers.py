@@ -89,15 +89,15 @@ def running(*argv: str, **environment: str) -> Iterator[None]:
 
 
 @contextmanager
-def at_work(daemons: list[Daemon], place: Path) -> Iterator[Path]:
+def at_work(daemons: list[Daemon], workdir: Path) -> Iterator[Path]:
     """Run both workers on each node. Yield the file in which they record each task that they
     begin.
     """
-    path = install(place, worker=program(DOCUMENT, "worker.sh"), deliver=DELIVER)
+    path = install(workdir, worker=program(DOCUMENT, "worker.sh"), deliver=DELIVER)
     in_python = program(DOCUMENT, "worker.py").replace(SQUARE, EVALUATE)
-    begun = place / "begun"
+    begun = workdir / "begun"
     begun.touch()
-    given = {"PATH": path, "BEGUN": str(begun), "TMPDIR": str(place)}
+    given = {"PATH": path, "BEGUN": str(begun), "TMPDIR": str(workdir)}
     with ExitStack() as stack:
         for daemon in daemons:
             given["NEFIA_STATE_DIR"] = str(daemon.state_dir)
@@ -119,10 +119,10 @@ def fail_over(cluster: Cluster) -> None:
     cluster.wait_healthy()
 
 
-def workers(cluster: Cluster, place: Path, failovers: int = 5, copies: int = 3) -> str:
+def workers(cluster: Cluster, workdir: Path, failovers: int = 5, copies: int = 3) -> str:
     """Raises AssertionError unless each task was begun once, and finished with its result."""
     kinds = [(queue, work) for queue, works in WORK.items() for work in works] * copies
-    with at_work(cluster.daemons, place) as begun:
+    with at_work(cluster.daemons, workdir) as begun:
 
         def await_begun(count: int) -> None:
             until(lambda: len(begun.read_text().split()) >= count, f"{count} tasks are begun")
@@ -147,15 +147,15 @@ def workers(cluster: Cluster, place: Path, failovers: int = 5, copies: int = 3) 
     return f"{len(done)} tasks through {failovers} failovers: each begun once, and done"
 
 
-def ticks(cluster: Cluster, place: Path, count: int = 10, seconds: int = 60) -> str:
+def ticks(cluster: Cluster, workdir: Path, count: int = 10, seconds: int = 60) -> str:
     """Raises AssertionError unless there is one task for each tick. `seconds` divides a minute."""
-    path = install(place, tick=program(DOCUMENT, "tick.sh"))
-    service = program(DOCUMENT, "report.service").replace("/etc/nefia/tick.sh", f"{place}/tick")
+    path = install(workdir, tick=program(DOCUMENT, "tick.sh"))
+    service = program(DOCUMENT, "report.service").replace("/etc/nefia/tick.sh", f"{workdir}/tick")
     timer = program(DOCUMENT, "report.timer")
     if seconds != 60:
         service = service.replace("report 60", f"report {seconds}")
         timer = timer.replace("minutely", f"*:*:0/{seconds}")
-    units = place / "units"
+    units = workdir / "units"
     units.mkdir()
     for daemon in cluster.daemons:
         environment = f"Environment=PATH={path} NEFIA_STATE_DIR={daemon.state_dir}\n"

@@ -1,9 +1,9 @@
 """Receives a guard's proof that the previous leader's tenure is over (docs/fencing.md).
 
-The newest `AcquireTenure` in the state holds a pledge, which is the hash of a secret that only that
-leader's guard knows. The secret, from any sender, proves that nothing of that tenure runs any more.
-The leader also sends the public pledge every few seconds as a greeting, which shows that its
-datagrams arrive.
+The newest `AcquireTenure` in the state holds a commitment, which is the hash of a secret that only
+that leader's guard knows. The secret, from any sender, proves that nothing of that tenure runs any
+more. The leader also sends the public commitment every few seconds as a greeting, which shows that
+its datagrams arrive.
 """
 
 from __future__ import annotations
@@ -20,14 +20,13 @@ from nefia.net.datagrams import receive_datagrams
 from nefia.node.replication.replica import Replica
 
 GREETING_SECONDS = 10.0
-"""How often a leader sends its pledge to the other members."""
+"""How often a leader sends its commitment to the other members."""
 SILENCE_SECONDS = 3.5 * GREETING_SECONDS
 """After this long without a greeting, a proof would not arrive either."""
 BIND_AGAIN_SECONDS = 1.0
 MAX_EARLY = 16
-"""The limit on secrets that match no known pledge. Their pledge may be logged but not applied
-yet.
-"""
+"""The limit on secrets that match no known commitment. Their commitment may be logged but not
+applied yet."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -42,9 +41,9 @@ class FenceProofs:
         self._problem = ""
         """Why the UDP port cannot be bound, or ""."""
         self._proven = ""
-        """The newest pledge whose secret has arrived. Junk datagrams cannot displace it."""
+        """The newest commitment whose secret has arrived. Junk datagrams cannot displace it."""
         self._early: deque[str] = deque(maxlen=MAX_EARLY)
-        """The hashes of the latest secrets that matched no pledge when they arrived."""
+        """The hashes of the latest secrets that matched no commitment when they arrived."""
         self._arrived = trio.Event()
 
     async def listen(self, bind_addr: str) -> None:
@@ -67,21 +66,21 @@ class FenceProofs:
     def on_datagram(self, data: bytes) -> None:
         """Process a datagram from any sender."""
         self._problem = ""
-        pledge = self._replica.applier.machine.service_lease.pledge
-        if pledge and data == pledge.encode():
+        commitment = self._replica.applier.machine.service_lease.commitment
+        if commitment and data == commitment.encode():
             self._greeted_at = self._clock.now()
         elif len(data) == SECRET_BYTES:
             shown = commitment_of(data)
-            if shown == pledge:
+            if shown == commitment:
                 self._proven = shown
             else:
                 self._early.append(shown)
             self._arrived.set()
             self._arrived = trio.Event()
 
-    async def wait_for_proof(self, pledge: str) -> None:
-        """Wait until the secret of `pledge` has arrived. An empty pledge waits for ever."""
-        while not pledge or pledge not in (self._proven, *self._early):
+    async def wait_for_proof(self, commitment: str) -> None:
+        """Wait until the secret of `commitment` has arrived. An empty commitment waits for ever."""
+        while not commitment or commitment not in (self._proven, *self._early):
             await self._arrived.wait()
 
     @property
@@ -89,7 +88,7 @@ class FenceProofs:
         """Why the current leader's proof could not reach this node, or ""."""
         raft, service_lease = self._replica.raft, self._replica.applier.machine.service_lease
         may_succeed = raft.options.may_lead and raft.leader_id not in (None, raft.node_id)
-        if not (may_succeed and service_lease.pledge and service_lease.term == raft.term):
+        if not (may_succeed and service_lease.commitment and service_lease.term == raft.term):
             return ""
         now = self._clock.now()
         tenure_seconds = (self._replica.cluster_ms(now) - service_lease.acquired_ms) / 1000

@@ -115,7 +115,7 @@ class GuardClient:
         self._has_replaced_guard = False
         """A guard of another version is told to end only once, since its unit may run that one."""
         self._stop_budget = 0.0
-        self._pledge = ""
+        self._commitment = ""
         self._fence_peers: Sequence[tuple[str, int]] = ()
         self._watchdog: trio.CancelScope | None = None
         self._message_due = math.inf
@@ -141,7 +141,7 @@ class GuardClient:
             self.end("it was refused")
             raise GuardLost(f"the guard refuses term {term}: {error}")
         self._lease_held(lease_end)
-        return self._pledge
+        return self._commitment
 
     def renew(self, lease_end: float) -> None:
         if self._connection is not None and math.isfinite(lease_end):
@@ -354,8 +354,8 @@ class GuardClient:
             case LeaseHeld(lease_end):
                 if self.lease_end > -math.inf:
                     self._lease_held(lease_end)
-            case Pledged(pledge):
-                self._pledge, self._is_fenced = pledge, False
+            case Pledged(commitment):
+                self._commitment, self._is_fenced = commitment, False
             case Over(seq):
                 self.undemoted.clear()
                 if seq == self._over_seq and self._loss is None:

@@ -40,9 +40,9 @@ async def update_fence_peers(node: Node, guard: Guard, clock: NodeClock) -> None
         members = raft.log.configuration.members
         addresses = await _resolved(each.address for each in members if each.id != raft.node_id)
         guard.set_fence_peers(addresses)
-        pledge = node.replica.applier.machine.service_lease.pledge
-        if raft.leader is not None and pledge:
-            send_datagrams(pledge.encode(), addresses)
+        commitment = node.replica.applier.machine.service_lease.commitment
+        if raft.leader is not None and commitment:
+            send_datagrams(commitment.encode(), addresses)
         with pause:
             await sleep(clock, GREETING_SECONDS)
 

@@ -33,7 +33,7 @@ class ServiceLease:
         """Counts changes under `OWN_PREFIX`, so that readers can skip an unchanged state."""
 
     @property
-    def pledge(self) -> str:
+    def commitment(self) -> str:
         """The guard's commitment for the newest tenure; empty if it gave none."""
         memory = self.table.records.get(_COMMITMENT)
         return memory.value if memory else ""
@@ -55,13 +55,13 @@ class ServiceLease:
         known. An empty result means that the leader has to wait out the time. That is always so for
         the first tenure of an epoch, since `recover` may have lost the newest tenure's entry.
         """
-        return self.pledge if epoch_of(self.term) == epoch_of(term) else ""
+        return self.commitment if epoch_of(self.term) == epoch_of(term) else ""
 
     def acquire(self, command: AcquireTenure | PledgeTenure, now: int) -> Outcome:
         """Record a new tenure. Like the terms in the log, `term` never decreases."""
         self.term, self.held = max(self.term, command.term), True
-        pledge = command.pledge if isinstance(command, PledgeTenure) else ""
-        self._store(_COMMITMENT, pledge, now)
+        commitment = command.pledge if isinstance(command, PledgeTenure) else ""
+        self._store(_COMMITMENT, commitment, now)
         return TimeOutcome()
 
     def release(self, command: ReleaseTenure, _: int) -> Outcome:

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from tests.end_to_end.cluster import Daemon, new_cluster
-from tests.end_to_end.conftest import place  # noqa: F401
+from tests.end_to_end.conftest import workdir  # noqa: F401
 
 INSPECTOR = shutil.which("mcp-inspector")
 SECONDS = 60.0
@@ -28,8 +28,8 @@ pytestmark = [
 
 
 @pytest.fixture
-def daemon(place: Path) -> Iterator[Daemon]:  # noqa: F811
-    with new_cluster(place, 1) as cluster:
+def daemon(workdir: Path) -> Iterator[Daemon]:  # noqa: F811
+    with new_cluster(workdir, 1) as cluster:
         [one] = cluster.daemons
         one.start()
         one.wait_ready()

@@ -18,7 +18,7 @@ from mcp_types import TextContent
 from nefia.cli.mcp.models import NOTICE
 from tests.cli.mcp.test_mcp_server import READING
 from tests.end_to_end.cluster import PATIENT, Cluster, Daemon, new_cluster
-from tests.end_to_end.conftest import place  # noqa: F401
+from tests.end_to_end.conftest import workdir  # noqa: F401
 
 pytestmark = pytest.mark.end_to_end
 
@@ -75,9 +75,9 @@ async def reads_what_others_wrote_as_data(client: Client, leader: Daemon) -> Non
 
 
 @pytest.fixture
-def two(place: Path) -> Iterator[Cluster]:  # noqa: F811
+def two(workdir: Path) -> Iterator[Cluster]:  # noqa: F811
     """Two nodes that are neither initialized nor started."""
-    with new_cluster(place, 2, raft=PATIENT) as cluster:
+    with new_cluster(workdir, 2, raft=PATIENT) as cluster:
         yield cluster
 
 

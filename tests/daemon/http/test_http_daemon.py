@@ -13,7 +13,7 @@ import pytest
 
 from tests.daemon.http.browser import BROWSER, browse
 from tests.end_to_end.cluster import Cluster, Daemon, new_cluster, paused
-from tests.end_to_end.conftest import place  # noqa: F401
+from tests.end_to_end.conftest import workdir  # noqa: F401
 from tests.processes import free_ports
 from tests.waiting import until
 
@@ -125,8 +125,8 @@ def test_load_balancers_follow_the_leader(three: tuple[Cluster, dict[str, str]])
     assert "nefia_has_leader 0.0" in text(at[last.node_id] + "/metrics")
 
 
-def test_an_address_that_is_taken_is_waited_for(place: Path) -> None:  # noqa: F811
-    with new_cluster(place, 2) as cluster:
+def test_an_address_that_is_taken_is_waited_for(workdir: Path) -> None:  # noqa: F811
+    with new_cluster(workdir, 2) as cluster:
         first, second = cluster.daemons
         observable(first, *free_ports(1))
         config = json.loads(second.config.read_text())

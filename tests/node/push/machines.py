@@ -54,7 +54,7 @@ class UnfencedService(EmbeddedService):
 
 
 class Machines(Cluster):
-    """`starts`: each start of the service, with the node and the content of its script."""
+    """`starts` records each start of the service, with its node and the content of its script."""
 
     def __init__(self, nursery, directory):
         super().__init__(nursery)

@@ -1,4 +1,4 @@
-"""Recovering on real data directories: exports, dials, and a crash at every step."""
+"""Recovery on real data directories: exports, probes of members, and a crash at every step."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def config_of(directory: Path, name: str) -> Config:
 
 
 async def survivor(directory: Path, name: str, length: int, **addresses: str) -> Config:
-    """A stopped node of the cluster of a, b and c, with so many entries in its log."""
+    """Create a stopped node of the cluster of a, b and c, with this many entries in its log."""
     data_dir = directory / name
     store = await open_store(data_dir, name)
     await store.join("cafe")
@@ -79,7 +79,7 @@ async def survivor(directory: Path, name: str, length: int, **addresses: str) ->
 
 
 def state_of(config: Config) -> tuple[str, HardState, int, Configuration]:
-    """(lineage, hard state, last index, configuration)"""
+    """Return (lineage, hard state, last index, configuration)."""
     log = LogFiles(config.cluster.data_dir / DIRECTORY)
     stored = log.load(0)
     assert stored.corruption is None
@@ -111,8 +111,8 @@ async def test_recovering_writes_lineage_term_and_configuration(tmp_path: Path) 
     assert state_of(other)[0] == "", "a survivor that is named as lost is left alone"
 
 
-async def damaged(config: Config) -> None:
-    """Entry 21 is lost, and 22 is behind it."""
+async def corrupted(config: Config) -> None:
+    """Corrupt the log so that entry 21 is lost, and 22 is behind the gap."""
     data_dir = config.cluster.data_dir
     store = await open_store(data_dir, config.cluster.node_id)
     for index, payload in ((21, b"needle"), (22, b"behind")):
@@ -122,9 +122,9 @@ async def damaged(config: Config) -> None:
         segment.write_bytes(segment.read_bytes().replace(b"needle", b"noodle"))
 
 
-async def test_a_corrupt_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
+async def test_a_corrupt_log_continues_with_its_remaining_entries(tmp_path: Path) -> None:
     config = await survivor(tmp_path, "a", 20)
-    await damaged(config)
+    await corrupted(config)
     request = act.RecoveryRequest(lost=("b", "c"))
     done = await act.recover(config, request, plan_only=False)
     assert "entry 21" in done.plan.winner.missing
@@ -136,7 +136,7 @@ async def test_a_corrupt_log_goes_on_with_what_is_left(tmp_path: Path) -> None:
 
 async def test_a_corrupt_log_makes_no_majority_and_is_repaired_as_a_learner(tmp_path: Path) -> None:
     config = await survivor(tmp_path, "a", 21)
-    await damaged(await survivor(tmp_path, "b", 20))
+    await corrupted(await survivor(tmp_path, "b", 20))
     request = act.RecoveryRequest(lost=("c",), data_dirs=(tmp_path / "b",))
     plan = (await act.recover(config, request, plan_only=True)).plan
     assert plan.configuration.voters == {"a"}
@@ -164,7 +164,7 @@ async def test_another_survivor_follows_unless_its_log_is_newer(tmp_path: Path) 
     with pytest.raises(RecoveryRefused, match="newer than the winner"):
         await act.follow(config, Ticket("l1", TERM, 18))
     assert state_of(config) == before
-    for _ in range(2):  # a second time changes nothing
+    for _ in range(2):  # A second run changes nothing.
         await act.follow(config, Ticket("l1", TERM, 20))
         assert state_of(config) == ("l1", *before[1:])
 
@@ -172,8 +172,8 @@ async def test_another_survivor_follows_unless_its_log_is_newer(tmp_path: Path) 
 ABSURD = 2**64 - 1
 
 
-async def lied_to(config: Config, *, entry: bool) -> None:
-    """A member has once believed a term after which there is none, or an entry of it too."""
+async def forge_term(config: Config, *, entry: bool) -> None:
+    """Store a forged term that is the largest possible, and optionally an entry of that term."""
     store = await open_store(config.cluster.data_dir, config.cluster.node_id)
     last_index = (await store.load(0)).last_index
     entries = (Entry(last_index + 1, ABSURD, b"lie"),) if entry else ()
@@ -182,10 +182,10 @@ async def lied_to(config: Config, *, entry: bool) -> None:
 
 
 @pytest.mark.parametrize("entry", [False, True])
-async def test_a_term_that_cannot_be_is_left_behind(tmp_path: Path, entry: bool) -> None:
+async def test_an_impossible_term_is_left_behind(tmp_path: Path, entry: bool) -> None:
     config, other = await survivor(tmp_path, "a", 20), await survivor(tmp_path, "b", 20)
     for each in (config, other):
-        await lied_to(each, entry=entry)
+        await forge_term(each, entry=entry)
     request = act.RecoveryRequest(lost=("c",), data_dirs=(other.cluster.data_dir,))
     done = await act.recover(config, request, plan_only=False)
     assert done.ticket is not None
@@ -200,7 +200,7 @@ async def test_a_term_that_cannot_be_is_left_behind(tmp_path: Path, entry: bool)
 
 
 async def with_snapshot(config: Config, index: int, term: int) -> None:
-    """A snapshot ahead of the log, as after a crash between the two steps of an installation."""
+    """Add a snapshot ahead of the log, as after a crash between the two steps of an install."""
     store = await open_store(config.cluster.data_dir, config.cluster.node_id)
     configuration = (await store.load(0)).configurations[0][1]
     place = SnapshotMeta(index, term, configuration, 1)
@@ -252,7 +252,7 @@ def listening() -> Iterator[str]:
 
 
 async def test_a_member_that_answers_forbids_it(tmp_path: Path) -> None:
-    """Even one that never says a word, as a stopped process does not."""
+    """That includes one that accepts but never replies, like a stopped process."""
     with listening() as address:
         config = await survivor(tmp_path, "a", 20, c=address)
         before = state_of(config)
@@ -265,7 +265,9 @@ async def test_a_member_that_answers_forbids_it(tmp_path: Path) -> None:
     await act.recover(config, request, plan_only=False)
 
 
-async def test_what_has_no_cluster_or_is_in_use_or_anothers_is_refused(tmp_path: Path) -> None:
+async def test_a_directory_without_a_cluster_in_use_or_of_another_node_is_refused(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(NotInitialized):
         await act.export(config_of(tmp_path, "a"))
     assert not (tmp_path / "a").exists()
@@ -287,7 +289,7 @@ async def test_what_has_no_cluster_or_is_in_use_or_anothers_is_refused(tmp_path:
 
 
 def die_at(step: int) -> None:
-    """`kill -9` at that step on a file, the first being 1."""
+    """Simulate `kill -9` at that file operation, counted from 1."""
     left = step
 
     def count(frame: FrameType, event: str, _: Any) -> Any:
@@ -301,7 +303,7 @@ def die_at(step: int) -> None:
 
 
 def test_a_crash_at_any_step_leaves_the_old_or_the_new(tmp_path: Path) -> None:
-    """What comes before `LogFiles.recover` only reads, and nothing comes after it."""
+    """All steps before `LogFiles.recover` only read, and none follows it."""
     config = trio.run(survivor, tmp_path, "a", 3)
     before = state_of(config)
     request = act.RecoveryRequest(lost=("b", "c"))
@@ -336,7 +338,7 @@ def test_a_crash_at_any_step_leaves_the_old_or_the_new(tmp_path: Path) -> None:
 async def test_a_recovery_that_fails_leaves_a_node_that_is_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has forgotten its votes, and the cluster that there was may come back."""
+    """The node has forgotten its votes, and the old cluster may come back."""
     config = await survivor(tmp_path, "a", 20)
     await with_snapshot(config, 500, TERM + 1)
     shutil.rmtree(config.cluster.data_dir / DIRECTORY)

@@ -69,7 +69,9 @@ def test_the_newest_log_wins_and_begins_a_new_epoch() -> None:
 def test_the_term_counts_before_the_length(
     mine: tuple[int, int], other: tuple[int, int], winner: str
 ) -> None:
-    """As when they vote (paper 5.4.1): a long log of an old term may never have been committed."""
+    """The rule is that of voting (Raft paper 5.4.1): a long log of an old term may be
+    uncommitted.
+    """
     me, them = summary("a", *mine), summary("b", *other)
     if winner == "a":
         assert plan_of(me, them).winner is me
@@ -115,7 +117,7 @@ def test_the_address_of_this_node_is_the_present_one() -> None:
         ([evolve(summary("b"), lineage="l1")], "cde", OtherCluster, "lineage l1"),
     ],
 )
-def test_what_is_refused(
+def test_refused_plans(
     others: list[Summary], lost: str, kind: type[NefiaError], sentence: str
 ) -> None:
     with pytest.raises(kind) as refused:
@@ -124,7 +126,7 @@ def test_what_is_refused(
     assert refused.value.changed is False
 
 
-def test_the_configuration_of_the_newest_log_decides_who_must_be_named() -> None:
+def test_the_configuration_of_the_newest_log_decides_which_nodes_must_be_named() -> None:
     """The survivor that runs the command may not know yet that g was added."""
     with_g = FIVE.with_member(Member("g", "g:9700", voter=True))
     newer = evolve(summary("b", 50), configuration=with_g)
@@ -149,7 +151,7 @@ def test_a_summary_survives_being_exported() -> None:
         to_json(summary("a"))[:-10],
     ],
 )
-def test_what_is_no_summary_is_said_to_be_none(text: str) -> None:
+def test_an_invalid_summary_is_reported_as_such(text: str) -> None:
     with pytest.raises(InvalidArgument, match=r"a\.json is not a recovery summary"):
         from_json(text, "a.json")
 
@@ -167,6 +169,6 @@ def test_a_ticket_is_only_for_logs_that_have_lost() -> None:
 @pytest.mark.parametrize(
     "text", ["", "0123", "0123:7", "0123:7:x", "0123:7:1:1", ":7:1", "a b:1:1"]
 )
-def test_what_is_no_ticket_is_refused(text: str) -> None:
+def test_an_invalid_ticket_is_refused(text: str) -> None:
     with pytest.raises(InvalidArgument):
         Ticket.parse(text)

@@ -1,6 +1,6 @@
 """A service that records when it runs, so that a test can detect two copies at once.
 
-    python -I -S lasting.py DIRECTORY polite|stubborn
+    python -I -S recording_service.py DIRECTORY polite|stubborn
 
 At its start it locks DIRECTORY, which all nodes share. Finding the lock taken is a violation, and
 is recorded. It then writes the time to its own file about every millisecond, so its end is known

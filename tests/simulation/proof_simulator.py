@@ -4,7 +4,7 @@ There are no clients and no failing disks. Instead nodes crash just as a tenure 
 lost, and an operator recovers the cluster from one node. An adversary sends all nodes every
 commitment, every revealed secret and random bytes. Two nodes must never run the services at once.
 
-    python -m tests.simulation.successions SEED     # prints the seed's events
+    python -m tests.simulation.proof_simulator SEED     # prints the seed's events
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Outcome:
     log: list[str] = field(factory=list)
 
 
-class Successions:
+class ProofSimulation:
     def __init__(self, seed: int, nursery: trio.Nursery, outcome: Outcome) -> None:
         self._random = Random(f"successions {seed}")
         self._in_a_row = self._random.random() < IN_A_ROW
@@ -124,7 +124,7 @@ class Successions:
     # Faults.
 
     def _begins(self, node: str, commitment: str) -> None:
-        self._say(f"{node} begins a tenure, pledge {commitment[:8] or 'none'}")
+        self._say(f"{node} begins a tenure, commitment {commitment[:8] or 'none'}")
         self._outcome.begun += 1
         self._leader = node
         if commitment:
@@ -189,7 +189,7 @@ class Successions:
         self._say(f"{name} loses its guard, and then crashes, or not")
         guard = self.services.guards[name]
         assert isinstance(guard, ProvingGuard)
-        guard.cut_off()
+        guard.disconnect()
         self._nursery.start_soon(self._guard_returns, name)
 
     def _lose_guard_and_resign(self, name: str) -> None:
@@ -274,7 +274,7 @@ def newest_configuration(disk: Disk) -> Configuration:
 
 async def _run(seed: int, outcome: Outcome) -> None:
     async with trio.open_nursery() as nursery:
-        simulation = Successions(seed, nursery, outcome)
+        simulation = ProofSimulation(seed, nursery, outcome)
         await simulation.run()
         for name in list(simulation._cluster.up):
             simulation._cluster.crash(name)

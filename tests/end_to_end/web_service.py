@@ -1,7 +1,7 @@
 """A web server that answers with its node's id, and a client that polls it.
 
-    python -I -S serving.py serve
-    python -I -S serving.py ask ADDRESS
+    python -I -S web_service.py serve
+    python -I -S web_service.py ask ADDRESS
 
 The client prints a line for each answer: its time in seconds on CLOCK_BOOTTIME, the node's id and
 the server's pid.

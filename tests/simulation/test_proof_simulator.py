@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import os
 
-from tests.simulation.successions import simulate
+from tests.simulation.proof_simulator import simulate
 
-SEEDS = int(os.environ.get("NEFIA_TEST_SUCCESSIONS", "8"))
+SEEDS = int(os.environ.get("NEFIA_TEST_PROOF_SEEDS", "8"))
 
 
 def test_no_crash_or_datagram_lets_two_nodes_run_the_services() -> None:
     proven = 0
     for seed in range(SEEDS):
         outcome = simulate(seed)
-        replay = f"replay: python -m tests.simulation.successions {seed}"
+        replay = f"replay: python -m tests.simulation.proof_simulator {seed}"
         assert not outcome.violation, f"{outcome.violation}\n{replay}"
         proven += outcome.proven
     assert proven > SEEDS, "services that wait for the time prove nothing of proofs"
