@@ -420,4 +420,4 @@ class _DialledLane:
             await sleep(clock, period_seconds / TICKS_PER_PING)
             silent_seconds = clock.now() - channel.heard_at
             if silent_seconds > SILENT_PINGS * period_seconds:
-                raise Disconnected(f"nothing heard for {silent_seconds:.1f} s")
+                raise Disconnected("it stopped answering")

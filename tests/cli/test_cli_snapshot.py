@@ -213,7 +213,7 @@ class TestRestoring:
         assert [task.number for task in tasks] == list(range(1, 1 + len(tasks)))
         assert cursor
         assert cluster.forwarded == {True}
-        assert not cluster.later, "whoever asks next finds the new epoch's leader"
+        assert not cluster.later, "the next request finds the new epoch's leader"
 
     def test_another_leader_continues_the_restore(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch

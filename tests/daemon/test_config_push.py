@@ -95,7 +95,7 @@ async def test_a_push_and_the_nodes_that_join_afterwards(monkeypatch):
 
 
 @pytest.mark.parametrize("is_pinned", [True, False])
-def test_whoever_invites_cannot_choose_the_operator_key(is_pinned):
+def test_the_inviting_user_cannot_choose_the_operator_key(is_pinned):
     sealed, passphrase = seal_key(ed25519.Ed25519PrivateKey.generate())
     trust = {OPERATOR_PIN: new_files()[OPERATOR_PIN].decode()} if is_pinned else {}
     with pytest.raises(Permission, match="does not trust"):

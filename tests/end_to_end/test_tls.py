@@ -63,7 +63,7 @@ def renew(daemon: Daemon, workdir: Path, *, ca: bytes, recipe: str, hup: bool) -
     write(workdir / f"{daemon.node_id}-tls", bake(recipe, daemon.node_id), ca=ca)
     if hup:
         os.kill(daemon.pid, signal.SIGHUP)
-    until(lambda: loaded(daemon) > before, f"{daemon.node_id} takes up its certificates")
+    until(lambda: loaded(daemon) > before, f"{daemon.node_id} loads its certificates")
 
 
 def test_a_cluster_fails_over_and_gets_another_ca(secured: Cluster, workdir: Path) -> None:

@@ -35,7 +35,7 @@ EXPECTED = (
     Attempt("a token whose hour is over", "it has expired"),
     Attempt("a thief of a token, who is quick", IN),
     Attempt("the right machine behind the thief", "used already, by another machine"),
-    Attempt("the right machine, invited anew", IN),
+    Attempt("the right machine, invited again", IN),
     Attempt("the thief, once that is added", "were revoked"),
     Attempt("another machine with a used token", "nothing listens there"),
     Attempt("a present member's name", "node-2 is a member of this cluster"),

@@ -39,7 +39,7 @@ STATE_MUTANTS = (
     ),
     Mutant(
         NUMBER,
-        "a command that failed is tried again when the state is made anew",
+        "a command that failed is tried again when the state is rebuilt",
         "nefia/node/replication/applier.py",
         "machine.apply(entry.index, changes, self._failing.get(entry.index))",
         "machine.apply(entry.index, changes)",

@@ -61,7 +61,7 @@ STORAGE_MUTANTS = (
     ),
     Mutant(
         15,
-        "what was never synced is not written anew",
+        "unsynced entries are not rewritten",
         LOG_FILES,
         "            kept = in_use[:-1] if self.corruption is None else []\n"
         "            spans = log.spans(log.first_in(in_use[-1].number) if kept else "

@@ -83,7 +83,7 @@ async def test_without_a_leader_a_member_fills_the_gap_of_the_only_electable_nod
     await trio.sleep(2)  # Otherwise n2 would copy the last entry at its start, and could lead.
     await cluster.start("n1")
     await cluster.until(lambda: "n1" in cluster.failures)
-    assert isinstance(cluster.failures["n1"], DataDamaged), "it reads its log anew"
+    assert isinstance(cluster.failures["n1"], DataDamaged), "it rereads its log"
     await cluster.start("n1")
     assert await cluster.new_leader() == "n1"
     assert len(tasks(cluster, "n1")) == 21

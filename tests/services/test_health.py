@@ -122,6 +122,7 @@ def test_a_node_that_lacks_a_program_or_a_script_is_ineligible() -> None:
     def why(*run: str) -> str:
         return why_unreadable([CommandConfig(name="app", run=run)])
 
+    assert why("/etc/passwd").endswith("cannot be run without chmod +x")
     assert why("/no/app") == "/no/app, which run of app needs, cannot be run"
     assert why("sh", "-e", "/no/app.sh") == "/no/app.sh, which run of app needs, does not exist"
     assert why("sh", __file__) == why("sh", "-c", "/not/yet") == why("env", "/not/yet") == ""

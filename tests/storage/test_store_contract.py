@@ -455,7 +455,7 @@ async def test_a_missing_end_is_noticed(backend: Backend) -> None:
     assert isinstance(stored.corruption, Amnesia)
     await store.write(Write(1, hard_state=HardState(2)))
     store = await reopened(backend, store)
-    assert (await contents(store)).corruption is None, "whoever has noted it goes on from there"
+    assert (await contents(store)).corruption is None, "a node that has recorded it continues"
     await store.close()
 
 

@@ -112,7 +112,7 @@ def trusted_paths(config: Config) -> Iterator[tuple[str, Path]]:
     yield "state_dir", config.state_dir.absolute()
     yield "cluster.data_dir", config.data_dir.absolute()
     if config.cluster.tls_enabled and config.cluster.tls_ca_file:
-        # Whoever adds a CA can become the leader, and so make the other nodes run commands.
+        # Anyone who adds a CA can become the leader, and so make the other nodes run commands.
         yield "cluster.tls_ca_file", config.cluster.tls_ca_file.absolute()
     for number, service in enumerate(config.services):
         if isinstance(service, WireguardConfig):

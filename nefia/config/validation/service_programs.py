@@ -62,7 +62,8 @@ def missing_programs(services: Iterable[ServiceConfig]) -> list[str]:
         for key, line in _needed_lines(service):
             needs = f"which {key} of {service.name} needs"
             if not shutil.which(line[0]):
-                found.append(f"{line[0]}, {needs}, cannot be run")
+                why = " without chmod +x" if os.path.isfile(line[0]) and "/" in line[0] else ""
+                found.append(f"{line[0]}, {needs}, cannot be run{why}")
             elif (script := _script_of(line)) and not os.path.exists(script):
                 found.append(f"{script}, {needs}, does not exist")
     return list(dict.fromkeys(found))

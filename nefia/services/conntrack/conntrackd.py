@@ -128,7 +128,7 @@ Sync {{
   Multicast {{
     IPv{link.group.version}_address {link.group}
     Group {PORT}
-    # Its index is {link.index}: one that is made anew has to be joined anew.
+    # Its index is {link.index}: a recreated link has to be joined again.
     Interface {link.interface}
     {source}
     SndSocketBuffer {BUFFER_BYTES}
