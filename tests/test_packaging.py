@@ -19,7 +19,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from nefia import __version__
-from tests import ROOT
+from tests import PLAIN_FILES, ROOT
 from tools import manual
 
 PACKAGING = ROOT / "packaging"
@@ -63,7 +63,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     place = tmp_path_factory.mktemp("packaging")
     run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", place, cwd=ROOT)
     with tarfile.open(place / f"nefia-{__version__}.tar.gz") as sdist:
-        sdist.extractall(place, filter="data")
+        sdist.extractall(place, **PLAIN_FILES)
     source = place / f"nefia-{__version__}"
     run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", place, cwd=source)
     environment = place / "environment"

@@ -15,6 +15,7 @@ from nefia.state import codec
 from nefia.state.machine import Machine
 from nefia.storage.snapshot import backup
 from nefia.storage.wal.log_files import DIRECTORY, LogFiles
+from tests import PLAIN_FILES
 from tests.end_to_end.cluster import all_tasks
 from tests.releases import FIXTURES
 from tests.releases.record import TAIL_QUEUES
@@ -29,7 +30,7 @@ _INSTANT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 
 def unpack(release, directory):
     with tarfile.open(FIXTURES / release / "cluster.tar.xz") as archive:
-        archive.extractall(directory, filter="data")
+        archive.extractall(directory, **PLAIN_FILES)
 
 
 def answers(release):

@@ -46,8 +46,9 @@ MAX_DEPTH = 32
 """The deepest nesting that is parsed. nefia.yaml needs far less."""
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SPACE = "[ \t\u00a0\u2007\u202f]"
+# Before Python 3.11.5, a possessive quantifier on a group matches too much. Debian 12 has 3.11.2.
 _AROUND_KEY = re.compile(
-    rf"^(?:(?!\t){_SPACE})*+(?:-{_SPACE}++)*+(?:[\w.<-]++:{_SPACE}++)?"
+    rf"^(?:(?!\t){_SPACE})*(?:-{_SPACE}++)*(?:[\w.<-]++:{_SPACE}++)?"
     rf"|(?<!{_SPACE}){_SPACE}++(?=\r?$)",
     re.MULTILINE,
 )
