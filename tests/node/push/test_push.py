@@ -34,7 +34,6 @@ async def machines(nursery, open_directory, monkeypatch):  # noqa: F811
         return function(*arguments)
 
     monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
-    monkeypatch.setattr("nefia.daemon.statements._in_thread", without_thread)
     return Machines(nursery, open_directory)
 
 
