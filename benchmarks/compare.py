@@ -1,15 +1,15 @@
-"""Compare write throughput with the last release, etcd and PySyncObj, interleaved round by round.
+"""Compare write throughput with the last release and with other systems, interleaved round by round.
 
-    python -m benchmarks.compare [--rounds 3] [--only nefia,release] [--directory DIRECTORY]
+    python -m benchmarks.compare [--rounds 5] [--only nefia,release] [--commit COMMIT]...
 
-`nefia` is this checkout, and `release` is installed from git history. The last column compares each
-system with the first within each round, which cancels most of a machine's drift.
+`nefia` is this checkout. `release` and each `--commit` are installed from git history. The last
+columns divide each system's figures by those of the first system in the same round, which cancels
+most of a machine's drift.
 """
 
 from __future__ import annotations
 
 import argparse
-import statistics
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable
@@ -23,6 +23,7 @@ from benchmarks.measure import HEADERS, Cluster, Figures, machine, measure, medi
 from benchmarks.measure import table as markdown
 from benchmarks.nefia_cluster import NefiaCluster
 from benchmarks.peers.etcd import EtcdCluster
+from benchmarks.peers.hashicorp import HashicorpCluster
 from benchmarks.peers.pysyncobj import PySyncObjCluster
 from nefia.cli.bench.load import LoadPlan
 from tests.releases import RELEASES
@@ -31,8 +32,8 @@ PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=3.0)
 PLANS = (
     LoadPlan(in_flight=1, count=2_000),
-    LoadPlan(in_flight=64, count=20_000),
-    LoadPlan(in_flight=256, count=20_000),
+    LoadPlan(in_flight=64, count=40_000),
+    LoadPlan(in_flight=256, count=40_000),
 )
 TUNED_TICK_SECONDS = 0.001
 TUNED_APPEND_SECONDS = 0.002
@@ -53,6 +54,7 @@ PEERS = {
     f"release {RELEASES[-1]}": Peer(partial(NefiaCluster, release=RELEASES[-1])),
     "TLS: nefia": Peer(partial(NefiaCluster, tls=True)),
     "etcd": Peer(EtcdCluster, EtcdCluster.missing),
+    "hashicorp/raft": Peer(HashicorpCluster, HashicorpCluster.missing),
     "PySyncObj (no sync)": Peer(PySyncObjCluster, PySyncObjCluster.missing),
     "PySyncObj, short ticks (no sync)": Peer(
         partial(
@@ -74,13 +76,15 @@ def one_round(peer: Peer, directory: Path, seconds: float) -> list[Figures]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", help=f"some of: {', '.join(PEERS)}; the first letters will do")
+    parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--seconds", type=float, default=10.0, help="of one measurement, at most")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
     options = parser.parse_args()
     wanted = tuple((options.only or "").split(","))
     peers = {name: peer for name, peer in PEERS.items() if name.startswith(wanted)}
+    peers |= {commit: Peer(partial(NefiaCluster, release=commit)) for commit in options.commit}
     for name, peer in list(peers.items()):
         if missing := peer.missing():
             print(f"Without {name}: {missing}\n")
@@ -106,9 +110,10 @@ def report(found: dict[str, list[Figures]]) -> str:
         middle = median(rounds)
         rates = [each.changes_per_second for each in rounds]
         spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        ratios = (rate / each.changes_per_second for rate, each in zip(rates, first, strict=True))
-        rows.append([name, *middle.row(), spread, statistics.median(ratios)])
-    return markdown(["", *HEADERS, "changes/s, all rounds", "times the first"], rows)
+        ratios = median([each.divided_by(base) for each, base in zip(rounds, first, strict=True)])
+        compared = ratios.changes_per_second, ratios.p50_ms, ratios.cpu_seconds
+        rows.append([name, *middle.row(), spread, *compared])
+    return markdown(["", *HEADERS, "changes/s, all rounds", "x changes/s", "x p50", "x CPU"], rows)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import platform
 import socket
@@ -61,6 +62,9 @@ class Figures:
     def row(self) -> tuple[float, ...]:
         """Return the figures in the order of `HEADERS`."""
         return astuple(self)
+
+    def divided_by(self, base: Figures) -> Figures:
+        return Figures(*map(operator.truediv, self.row(), base.row()))
 
 
 HEADERS = ("changes/s", "p50 ms", "p99 ms", "max ms", "CPU s", "client CPU s")

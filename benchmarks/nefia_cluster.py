@@ -109,7 +109,9 @@ class NefiaCluster(Opened):
         raise AssertionError(f"{missing()} requests are missing still")
 
     def connect(self, payload_bytes: int) -> tuple[socket.socket, Exchange]:
-        pushes = Pushes(QUEUE, payload_bytes, batch=1, forward=False)
+        """Each write pushes one task that is ready at once."""
+        start = b'{"action":"queue_push","seq":%%d,"queue":"%b",' % QUEUE.encode()
+        line = start + b'"payload":"%b"}\n' % (b"x" * payload_bytes)
         connection = socket.socket(socket.AF_UNIX)
         connection.connect(str(self.leader.socket))
-        return connection, Calls(pushes.line())
+        return connection, Calls(line.__mod__)
