@@ -147,17 +147,47 @@ def test_it_ends_by_itself(host: Host) -> None:
 
 
 @needs_hosts
-def test_a_stop_between_the_look_at_the_clock_and_the_message_gains_nothing(host: Host) -> None:
-    """The message would otherwise open the port for a whole lease, after its end."""
-    late = """
-end = now() + 5
-times = iter([end - 5, end + 1])
+@pytest.mark.parametrize(("stopped", "timeout"), [(1001, None), (600, 399)])
+def test_a_stop_between_the_look_at_the_clock_and_the_message_gains_nothing(
+    host: Host, stopped: int, timeout: int | None
+) -> None:
+    """The message would otherwise prolong the lease by the stop, which may exceed the budget."""
+    late = f"""
 from nefia.guard.linux import nftables
-nftables.boottime = lambda: next(times)
-lease.renew(end)
+times = iter([0])
+nftables.boottime = lambda: next(times, {stopped})
+lease.renew(1000)
 """
     perform(host, late)
-    assert element(host) is None
+    assert (element(host) or {}).get("timeout") == timeout
+
+
+@needs_hosts
+def test_a_guard_that_is_always_slow_shortens_the_lease_and_keeps_it(host: Host) -> None:
+    slow = """
+import itertools
+from nefia.guard.linux import nftables
+nftables.boottime = itertools.count(0, 10).__next__
+lease.renew(1000)
+print(nftables.boottime() - 10)
+"""
+    arrival = int(perform(host, slow))
+    found = element(host)
+    assert found
+    assert 980 <= arrival + found["timeout"] <= 1000
+
+
+@needs_hosts
+def test_no_timeout_is_shorter_than_a_tick(host: Host) -> None:
+    """Older kernels round it down to none, and keep the element. This kernel may not show that."""
+    program = """
+from nefia.guard.linux import nftables
+nftables.boottime, sent = lambda: 0, []
+lease._netlink.request = sent.append
+lease.renew(0.009)
+assert sent == [lease.messages.silence]
+"""
+    perform(host, program)
 
 
 @needs_hosts

@@ -23,6 +23,13 @@ FENCING_MUTANTS = (
         FENCING + "test_the_lease_silences_the_addresses_and_without_it_they_answer",
     ),
     _mutant(
+        "a delayed renewal prolongs the nftables lease",
+        "nefia/guard/linux/nftables.py",
+        "if boottime() <= arrival + LATE_SECONDS:",
+        "if boottime() < self._end:",
+        "tests/guard/test_kernel_lease.py",
+    ),
+    _mutant(
         "an address has no short lifetime",
         NETLINK,
         "_LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime, 0)",

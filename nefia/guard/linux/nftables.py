@@ -30,6 +30,10 @@ from nefia.guard.linux.syscalls import boottime
 
 NEVER = float("-inf")
 MILLISECONDS = 1000
+TICK_SECONDS = 0.01
+"""The kernel's longest tick. Before Linux 6.12, a shorter timeout may mean "never"."""
+LATE_SECONDS = 0.01
+"""A renewal is repeated if its delay has prolonged the kernel's lease by more than this."""
 
 INET, ARP = 1, 3
 """Families of tables."""
@@ -243,7 +247,7 @@ class Lease:
 
         Raises OSError where the kernel has no nftables, or does not allow it.
         """
-        milliseconds = self._milliseconds_left()
+        milliseconds = self._milliseconds_after(boottime())
         self._make_with(
             self.messages.renew(milliseconds) if milliseconds else self.messages.silence
         )
@@ -269,17 +273,22 @@ class Lease:
         """Send the table and its lease as one batch: between two, the table would drop packets."""
         self._netlink.request(self.messages.make[: -len(BATCH_END)] + lease[len(BATCH_BEGIN) :])
 
-    def _milliseconds_left(self) -> int:
-        remaining = self._end - boottime()
-        return int(remaining * MILLISECONDS) if remaining > 0 else 0
+    def _milliseconds_after(self, when: float) -> int:
+        remaining = self._end - when
+        return int(remaining * MILLISECONDS) if remaining > TICK_SECONDS else 0
 
     def _apply(self) -> None:
-        milliseconds = self._milliseconds_left()
-        if milliseconds > 0:
+        """The kernel counts a timeout from its arrival, which this process may be slow to cause.
+
+        Each further attempt allows for twice the delay, until nothing is left of the lease.
+        """
+        allowance = 0.0
+        while milliseconds := self._milliseconds_after(arrival := boottime() + allowance):
             self._send(self.messages.renew(milliseconds))
-        if milliseconds == 0 or boottime() >= self._end:
-            # The clock is read again in case this process was stopped after the first reading.
-            self.silence()
+            if boottime() <= arrival + LATE_SECONDS:
+                return
+            allowance = 2 * allowance or LATE_SECONDS
+        self.silence()
 
     def _send(self, content: bytes | bytearray) -> None:
         try:
