@@ -66,3 +66,14 @@ def memory_kib(pid: int) -> int:
 
 def open_files(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
+
+
+def rollup_kib(pid: int, field: str) -> int:
+    """Return a field of /proc/PID/smaps_rollup, such as Pss."""
+    with open(f"/proc/{pid}/smaps_rollup") as rollup:
+        return next(int(line.split()[1]) for line in rollup if line.startswith(f"{field}:"))
+
+
+def anonymous_kib(pid: int) -> int:
+    """Return the memory that is not a file's, which is where a leak shows."""
+    return rollup_kib(pid, "Pss_Anon")
