@@ -13,6 +13,7 @@ SENTENCES = {
     "founded": "{node} created the cluster ({detail})",
     "elected": "{node} was elected leader ({detail})",
     "transfer": "switchover to {node} {detail}",
+    "resigned": "{node} resigned as leader: {detail}",
     "added": "{node} was added ({detail})",
     "promoted": "{node} became a voter ({detail})",
     "moved": "{node} changed its address ({detail})",

@@ -9,6 +9,7 @@ from msgspec import Raw, Struct
 
 from nefia.admin.parameters import json_bytes
 from nefia.base.text import format_instant
+from nefia.state.cluster.failover import detail_of
 from nefia.state.limits import MAX_ANSWER_BYTES
 from nefia.state.records import Event, QueueRates, QueueStats, Session, Task, TaskState
 from nefia.state.watch_events import WatchEvent
@@ -25,7 +26,7 @@ def event_view(event: Event) -> dict[str, Any]:
         "node_id": event.node_id,
         "term": event.term,
         "index": event.index,
-        "detail": event.detail,
+        "detail": detail_of(event),
         "reason": event.reason,
         "asked_by": event.asked_by,
     }

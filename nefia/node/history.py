@@ -16,8 +16,8 @@ from nefia.state.limits import MAX_DETAIL_CHARACTERS, MAX_REASON_CHARACTERS
 
 ELECTED = "elected"
 TRANSFER = "transfer"
-FAILOVER = "failover"
-"""The services have moved to this leader (`node.placement.failovers`)."""
+RESIGNED = "resigned"
+"""The previous leader has given up the leadership without a switchover. The detail says why."""
 SERVICE = "service"
 SERVICES_RUNNING = "services_running"
 SERVICE_FAILED = "service_failed"

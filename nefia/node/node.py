@@ -54,6 +54,7 @@ from nefia.node.placement.fence_proofs import FenceProofs
 from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.placement.member_health import HealthReport, MemberHealth
+from nefia.node.placement.resignations import Resignations
 from nefia.node.placement.services import LeaderServices
 from nefia.node.replication.applier import Applier
 from nefia.node.replication.forwarding import (
@@ -304,7 +305,10 @@ class Node:
         self.failovers = FailoverRecorder(
             self.history, self.member_health, lambda: self.services, mesh.ask
         )
-        self.transfers = LeadershipTransfer(replica, clock, self.history, lambda: self.services)
+        self._resignations = Resignations(self.history, self.member_health, mesh.ask)
+        self.transfers = LeadershipTransfer(
+            replica, clock, self.history, lambda: self.services, self._resignations.note
+        )
         self.placement = LeaderPlacement(self.transfers, self.member_health)
         self.fence_proofs = FenceProofs(replica, clock)
 
@@ -325,6 +329,7 @@ class Node:
             REPORT: self._address_recorder.answer,
             b"\x10": _at_once(self.member_health.answer),
             b"\x11": _at_once(lambda _, request: self.failovers.answer(request)),
+            b"\x13": _at_once(lambda _, request: self._resignations.answer(request)),
         }
         """The protocols between members, by the first byte of their requests, which is the tag in
         their codec. The daemon adds those of a push. Any other request is a forwarded one."""
@@ -368,17 +373,18 @@ class Node:
                 nursery.start_soon(self._housekeeping.set_retention)
                 nursery.start_soon(self.limiter.lead)
                 nursery.start_soon(self._reconciler.run)
-                nursery.start_soon(self._write_history)
+                nursery.start_soon(self._write_history, term, nursery)
                 nursery.start_soon(self.history.record_repairs)
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
-                nursery.start_soon(self.failovers.record, term)
         finally:
             _log.info("leadership_ends", term=term)
 
-    async def _write_history(self) -> None:
+    async def _write_history(self, term: int, nursery: trio.Nursery) -> None:
         await self.history.run()
+        await self._resignations.record(term)
+        nursery.start_soon(self.failovers.record, term)
         await self.health_events.report()
 
     async def leave(self) -> None:

@@ -30,6 +30,10 @@ from nefia.raft.timing import (
 REMOVED_TIMEOUTS = 10
 """A node that was told of its removal campaigns again after this many heartbeat timeouts."""
 
+NO_LEADER, NOTHING_HEARD = "no leader is known", "nothing heard"
+TRANSFERRED = "{} transferred the leadership"
+"""The reasons for a campaign by which the history's readers tell how a leadership has ended."""
+
 if TYPE_CHECKING:
     from nefia.raft.core import Raft
 
@@ -161,10 +165,10 @@ class Election:
         """Why this node campaigns, as a clause for users."""
         raft = self._raft
         if raft.leader_id is None:
-            return "no leader is known"
+            return NO_LEADER
         if self.leader_lost:
             return f"the process of {raft.leader_id} has ended"
-        return f"nothing heard from {raft.leader_id} for {raft.now - raft.heard_at:.2f} s"
+        return f"{NOTHING_HEARD} from {raft.leader_id} for {raft.now - raft.heard_at:.2f} s"
 
     # The candidate's side.
 
@@ -257,9 +261,7 @@ class Election:
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
         if message.sender == self._raft.leader_id and self.may_campaign:
-            self._raft.become_candidate(
-                f"{message.sender} transferred the leadership", transfer=True
-            )
+            self._raft.become_candidate(TRANSFERRED.format(message.sender), transfer=True)
 
     # The voter's side. Non-members are answered too, because they may have a newer configuration
     # than this node (4.1).

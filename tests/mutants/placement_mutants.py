@@ -131,7 +131,7 @@ PLACEMENT_MUTANTS = (
         NUMBER,
         "services: a late heartbeat shortens the downtime",
         "nefia/node/placement/failovers.py",
-        "(max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings))",
+        "max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)",
         "min(e.now_ms - e.seen_ms for e in sightings)",
         (f"{NODE}failover_record.py",),
         simulated=False,

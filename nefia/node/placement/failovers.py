@@ -8,7 +8,6 @@ downtime counts from the last heartbeat that any member received from it.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -22,7 +21,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_instant
 from nefia.node.history import (
     ELECTED,
-    FAILOVER,
+    RESIGNED,
     RETRY_SECONDS,
     SERVICES_RUNNING,
     TRANSFER,
@@ -30,6 +29,8 @@ from nefia.node.history import (
 )
 from nefia.node.placement.member_health import MemberHealth
 from nefia.node.placement.services import LeaderServices
+from nefia.raft.election import NO_LEADER, NOTHING_HEARD
+from nefia.state.cluster.failover import FAILOVER, Failover, detail_of, facts_of
 from nefia.state.codec import Codec, Malformed
 from nefia.state.limits import MAX_TIME_MS
 from nefia.state.records import Event
@@ -40,11 +41,8 @@ PATIENCE_SECONDS = 60.0
 """If the services do not all run this long after their start, the record is written anyway."""
 MAX_MESSAGE_BYTES = 256
 
-_CAUSES = {"nothing heard": "no heartbeat", "no leader is known": "leadership was lost"}
+_CAUSES = {NOTHING_HEARD: "no heartbeat", NO_LEADER: "leadership was lost"}
 """Replaces the reasons for an election (`Election.reason`) that begin with these words."""
-_DOWN = "services down"
-_DETAIL = re.compile(rf"(\S+) to \S+: .*?(?:; {_DOWN} ([0-9]+\.[0-9]+) s)?", re.DOTALL)
-"""The sentence is also the stored format, from which `facts_of` reads. It must not be reworded."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -171,7 +169,7 @@ class FailoverRecorder:
         event = _newest(self._events(), FAILOVER)
         if event is None:
             return None
-        return {"at": format_instant(event.utc_ms), **facts_of(event), "detail": event.detail}
+        return {"at": format_instant(event.utc_ms), **facts_of(event), "detail": detail_of(event)}
 
     def _events(self) -> list[Event]:
         return self._replica.applier.machine.history_after(0)
@@ -191,11 +189,11 @@ class FailoverRecorder:
         is_up = term in self._sightings
         sightings = await self._collect(term, self._sightings[term].at if is_up else None)
         node_id = self._replica.raft.node_id
-        detail = describe(self._events(), sightings, node_id, term, [] if is_up else down)
-        if detail is None:
+        failover = describe(self._events(), sightings, node_id, term, [] if is_up else down)
+        if failover is None:
             return
-        _log.warning("failover", summary=detail)
-        while not await self._history.record(FAILOVER, node_id, detail):
+        _log.warning("failover", summary=failover.sentence(node_id))
+        while not await self._history.record(FAILOVER, node_id, failover.encode()):
             await sleep(self._clock, RETRY_SECONDS)
             if (last := _newest(self._events(), FAILOVER)) and last.term == term:
                 return  # It was committed after all.
@@ -241,7 +239,7 @@ class FailoverRecorder:
 
 def describe(
     events: Sequence[Event], sightings: Sequence[LastSeen], to: str, term: int, down: Sequence[str]
-) -> str | None:
+) -> Failover | None:
     """Return the record of the leader `to` of `term`, or None if no services have moved to it.
 
     `down` are the services that do not run yet.
@@ -256,44 +254,39 @@ def describe(
     old_term, old = max(leaders)
     if old == to and not sightings:
         return None  # The daemon has only restarted.
-    downtime = _downtime(sightings) if sightings else "for an unknown time"
-    outcome = f"{_DOWN} {downtime}"
-    if down:
-        outcome = f"still down{f' after {downtime}' if sightings else ''}: {', '.join(down)}"
-    return f"{old} to {to}: {_cause(events, old_term)}; {outcome}"
+    return Failover(
+        old=old,
+        cause=_cause(events, old_term),
+        downtime_ms=_downtime_ms(sightings) if sightings else None,
+        down=", ".join(down),
+    )
 
 
-def _downtime(sightings: Sequence[LastSeen]) -> str:
+def _downtime_ms(sightings: Sequence[LastSeen]) -> int:
     """A member that was partitioned saw the services too early, and one that was frozen read its
     last heartbeat too late. Neither can make `seen_ms` or `now_ms` too large."""
     sightings = [each for each in sightings if each.is_exact] or sightings
-    seconds = (max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)) / 1000
-    return f"{seconds:.{2 if seconds < 1 else 1}f} s"
+    return min(max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings), MAX_TIME_MS)
 
 
 def _cause(events: Sequence[Event], old_term: int) -> str:
     """Return why the leadership of `old_term` has ended, and any later one that failed."""
     causes: list[str] = []
     term, is_planned = old_term, False
+    resignations = {each.term: each.detail for each in events if each.kind == RESIGNED}
     for event in events:
         if event.kind == TRANSFER and event.term == term:
             is_planned = True
             if not causes:
                 causes.append(f"switchover ({event.reason})" if event.reason else "switchover")
         elif event.kind == ELECTED and event.term > term:
-            if not is_planned:
+            if event.term in resignations:
+                causes.append(f"resignation ({resignations[event.term]})")
+            elif not is_planned:
                 known = (it for start, it in _CAUSES.items() if event.detail.startswith(start))
                 causes.append(next(known, event.detail))
             term, is_planned = event.term, False
     return ", then ".join([*dict.fromkeys(causes)][:2]) or "no heartbeat"
-
-
-def facts_of(event: Event) -> dict[str, Any]:
-    """Return the nodes and the downtime of a record. The downtime is None if it is not known."""
-    found = _DETAIL.fullmatch(event.detail)
-    old, seconds = found.groups() if found else ("", None)
-    downtime_ms = None if seconds is None else round(min(float(seconds) * 1000, MAX_TIME_MS))
-    return {"from": old, "to": event.node_id, "downtime_ms": downtime_ms}
 
 
 def _newest(events: Sequence[Event], kind: str) -> Event | None:

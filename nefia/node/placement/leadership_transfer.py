@@ -39,6 +39,8 @@ class LeadershipTransfer:
     clock: NodeClock
     history: EventRecorder
     services: Callable[[], LeaderServices]
+    note_reason: Callable[[str], None]
+    """Keeps the reason for the successor, in case its event is not committed."""
 
     async def transfer(
         self, to: str | None, reason: str = "", *, leaves: bool = False
@@ -57,10 +59,9 @@ class LeadershipTransfer:
         with self.clock.deadline_scope(asked + RECORD_SECONDS):
             await self.history.record(TRANSFER, to or "", f"from {raft.node_id}", reason)
         self.replica.require_leader()
-        recorded = self.clock.now()
-        async with services_stopped(
-            self.replica, self.services(), reason or "leadership is transferred"
-        ):
+        recorded, why = self.clock.now(), reason or "leadership is transferred"
+        self.note_reason(why)
+        async with services_stopped(self.replica, self.services(), why):
             stopped = self.clock.now()
             to = to or self._successor(enough)
             phases = await self._run_transfer(to, LEAVING_SECONDS if leaves else TRANSFER_SECONDS)

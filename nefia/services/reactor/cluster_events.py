@@ -19,10 +19,10 @@ from nefia.base.text import format_instant
 from nefia.node import history
 from nefia.node.monitors.state_limit import MEMORY_LOW, STATE_FULL
 from nefia.node.node import Node
-from nefia.node.placement.failovers import facts_of
 from nefia.raft.configuration import ADDED, MOVED, PROMOTED, RECOVERED, REMOVED
 from nefia.services.interface import Tenure
 from nefia.services.reactor.events import OWN_TYPE_PREFIX, HostEvent
+from nefia.state.cluster.failover import FAILOVER, detail_of, facts_of
 from nefia.state.cluster.service_lease import OWN_PREFIX
 from nefia.state.commands import Remember
 from nefia.state.machine import Machine
@@ -30,7 +30,7 @@ from nefia.state.records import Event, Refusal
 
 TYPES = {
     history.ELECTED: ("leader_changed", "warning"),
-    history.FAILOVER: ("failover", "warning"),
+    FAILOVER: ("failover", "warning"),
     history.SERVICES_RUNNING: ("services_running", "info"),
     history.SERVICE_FAILED: ("service_failed", "error"),
     **dict.fromkeys((ADDED, PROMOTED, MOVED, REMOVED, RECOVERED), ("members_changed", "info")),
@@ -66,13 +66,13 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
         "at": format_instant(line.utc_ms),
         "term": line.term,
         "kind": line.kind,
-        "detail": line.detail,
+        "detail": detail_of(line),
         "reason": line.reason,
         "asked_by": line.asked_by,
     }
     if line.kind == history.SERVICE_FAILED:
         data["service"] = line.detail.partition(" ")[0]
-    elif line.kind == history.FAILOVER:
+    elif line.kind == FAILOVER:
         data |= facts_of(line)
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)
