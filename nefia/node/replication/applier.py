@@ -54,6 +54,8 @@ class Applier:
         self.failed = trio.Event()
         self.committed_index = machine.applied_index
         """The index of the newest entry that the core has emitted."""
+        self.applied_bytes = 0
+        """The size of the entries that this process has applied, including replayed ones."""
         self._failing: dict[int, int] = {}
         """The position of the change that is known to fail, by entry index."""
         self._proposed: dict[int, _Proposed] = {}
@@ -104,6 +106,7 @@ class Applier:
         try:
             for entry in entries:
                 self.apply_to(self.machine, entry)
+                self.applied_bytes += entry.size_bytes
         except CommandFailed as failure:
             self.fail(failure)
             return
