@@ -22,7 +22,8 @@ from trio.abc import Stream
 from nefia.net.channel import RECEIVE_BYTES
 from nefia.tls.credentials import load_credentials
 from nefia.tls.keystore import TlsFiles
-from nefia.tls.network import TlsStream, tls_context
+from nefia.tls.network import tls_context
+from nefia.tls.stream import TlsStream
 from tests.tls.certificates import bake, write
 
 CHUNK_BYTES = 256 * 1024

@@ -397,7 +397,7 @@ class _Connection:
 
     def _send_now(self) -> None:
         """Send without waiting, and leave to `_write` what the kernel does not take."""
-        del self._lines_out[: send_now(self._stream, [self._lines_out])]
+        self._lines_out[:] = send_now(self._stream, bytes(self._lines_out)) or b""
         if not self._lines_out:
             answered, self._answered = self._answered, 0
             self._mark_sent(answered)

@@ -12,7 +12,7 @@ import os
 import socket
 import ssl
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -177,22 +177,24 @@ class HandshakeLimiter:
                 self._pending.remove(scope)
 
 
-# Fast paths for plain sockets.
+# Fast paths.
 
 
-def send_now(stream: Stream, parts: Sequence[bytes | bytearray]) -> int:
-    """Write `parts` to the socket without waiting, and return how many bytes the kernel took.
+def send_now(stream: Stream, data: bytes) -> bytes | None:
+    """Send without waiting. Return None if all was sent, or else what to give to `send_all`.
 
     Waking a task to send would cost a round of trio's loop, about 50 us, which adds to the latency
-    of a write. The caller must know that no other task is sending. The result is 0 for TLS and
-    memory streams, for a full socket, and for a broken one, whose error the next `send_all` raises.
+    of a write. The caller must know that no other task is sending. Nothing is sent on a memory
+    stream, a full socket, or a broken one, whose error `send_all` raises. A stream that wraps
+    another may have this function as a method, and its result may be empty.
     """
     if type(stream) is not trio.SocketStream:
-        return 0
+        method: Callable[[bytes], bytes | None] | None = getattr(stream, "send_now", None)
+        return method(data) if method else data
     try:
-        return os.writev(stream.socket.fileno(), parts)
+        return data[os.write(stream.socket.fileno(), data) :] or None
     except OSError:
-        return 0
+        return data
 
 
 async def receive(stream: Stream, most_bytes: int) -> bytes | bytearray:

@@ -155,7 +155,6 @@ class Channel:
         self._clock = clock
         self._reader = FrameReader(max_frame_bytes)
         self._queue: list[bytes] = []
-        """Alternating headers and bodies, so that a body is not copied before it is written."""
         self._queue_bytes = 0
         self._posted = trio.Event()
         self._written = trio.Event()
@@ -204,19 +203,14 @@ class Channel:
     def post(self, kind: FrameKind, body: bytes = b"") -> bool:
         """Send a frame now, or queue it for `write_loop`. Return False if the queue is full."""
         size_bytes = FRAME_OVERHEAD_BYTES + len(body)
-        if (
-            self._queue_bytes + size_bytes > MAX_QUEUE_BYTES
-            or len(self._queue) >= 2 * MAX_QUEUE_FRAMES
-        ):
+        if self._queue_bytes + size_bytes > MAX_QUEUE_BYTES or len(self._queue) >= MAX_QUEUE_FRAMES:
             return False
-        frame = (header(kind, body), body)
+        frame = header(kind, body) + body
         if not (self._queue or self._writing):
-            sent_bytes = send_now(self._stream, frame)
-            if sent_bytes == size_bytes:
+            if (rest := send_now(self._stream, frame)) is None:
                 return True
-            if sent_bytes:
-                frame = (b"".join(frame)[sent_bytes:], b"")
-        self._queue += frame
+            frame = rest
+        self._queue.append(frame)
         self._queue_bytes += size_bytes
         self._posted.set()
         return True

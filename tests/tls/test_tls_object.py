@@ -12,9 +12,11 @@ import pytest
 import trio
 import trio.testing
 
+from nefia.tls.connection import RECORD_BYTES, TlsObject
 from nefia.tls.credentials import load_credentials
-from nefia.tls.network import RECORD_BYTES, TlsObject, TlsStream, tls_context
+from nefia.tls.network import tls_context
 from nefia.tls.openssl import SSL
+from nefia.tls.stream import TlsStream
 from tests.tls.certificates import RECIPES, bake, signer, spoiled, write
 
 
@@ -326,3 +328,58 @@ def test_changed_bytes_are_noticed(context: SSL.Context, place: int) -> None:
         wire.server.read(1000)
     with pytest.raises(ssl.SSLError, match="TLS has failed"):
         wire.server.read(1000)
+
+
+async def over_sockets(context: SSL.Context) -> Pair:
+    """Return a pair that has exchanged a message, and so takes the shortcuts from now on."""
+    pair = await shaken(wrapped(context, *map(trio.SocketStream, trio.socket.socketpair())))
+    for sender, receiver in (pair, pair[::-1]):
+        await sender.send_all(b"hello")
+        assert await receiver.receive_some(100) == b"hello"
+    return pair
+
+
+async def test_what_a_full_socket_does_not_take_is_sent_first_later(context: SSL.Context) -> None:
+    near, far = await over_sockets(context)
+    sent, received = bytearray(), bytearray()
+    for number in range(1000):
+        message = bytes([number % 251]) * 10_001
+        sent += message
+        if (rest := near.send_now(message)) is not None:
+            break
+    assert (number > 0, rest) == (True, b"")
+    assert near.send_now(b"last") == b"last", "it must not overtake"
+
+    async def finish() -> None:
+        await near.send_all(b"last")
+        await near.aclose()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(finish)
+        while data := await far.receive_some(3000):
+            received += data
+    assert received == sent + b"last"
+    await far.aclose()
+
+
+async def test_messages_that_arrive_together_need_no_further_bytes(context: SSL.Context) -> None:
+    near, far = await over_sockets(context)
+    assert [near.send_now(word) for word in (b"one", b"two", b"three")] == [None] * 3
+    assert [await far.receive_some(size) for size in (3, 4, 100)] == [b"one", b"twot", b"hree"]
+    await near.aclose()
+    assert await far.receive_some(100) == b""
+    await far.aclose()
+
+
+@pytest.mark.parametrize("bytes_", [b"", b"\x17\x03\x03\x00\x20" + bytes(32), b"\x17\x03"])
+async def test_the_shortcut_notices_a_forgery_and_a_truncation(
+    context: SSL.Context, bytes_: bytes
+) -> None:
+    near, far = await over_sockets(context)
+    await near.transport_stream.send_all(bytes_)
+    await near.transport_stream.send_eof()
+    with pytest.raises(trio.BrokenResourceError) as caught:
+        await far.receive_some(100)
+    assert isinstance(caught.value.__cause__, ssl.SSLError)
+    for stream in (near, far):
+        await trio.aclose_forcefully(stream)

@@ -1,0 +1,115 @@
+"""The TLS stream between two nodes: a `trio.SSLStream`, with shortcuts for the usual message.
+
+trio's stream takes several rounds of the event loop for each call, which would double the CPU time
+of a write. So a message that the socket takes at once, and one that arrives in good order, go
+directly through the `TlsObject`. The handshake, long writes, errors and closing are left to trio.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from typing import cast
+
+import trio
+from trio.abc import Stream
+
+from nefia.base.streams import PeerCertificate, receive, send_now
+from nefia.tls.connection import TlsObject
+from nefia.tls.credentials import verify_chain
+from nefia.tls.openssl import SSL, crypto
+
+RECEIVE_BYTES = 64 * 1024
+
+
+class TlsStream(Stream):
+    """A `trio.SSLStream` that also knows the peer's verified certificate."""
+
+    def __init__(
+        self,
+        transport: Stream,
+        context: SSL.Context,
+        *,
+        server_side: bool,
+        to_plaintext: Callable[[], bytes] = bytes,
+    ) -> None:
+        self.transport_stream = transport
+        self._tls = TlsObject(context, to_plaintext)
+        self._stream = trio.SSLStream(
+            transport, cast(ssl.SSLContext, self._tls), server_side=server_side
+        )
+        self._may_send_now = False
+        """True if trio's stream has completed a send, and has not been used for another since."""
+        self._unsent = b""
+        """The encrypted bytes of `send_now` that the socket did not take."""
+
+    @property
+    def certificate(self) -> PeerCertificate:
+        """The peer's certificate."""
+        certificate = self._tls.verdict.certificate
+        assert certificate is not None, "asked before the handshake"
+        return certificate.shown
+
+    def is_trusted(self, store: crypto.X509Store) -> bool:
+        """Return whether the peer's certificate chains to a CA in `store`."""
+        certificate, *chain = self._tls.verdict.chain
+        try:
+            verify_chain(certificate, chain, store)
+        except crypto.X509StoreContextError:
+            return False
+        return True
+
+    @property
+    def is_up(self) -> bool:
+        return bool(self._tls.verdict.chain)
+
+    async def do_handshake(self) -> None:
+        """Perform the handshake. Raises trio.BrokenResourceError, whose cause gives the reason."""
+        await self._stream.do_handshake()
+
+    def send_now(self, data: bytes) -> bytes | None:
+        """See `streams.send_now`. The result is empty if `send_all` has only to finish the work."""
+        if not self._may_send_now:
+            return data
+        try:
+            self._tls.write(data)
+        except ssl.SSLError:
+            return data  # `send_all` raises the error again.
+        rest = send_now(self.transport_stream, self._tls.outgoing.read())
+        if rest is None:
+            return None
+        self._may_send_now, self._unsent = False, rest
+        return b""
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        self._may_send_now = False
+        if self._unsent:
+            unsent, self._unsent = self._unsent, b""
+            await self.transport_stream.send_all(unsent)
+        await self._stream.send_all(data)
+        self._may_send_now = True
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await self._stream.wait_send_all_might_not_block()
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+        """Only a caller that has emptied the stream and names `max_bytes` takes the shortcut."""
+        tls = self._tls
+        if max_bytes and tls.is_drained:
+            tls.incoming.write(await receive(self.transport_stream, RECEIVE_BYTES))
+            try:
+                return tls.read(max_bytes)
+            except ssl.SSLError:
+                pass  # trio waits for the rest of a record, or meets the error or the end again.
+        return await self._stream.receive_some(max_bytes)
+
+    async def aclose(self) -> None:
+        self._may_send_now = False
+        try:
+            await self._stream.aclose()
+        finally:
+            # trio's stream refers to itself through its handshake. That cycle would keep OpenSSL's
+            # buffers until the next full collection, which the daemon runs seldom.
+            with suppress(AttributeError):
+                del self._stream._handshook._afn
