@@ -31,6 +31,7 @@ from nefia.raft.messages import (
     InstallSnapshotReply,
     TimeoutNow,
 )
+from nefia.raft.pacing import Pacer
 from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value
 from nefia.raft.repair import RepairCoordinator
@@ -106,6 +107,7 @@ class Leader:
         self.progress: dict[str, Progress] = {}
         """Has an item for every other member, and for every node in `_departures`."""
         self.repairs = RepairCoordinator(self)
+        self.pacer = Pacer(self)
         self._departures: dict[str, _Departure] = {}
         self._reads: deque[_Read] = deque()
         """Pending reads, in the order of their rounds."""
@@ -143,10 +145,8 @@ class Leader:
 
     @property
     def deadline(self) -> float:
-        transfer_deadline = self._transfer.deadline if self._transfer else math.inf
-        return min(
-            self._heartbeat_due, self._quorum_deadline, self._write_deadline, transfer_deadline
-        )
+        due = min(self._heartbeat_due, self.pacer.due, self._quorum_deadline, self._write_deadline)
+        return min(due, self._transfer.deadline) if self._transfer else due
 
     @property
     def transferring(self) -> bool:
@@ -170,6 +170,8 @@ class Leader:
             self._abort_transfer("it took too long")
 
     def tick(self) -> None:
+        if self.raft.now >= self.pacer.due:
+            self._send_batch()
         if self.raft.now >= self._heartbeat_due:
             self._begin_round()
 
@@ -247,11 +249,23 @@ class Leader:
         # Entries are sent in parallel with the leader's own write (10.2.1). The leader counts
         # itself only once that write is durable.
         self.raft.durability.log_changed(first)
-        self._replicate_all()
+        is_urgent = log.configuration_index >= first
+        if is_urgent or not self.pacer.held:
+            self._send_batch()
+        else:
+            self._replicate_all()
         return first
 
     def persisted(self) -> None:
         self._advance_commit()
+
+    def _send_batch(self) -> None:
+        """Send every follower what it lacks. If there was anything, the next batch begins."""
+        self.pacer.release()
+        is_busy = any(p.next_index <= self.raft.log.last_index for p in self.progress.values())
+        self._replicate_all()
+        if is_busy and not (self.changing or self.transferring):
+            self.pacer.begin_batch()
 
     def _replicate_all(self) -> None:
         for node_id, progress in self.progress.items():
@@ -260,9 +274,10 @@ class Leader:
     def _replicate(self, node_id: str, progress: Progress) -> None:
         """Send `node_id` the entries that it lacks, as far as flow control allows."""
         log = self.raft.log
-        departure = self._departures.get(node_id)
         last = log.last_index
-        if departure:
+        if progress.next_index > last or node_id in self.pacer.held:
+            return
+        if departure := self._departures.get(node_id):
             last = departure.index if departure.deadline < math.inf else departure.index - 1
         while progress.may_send and progress.next_index <= last:
             first = progress.next_index
@@ -507,6 +522,7 @@ class Leader:
             raise PeerUnreachable(f"{target} is still repairing its corrupt log")
         deadline = self.raft.now + self.raft.options.election_timeout
         self._transfer = _Transfer(target, deadline)
+        self._send_batch()
         self._advance_transfer()
         return target
 

@@ -17,6 +17,8 @@ from nefia.raft.entries import SnapshotMeta
 MAX_IN_FLIGHT_MESSAGES = 64
 MAX_IN_FLIGHT_BYTES = 8 * 1024 * 1024
 MEASURED_ANSWERS = 5
+NEWEST_WEIGHT = 0.25
+"""The weight of the newest measurement in `Progress.store_seconds`."""
 
 
 class Mode(Enum):
@@ -45,6 +47,8 @@ class Progress:
     """The round-trip times of the latest heartbeats."""
     _measured: tuple[int, float] | None = None
     """The round whose round-trip time is being measured, and when it began."""
+    store_seconds: float = 0.0
+    """The moving average of the time from sending entries until they are acknowledged."""
     probe_in_flight: bool = False
     """True in PROBE mode while a message with entries is unanswered. No second one is sent."""
     fetching: bool = False
@@ -111,7 +115,10 @@ class Progress:
         `round_` is the leader's newest round, and not the round of the answer.
         """
         while self._in_flight and self._in_flight[0][0] <= index:
-            self._in_flight_bytes -= self._in_flight.popleft()[1]
+            _, size_bytes, sent_at = self._in_flight.popleft()
+            self._in_flight_bytes -= size_bytes
+            took_seconds = (self.heard_at or sent_at) - sent_at
+            self.store_seconds += NEWEST_WEIGHT * (took_seconds - self.store_seconds)
         advanced = index > self.match_index
         if advanced:
             self.match_index, self._matched_round = index, round_
