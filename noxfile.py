@@ -114,6 +114,7 @@ PROOFS = {
     "i386": "trials.i386",
     "resident": "trials.memory resident",
     "small": "trials.memory small",
+    "soak": "trials.soak",
     "double": "trials.corruption double --count 200",
     "snapshots": "trials.corruption snapshots",
     "allocation": "trials.corruption memory",

@@ -7,6 +7,7 @@ packages, so that no code bypasses the injected clock.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from functools import cached_property
@@ -18,6 +19,8 @@ from trio.abc import Clock
 LOG_THROTTLE_SECONDS = 60.0
 MAX_THROTTLED_MESSAGES = 64
 """The most messages that a `LogThrottle` lets through in `LOG_THROTTLE_SECONDS`."""
+_ROUNDING = 1e-4
+"""The fraction of a period by which a tick may seem early, without being due once more."""
 
 
 class NodeClock(Protocol):
@@ -39,6 +42,20 @@ class NodeClock(Protocol):
 
 async def sleep(clock: NodeClock, seconds: float) -> None:
     await clock.sleep_until(clock.now() + seconds)
+
+
+def next_tick(clock: NodeClock, period_seconds: float) -> float:
+    """Return the next multiple of the period.
+
+    Periodic tasks that wait for it wake together. A wake-up from idle finds the CPU's caches cold,
+    and costs more than most of these tasks do.
+    """
+    return (math.floor(clock.now() / period_seconds + _ROUNDING) + 1) * period_seconds
+
+
+async def tick(clock: NodeClock, period_seconds: float) -> None:
+    """Sleep until `next_tick`, which may be much sooner than a whole period."""
+    await clock.sleep_until(next_tick(clock, period_seconds))
 
 
 class LogThrottle:

@@ -8,7 +8,16 @@ may arrive late, twice or never. See docs/fencing.md.
 
 from __future__ import annotations
 
-from hashlib import sha256
+import sys
+
+# hashlib would load OpenSSL, and the guard would lock all 5 MB of it into memory.
+try:
+    if sys.version_info >= (3, 12):
+        from _sha2 import sha256  # type: ignore[import-not-found,unused-ignore]
+    else:
+        from _sha256 import sha256  # type: ignore[import-not-found,unused-ignore]
+except ImportError:  # Some distributions build Python without its own hashes.
+    from hashlib import sha256
 
 SECRET_BYTES = 32
 COMMITMENT_CHARACTERS = 64
@@ -16,4 +25,4 @@ COMMITMENT_CHARACTERS = 64
 
 def commitment_of(secret: bytes) -> str:
     """Return the SHA-256 of `secret` as 64 hex digits."""
-    return sha256(secret).hexdigest()
+    return str(sha256(secret).hexdigest())

@@ -7,7 +7,8 @@
 * `loader` finds the file and runs these steps, while `report` collects the errors.
 * `diff` compares two configurations.
 
-Every command imports this package, so ruamel.yaml is imported only when a file is read.
+Every command and the guard import this package, so `parsing` and `validation` are imported only
+when a file is read.
 """
 
 from nefia.config.loader import (

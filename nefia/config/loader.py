@@ -8,10 +8,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config.parsing.reader import Values, read_file
 from nefia.config.report import Report
 from nefia.config.schema.keys import Items, Section, Variants, settings_of
 from nefia.config.schema.services import ServiceBase
@@ -23,7 +22,9 @@ from nefia.config.schema.top_level import (
     PeerConfig,
     RaftConfig,
 )
-from nefia.config.validation.checks import check
+
+if TYPE_CHECKING:
+    from nefia.config.parsing.reader import Values
 
 SYSTEM_CONFIG = Path("/etc/nefia/nefia.yaml")
 SYSTEM_STATE_DIR = Path("/var/lib/nefia")
@@ -102,6 +103,9 @@ def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bo
 
     Raises InvalidConfiguration with all errors at once, and Permission if the file is unreadable.
     """
+    from nefia.config.parsing.reader import read_file
+    from nefia.config.validation.checks import check
+
     report = Report(path)
     values = read_file(path, report)
     config = _build(values, path, state_dir, environ, is_root)
@@ -139,6 +143,8 @@ def state_dir_for_client(
 
 
 def _configured_state_dir(path: Path, *, is_named: bool) -> Path | None:
+    from nefia.config.parsing.reader import read_file
+
     report = Report(path)
     try:
         configured: Path | None = read_file(path, report).get("state_dir")

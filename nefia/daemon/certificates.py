@@ -19,6 +19,7 @@ import msgspec
 import structlog
 import trio
 
+from nefia.base.clock import TrioNodeClock, tick
 from nefia.base.errors import NefiaError, NewerFormat, NoLeader, NotMember, TLSFailed
 from nefia.base.status_warnings import add_warnings
 from nefia.base.text import format_second, printable
@@ -105,7 +106,7 @@ class CertificateManager:
                 pass
             else:
                 await self._tick()
-            await trio.sleep(TICK_SECONDS)
+            await tick(TrioNodeClock(), TICK_SECONDS)
 
     async def _tick(self) -> None:
         what = "the CA rotation"

@@ -48,6 +48,7 @@ from nefia.base.errors import (
     unwrapped,
 )
 from nefia.base.errors import Permission as PermissionRefused
+from nefia.base.footprint import freeze_objects
 from nefia.base.status_warnings import add_warnings
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import parse_address
@@ -58,7 +59,6 @@ from nefia.daemon.reload import Reloader, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
     collect_periodically,
-    freeze_objects,
     make_state_dir,
     tune_interpreter,
 )

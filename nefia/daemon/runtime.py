@@ -13,6 +13,7 @@ from contextlib import suppress
 import trio
 
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.base.footprint import freeze_objects
 from nefia.base.system import notify_manager
 from nefia.config import Config
 
@@ -113,18 +114,12 @@ def _watchdog_seconds(environ: Mapping[str, str]) -> float | None:
 def tune_interpreter() -> None:
     """Tune the collector and malloc. Call it once, after the imports, whose objects it freezes."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
-    gc.freeze()
+    freeze_objects()
     gc.set_threshold(YOUNG_OBJECTS, MIDDLE_COLLECTIONS, NO_FULL_COLLECTIONS)
     with suppress(AttributeError):  # The C library is not glibc.
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES)
         mallopt(M_ARENA_MAX, ARENAS)
-
-
-def freeze_objects() -> None:
-    """Collect garbage, and exclude the surviving objects from later collections."""
-    gc.collect()
-    gc.freeze()
 
 
 async def collect_periodically(may_pause: Callable[[], bool]) -> None:

@@ -4,9 +4,35 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
+
+UNUSED_MODULES = ("asyncio", "bz2", "idna", "lzma", "pickle")
+"""structlog, Trio and shutil import these for features that the daemon does not normally use."""
 
 _deferred: list[int] = []
+
+
+class _DeferredModule(ModuleType):
+    """Stands in for a module until one of its attributes is used.
+
+    `importlib.util.LazyLoader` does not help here, because an `import` statement triggers it.
+    """
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("__") and name not in ("__path__", "__version__"):
+            raise AttributeError(name)  # Something is only inspecting all modules.
+        if sys.modules.get(self.__name__) is self:
+            sys.modules.pop(self.__name__, None)
+        return getattr(import_module(self.__name__), name)
+
+
+def defer_unused_imports() -> None:
+    """Keep `UNUSED_MODULES` out of memory for as long as nothing uses them."""
+    for name in UNUSED_MODULES:
+        sys.modules.setdefault(name, _DeferredModule(name))
 
 
 def defer_reloads() -> None:

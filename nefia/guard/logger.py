@@ -10,9 +10,9 @@ from __future__ import annotations
 import json
 import os
 import signal
-import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 
 from nefia.base.log_format import LogFormat, choose_log_format, journal_head, without_head
 from nefia.base.log_messages import message_field
@@ -20,7 +20,7 @@ from nefia.base.text import without_controls
 
 MAX_LINE_BYTES = 2048
 _READ_BYTES = 64 * 1024
-_STDERR = 2
+_STDIN, _STDOUT, _STDERR = 0, 1, 2
 
 
 class GuardLog:
@@ -107,14 +107,22 @@ def _start_writer() -> int:
 
 
 def _copy_to_stderr(read_end: int) -> None:
+    """Become dd, which takes a hundredth of the memory of this copy of the guard.
+
+    cat may use splice(2), which would hold the pipe's lock while stderr blocks.
+    """
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     try:
-        while data := os.read(read_end, _READ_BYTES):
+        os.dup2(read_end, _STDIN)
+        os.dup2(_STDERR, _STDOUT)
+        os.dup2(os.open(os.devnull, os.O_WRONLY), _STDERR)  # dd ends with statistics there.
+        with suppress(OSError):  # A system without dd is served by the loop below.
+            os.execvp("dd", ["dd", f"bs={_READ_BYTES}"])
+        while data := os.read(_STDIN, _READ_BYTES):
             while data:
-                data = data[os.write(_STDERR, data) :]
+                data = data[os.write(_STDOUT, data) :]
     except OSError:
         pass  # Nobody reads stderr, so the guard goes on without a log.
     finally:
-        sys.stderr = None
         os._exit(0)

@@ -14,7 +14,7 @@ import trio
 from attrs import define, field
 from trio.abc import Listener, Stream
 
-from nefia.base.clock import LogThrottle, sleep
+from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget, turn
 from nefia.base.streams import HandshakeLimiter, remote_name, tls_failure
@@ -46,7 +46,7 @@ from nefia.net.handshake import (
     welcome_for,
 )
 from nefia.net.interfaces import Level, MeshContext
-from nefia.net.link import TICKS_PER_PING, Link
+from nefia.net.link import WELCOME_AGAIN, Link
 from nefia.net.transfer import receive_snapshot
 from nefia.net.trust import Trust
 from nefia.raft.messages import (
@@ -76,6 +76,8 @@ ROUND_BYTES = 16 * 1024
 """The bytes processed in one tick of the event loop: once for strangers, and once for requests."""
 FRAME_COST_BYTES = 512
 """The size charged for a frame against `ROUND_BYTES`, besides its body."""
+OVERDUE_PINGS = 1.25
+"""After this many ping intervals without a ping, other data on a lane is answered by a pong."""
 
 
 @define(eq=False)
@@ -87,6 +89,9 @@ class Inbound:
     busy: bool = False
     """True while a batch is being processed. Silence is then not the peer's fault."""
     scope: trio.CancelScope = field(factory=trio.CancelScope)
+    ponged_at: float = -math.inf
+    ping_due: trio.CancelScope | None = None
+    """Its deadline moves with each pong, so that an idle lane needs no timer of its own."""
 
     @property
     def peer(self) -> str:
@@ -372,16 +377,38 @@ class Acceptor:
                     self._context.events.on_stranger(inbound.peer, inbound.hello.address)
                 await self._context.events.receive(messages)
             inbound.busy = False
-            for frame in frames:
-                match frame.kind:
-                    case FrameKind.MESSAGE | FrameKind.PING:
-                        pass
-                    case FrameKind.GOODBYE:
-                        if link := self._links.get(inbound.peer):
-                            link.liveness.goodbye(inbound)
-                    case _:
-                        raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
-            del frames, frame, messages  # An idle lane must not keep them alive.
+            if len(frames) > len(messages):
+                self._handle_others(inbound, frames)
+            del frames, messages  # An idle lane must not keep them alive.
+
+    def _handle_others(self, inbound: Inbound, frames: Sequence[Frame]) -> None:
+        """Handle the frames that are not messages. All pings of a batch get one answer."""
+        pings: list[bytes] = []
+        for frame in frames:
+            match frame.kind:
+                case FrameKind.MESSAGE:
+                    pass
+                case FrameKind.PING:
+                    pings.append(frame.body)
+                case FrameKind.GOODBYE:
+                    if link := self._links.get(inbound.peer):
+                        link.liveness.goodbye(inbound)
+                case _:
+                    raise Malformed(f"a {frame.kind.name} frame on a lane of {inbound.peer}")
+        if pings:
+            self._pong(inbound, with_welcome=WELCOME_AGAIN in pings)
+
+    def _pong(self, inbound: Inbound, *, with_welcome: bool = False) -> None:
+        context = self._context
+        if with_welcome:
+            welcome = welcome_for(inbound.hello, context.local(), None)
+            inbound.channel.post(FrameKind.HANDSHAKE, encode(welcome))
+        else:
+            inbound.channel.post(FrameKind.PONG)
+        inbound.ponged_at = context.clock.now()
+        if inbound.ping_due is not None:
+            due = inbound.ponged_at + OVERDUE_PINGS * context.ping_seconds
+            context.clock.move_deadline(inbound.ping_due, due)
 
     def _bound_strangers(self) -> None:
         """Limit incomplete frames. A sender that never finishes them could exhaust the memory."""
@@ -402,19 +429,20 @@ class Acceptor:
         return link is None or not differ(link.target.instance, inbound.hello.instance_id)
 
     async def _watch(self, inbound: Inbound) -> None:
-        """Send a pong whenever data has arrived, and close the lane when it falls silent.
+        """Send pongs while the pings are held up, and close the lane when it falls silent.
 
-        Nothing is read while a batch is being processed. Pongs continue then, so that a slow disk
-        on this node does not make the peer reconnect.
+        A ping waits behind a large frame, and nothing is read while a batch is being processed.
+        Neither a slow network nor a slow disk on this node must make the peer reconnect.
         """
-        clock, channel = self._context.clock, inbound.channel
-        alive_at = clock.now()
+        context, clock = self._context, self._context.clock
+        inbound.ponged_at = clock.now()  # The welcome counts as the first pong.
         while True:
-            await sleep(clock, self._context.ping_seconds / TICKS_PER_PING)
-            if inbound.busy or channel.heard_at >= alive_at:
-                alive_at = clock.now()
-                channel.post(FrameKind.PONG)
-            elif clock.now() - alive_at > self._context.transport_timeout_seconds:
+            due = clock.now() + OVERDUE_PINGS * context.ping_seconds
+            with clock.deadline_scope(due) as inbound.ping_due:
+                await trio.sleep_forever()
+            if inbound.busy or inbound.channel.heard_at > inbound.ponged_at:
+                self._pong(inbound)
+            elif clock.now() - inbound.ponged_at >= context.transport_timeout_seconds:
                 raise Disconnected("nothing heard within the transport timeout")
 
 

@@ -127,7 +127,7 @@ async def _handshake(channel: Channel, hello: Hello, address: str) -> Welcome:
         case Welcome():
             if refusal := check_welcome(answer, hello):
                 raise error_of(refusal, address)
-    if hello.purpose != RAFT:  # On a lane, only pongs and a goodbye come back.
+    if hello.purpose != RAFT:  # On a lane, only small frames come back.
         channel.set_limit(MAX_FRAME_BYTES)
     return answer
 

@@ -77,7 +77,7 @@ class MeshEvents(Protocol):
         """The control lane to `peer` is up. The dial and handshake took `round_trip_seconds`."""
 
     def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
-        """A connected peer was probed again. Its settings and its clock may have changed."""
+        """A connected peer has repeated its welcome, whose settings and clock may differ."""
 
     def on_first_attempt(self, peer: str) -> None:
         """The first attempt to reach `peer` has ended, or the first since it became a guest."""

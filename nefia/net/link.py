@@ -9,12 +9,22 @@ from functools import partial
 import trio
 from attrs import frozen
 
-from nefia.base.clock import sleep
+from nefia.base.clock import sleep, tick
 from nefia.base.errors import NefiaError, PeerUnreachable
 from nefia.net.channel import Channel, Disconnected, FrameKind, run_until_disconnected
 from nefia.net.clones import CloneTracker
 from nefia.net.dialer import PeerRefused, hello_to, probe, reach
-from nefia.net.handshake import RAFT, Hello, KeyRevoked, OtherLineage, Rejection, Welcome, differ
+from nefia.net.handshake import (
+    RAFT,
+    Hello,
+    KeyRevoked,
+    OtherLineage,
+    Rejection,
+    VersionMismatch,
+    Welcome,
+    decode,
+    differ,
+)
 from nefia.net.interfaces import MeshContext, PeerTarget
 from nefia.net.liveness import LivenessDetector
 from nefia.net.trust import Trust
@@ -36,10 +46,13 @@ RENEWAL_SECONDS = 0.2
 """The pause between the renewals of two lanes. It is long enough for the first to reconnect."""
 
 REFRESH_SECONDS = 15.0
-"""How often a connected peer is probed again, so that configuration drift shows within 30 s."""
+"""How often a peer is asked for its welcome, so that configuration drift shows within 30 s."""
+WELCOME_AGAIN = b"welcome 1"
+"""The body of a ping that asks for the welcome, which then comes as a handshake frame."""
+WELCOME_AGAIN_LEVEL = 3
+"""A peer below this feature level is probed instead, which takes a new connection."""
 SILENT_PINGS = 2.5
 """A lane is closed after this many ping intervals without an answer."""
-TICKS_PER_PING = 2
 MAX_LOGGED_ERRORS = 8
 """The limit on different errors that are logged during one outage of a peer."""
 
@@ -123,13 +136,15 @@ class Link:
         clock = self._context.clock
         while True:
             await sleep(clock, REFRESH_SECONDS)
-            if self.channels:
+            if self.welcome and self.welcome.features >= WELCOME_AGAIN_LEVEL:
+                self._lanes[Lane.CONTROL].ask_for_welcome()
+            elif self.channels:
                 with suppress(NefiaError):  # The lanes report failures.
                     began = clock.now()
                     welcome = await self._probe()
-                    self._refreshed(welcome, clock.now() - began)
+                    self.refreshed(welcome, clock.now() - began)
 
-    def _refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
+    def refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         """Accept a newer welcome, if it comes from the process that the lanes are connected to."""
         if self.welcome and self.channels and welcome.incarnation == self.welcome.incarnation:
             self.welcome = welcome
@@ -330,6 +345,13 @@ class _DialledLane:
         self._context = context
         self._number = number
         self._failures = 0
+        self._asked_at: float | None = None
+        """When this connection was asked for a welcome that has not come yet."""
+
+    def ask_for_welcome(self) -> None:
+        channel = self.channel
+        if channel and self._asked_at is None and channel.post(FrameKind.PING, WELCOME_AGAIN):
+            self._asked_at = self._context.clock.now()
 
     async def run(self) -> None:
         clock = self._context.clock
@@ -391,7 +413,7 @@ class _DialledLane:
                 self._until_renewal,
             )
         finally:
-            self.channel = None
+            self.channel = self._asked_at = None
             await channel.close()
         link.lane_down(end)
         link.ended(channel)
@@ -402,7 +424,7 @@ class _DialledLane:
         raise Disconnected("reconnecting, because certificates have changed or the peer has moved")
 
     async def _read(self, channel: Channel) -> None:
-        """Read pongs and the goodbye. Reading also detects the end of the connection."""
+        """Read the peer's few frames. Reading also detects the end of the connection."""
         while True:
             for frame in await channel.receive():
                 match frame.kind:
@@ -410,6 +432,9 @@ class _DialledLane:
                         pass
                     case FrameKind.GOODBYE:
                         self._link.liveness.goodbye(channel)
+                    case FrameKind.HANDSHAKE if self._asked_at is not None:
+                        seconds, self._asked_at = self._context.clock.now() - self._asked_at, None
+                        self._link.refreshed(_welcome_in(frame.body, self._link.peer), seconds)
                     case _:
                         raise Malformed(f"a {frame.kind.name} frame on a lane that we dialled")
 
@@ -417,7 +442,15 @@ class _DialledLane:
         clock, period_seconds = self._context.clock, self._context.ping_seconds
         while True:
             channel.post(FrameKind.PING)
-            await sleep(clock, period_seconds / TICKS_PER_PING)
+            await tick(clock, period_seconds)
             silent_seconds = clock.now() - channel.heard_at
             if silent_seconds > SILENT_PINGS * period_seconds:
                 raise Disconnected("it stopped answering")
+
+
+def _welcome_in(body: bytes, peer: str) -> Welcome:
+    """Decode a welcome that `peer` has repeated on a lane. Raises Malformed."""
+    with suppress(VersionMismatch):
+        if isinstance(welcome := decode(body), Welcome) and welcome.node_id == peer:
+            return welcome
+    raise Malformed(f"{peer} has sent something else in place of its welcome")

@@ -87,3 +87,17 @@ cli.main()
             assert any("configuration_reloaded" in line for line in process.stderr)
         finally:
             process.kill()
+
+
+def test_unused_modules_stay_out_of_the_daemon_until_they_are_used() -> None:
+    program = "from nefia.daemon import startup; startup.defer_unused_imports()"
+    program += "; import nefia.daemon.main, nefia.daemon.daemon, inspect; inspect.stack()"
+    parts = {"asyncio.events", "_bz2", "idna.core", "_lzma", "_pickle"}
+    assert not parts & loaded_by(program)
+    program += "; import asyncio.queues, idna; from pickle import dumps; idna.encode('ü')"
+    assert parts - loaded_by(program) == {"_bz2", "_lzma"}
+
+
+def test_the_guard_locks_no_parser_and_no_openssl_into_memory() -> None:
+    unneeded = {"_hashlib", "_ssl", "nefia.config.parsing", "nefia.config.validation"}
+    assert not unneeded & loaded_by("import nefia.guard.__main__")

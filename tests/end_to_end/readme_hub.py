@@ -55,16 +55,20 @@ class HubNode(Daemon):
 def _job_of(pid: int) -> str:
     words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
     if "nefia.guard" in words:
-        # The guard forks the writer of its log, which keeps only the pipe and the standard streams.
+        # A release forks the writer of the guard's log, which keeps only a pipe and the streams.
         return "guard" if len(os.listdir(f"/proc/{pid}/fd")) > 4 else "guard's log writer"
     return words[words.index("-m") + 1] if "-m" in words else Path(words[0]).name
 
 
 class ReadmeHub(Opened):
-    """Entering it forms the cluster, and waits until the hub runs. `more` are further services."""
+    """Entering it forms the cluster, and waits until the hub runs.
 
-    def __init__(self, directory: Path, nefia: Sequence[str], more: Sequence[dict] = ()) -> None:
-        self._directory, self._nefia, self._more = directory, nefia, more
+    `settings` are added to nefia.yaml, their services after the hub's. `raft` is `cluster.raft`.
+    """
+
+    def __init__(self, directory: Path, nefia: Sequence[str], settings=None, raft=None) -> None:
+        self._directory, self._nefia = directory, nefia
+        self._settings, self._raft = settings or {}, raft or {}
 
     def open(self, stack: ExitStack) -> None:
         self.hosts = stack.enter_context(Hosts(3))
@@ -94,8 +98,10 @@ class ReadmeHub(Opened):
         file = write_tunnel(node.state_dir, own | {"Address": f"{HUB_IN_TUNNEL}/24"})
         address = {"kind": "address", "address": f"{VIRTUAL_IP}/24", "interface": "eth0"}
         tunnel = {"kind": "wireguard", "config": file.name, "source": VIRTUAL_IP}
-        services = [{"name": "wg0-address"} | address, {"name": "wg0"} | tunnel, *self._more]
-        values = json.loads(node.config.read_text()) | {"services": services}
+        services = [{"name": "wg0-address"} | address, {"name": "wg0"} | tunnel]
+        values = json.loads(node.config.read_text()) | self._settings
+        values["services"] = [*services, *self._settings.get("services", ())]
+        values["cluster"]["raft"] = self._raft
         node.config.write_text(json.dumps(values))
 
     def settled(self) -> HubNode:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -27,3 +30,13 @@ def test_nothing_that_a_command_prints_controls_a_terminal(
         fields = json.loads(told)
         assert fields["message"] == "Output of a service."
         assert (fields["line"], fields["count"]) == ("\ufffd[2J\ufffd31mred\ufffd", 1)
+
+
+@pytest.mark.parametrize("has_dd", [True, False])
+def test_the_writer_copies_the_lines_and_adds_nothing(tmp_path: Path, has_dd: bool) -> None:
+    program = "from nefia.guard.logger import GuardLog as L; L({}).info('output', line='last')"
+    path = os.environ["PATH"] if has_dd else str(tmp_path)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, env={"PATH": path})
+    [line] = done.stderr.splitlines()
+    assert b"line=last" in line
+    assert not done.stdout

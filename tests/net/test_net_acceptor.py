@@ -199,7 +199,7 @@ async def test_pings_are_answered_and_keep_a_lane_up(
         await channel.send(FrameKind.PING, b"")
         await trio.sleep(1)
     assert {frame.kind for frame in pongs} == {FrameKind.PONG}
-    assert 59 <= len(pongs) <= 120
+    assert len(pongs) == 60
 
 
 async def test_silent_strangers_keep_no_peer_out(autojump_clock: MockClock, here: Here) -> None:

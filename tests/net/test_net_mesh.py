@@ -10,15 +10,12 @@ from attrs import evolve
 from trio.testing import MockClock
 
 from nefia.net.channel import MAX_QUEUE_FRAMES
+from nefia.net.handshake import Rejection, encode
 from nefia.net.interfaces import MAX_ATTEMPT_SECONDS, PeerTarget
 from nefia.net.link import MAX_BACKOFF_SECONDS, REFRESH_SECONDS
 from nefia.raft.messages import AppendEntries, Message, RequestVote, TimeoutNow, VoteReply
-from tests.net.net_driver import LANES, Meshes, Node, large, small
+from tests.net.net_driver import LANES, Meshes, Node, connect, large, small
 from tests.waiting import eventually
-
-
-def lane_dials(meshes: Meshes, *nodes: Node) -> int:
-    return len(meshes.net.dials) - sum(len(node.events.seen) for node in nodes)
 
 
 def sent_by(node: Node, sender: str) -> list[int]:
@@ -38,20 +35,36 @@ async def test_messages_arrive_both_ways_and_in_order(
     assert one.events.tried == ["two"]
 
 
-async def test_a_peers_welcome_is_refreshed(autojump_clock: MockClock, meshes: Meshes) -> None:
+@pytest.mark.parametrize(("features", "probes"), [(2, 1), (3, 0)])
+async def test_a_peers_welcome_is_refreshed(
+    autojump_clock: MockClock, meshes: Meshes, features: int, probes: int
+) -> None:
     """Its settings change with a reload, its clock by itself; no lane reconnects for that."""
-    one, two = await meshes.connected("one", "two")
+    one, two = meshes.nodes("one", "two")
+    two.me = evolve(two.me, features=features)
+    await connect(meshes.nursery, one, two)
     two.me = evolve(two.me, settings="reloaded", utc_ms=7)
     await trio.sleep(REFRESH_SECONDS + 1)
     welcome = one.mesh.met("two")
     assert welcome is not None
     assert (welcome.settings, welcome.utc_ms) == ("reloaded", 7)
     assert one.events.seen == [welcome]
+    assert len(meshes.net.dials) == 2 * LANES + probes
     assert one.events.met == ["two"]
     assert one.events.broken == []
     two.me = evolve(two.me, incarnation="of another process", settings="its")
     await trio.sleep(REFRESH_SECONDS)
     assert one.mesh.met("two") == welcome, "the lanes go to that one still"
+
+
+@pytest.mark.parametrize("body", [b"", b"nefia\xff\xff\xff\xff", encode(Rejection("busy", ""))])
+async def test_a_lane_ends_if_something_else_comes_for_the_welcome(
+    autojump_clock: MockClock, meshes: Meshes, monkeypatch: pytest.MonkeyPatch, body: bytes
+) -> None:
+    one, _ = await meshes.connected("one", "two")
+    monkeypatch.setattr("nefia.net.acceptor.encode", lambda welcome: body)
+    await trio.sleep(REFRESH_SECONDS + 0.5)
+    assert (one.events.broken, one.events.seen) == (["two"], [])
 
 
 async def test_messages_sent_together_are_received_together(
@@ -137,7 +150,7 @@ async def test_a_slow_listener_keeps_its_lanes_and_bounds_what_waits(
     assert queued > 10
     await trio.sleep(60)
     assert one.events.broken == []
-    assert lane_dials(meshes, one, two) == 2 * LANES
+    assert len(meshes.net.dials) == 2 * LANES
     disk.set()
     await eventually(lambda: sent_by(two, "one") == list(range(1, queued + 1)))
 
@@ -154,7 +167,7 @@ async def test_the_number_of_waiting_frames_is_bounded(
 async def test_idle_lanes_stay_up(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two = await meshes.connected("one", "two")
     await trio.sleep(300)
-    assert lane_dials(meshes, one, two) == 2 * LANES
+    assert len(meshes.net.dials) == 2 * LANES
     assert one.events.broken == two.events.broken == []
 
 

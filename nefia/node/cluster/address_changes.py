@@ -12,7 +12,7 @@ from functools import partial
 
 from attrs import frozen
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
 from nefia.config import PeerConfig
 from nefia.net.mesh import Mesh
@@ -39,7 +39,7 @@ class AddressRecorder:
     async def run(self) -> None:
         """Check until cancelled. A change that is refused is retried next time."""
         while self.settings.peers:
-            await sleep(self.clock, CHECK_SECONDS)
+            await tick(self.clock, CHECK_SECONDS)
             raft = self.replica.raft
             if raft.leader is not None:
                 await self._check_members()

@@ -13,7 +13,7 @@ from contextlib import suppress
 import structlog
 from attrs import evolve, field, frozen
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError, NotLeader
 from nefia.base.streams import PeerCertificate
 from nefia.base.text import format_duration
@@ -56,7 +56,7 @@ class MemberReconciler:
         self._lags.clear()
         while True:
             self.replica.post(self._reconcile)
-            await sleep(self.clock, CHECK_SECONDS)
+            await tick(self.clock, CHECK_SECONDS)
             if self._epoch_is_due:
                 await self.services().stand_down("another state was restored")
                 self.replica.post(self._begin_epoch)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import structlog
 import trio
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.text import printable
 from nefia.config.diff import differing, listed
@@ -90,7 +90,7 @@ class DriftMonitor:
                     elif self._settings_of(peer) is None:
                         nursery.start_soon(self._fetch, peer, digest)
             health.refresh()
-            with self._clock.deadline_scope(self._clock.now() + CHECK_SECONDS):
+            with self._clock.deadline_scope(next_tick(self._clock, CHECK_SECONDS)):
                 await changed.wait()
 
     async def _log_drift(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 
-from nefia.base.clock import sleep
+from nefia.base.clock import next_tick, tick
 from nefia.base.text import format_duration
 from nefia.node.cluster import followers
 from nefia.node.history import (
@@ -76,7 +76,7 @@ class HealthEvents:
             self._member_health.update(
                 problems={kind: _printable(text) for kind, text in self._own_problems()}
             )
-            await sleep(self._clock, CHECK_SECONDS)
+            await tick(self._clock, CHECK_SECONDS)
 
     def _own_problems(self) -> Iterator[tuple[str, str]]:
         raft = self._replica.raft
@@ -105,7 +105,7 @@ class HealthEvents:
                 ):
                     recorded_at[key] = now
                     await self._history.record_with_retry(*key, detail)
-            with self._clock.deadline_scope(now + CHECK_SECONDS):
+            with self._clock.deadline_scope(next_tick(self._clock, CHECK_SECONDS)):
                 await changed.wait()
 
     def _problems(self, now: float) -> Iterator[tuple[str, str, str]]:

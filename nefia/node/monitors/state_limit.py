@@ -16,6 +16,7 @@ from typing import Any
 import structlog
 from attrs import asdict
 
+from nefia.base.clock import next_tick
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
 from nefia.node.history import RETRY_SECONDS, EventRecorder
@@ -109,7 +110,7 @@ class StateLimiter:
             changed = self._member_health.changed
             with suppress(NefiaError):  # The leader is busy, and retries.
                 await self._set_limit()
-            with self._clock.deadline_scope(self._clock.now() + RETRY_SECONDS):
+            with self._clock.deadline_scope(next_tick(self._clock, RETRY_SECONDS)):
                 await changed.wait()
 
     async def _set_limit(self) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.schema.keys import values_of
@@ -104,7 +104,7 @@ class EligibilityCheck:
             if config.has_can_run:
                 ask = partial(self._can_run, config)
                 name = f"can_run of {config.name}"
-                yield name, partial(self._repeat, name, ask, config.check_interval)
+                yield name, partial(self._repeat, name, ask, config.check_interval, sleep)
 
     def _report(self, what: str, reason: str) -> None:
         self._reasons[what] = reason
@@ -136,10 +136,16 @@ class EligibilityCheck:
                 self._report("links", next(filter(None, down), ""))
             await changed.wait()
 
-    async def _repeat(self, what: str, check: Callable[[], Awaitable[str]], pause: float) -> None:
+    async def _repeat(
+        self,
+        what: str,
+        check: Callable[[], Awaitable[str]],
+        seconds: float,
+        wait: Callable[[NodeClock, float], Awaitable[None]] = tick,
+    ) -> None:
         while True:
             self._report(what, await check())
-            await sleep(self._clock, pause)
+            await wait(self._clock, seconds)
 
     async def _lasting_hold(self) -> str:
         hold, now = self._health.hold(), self._clock.now()

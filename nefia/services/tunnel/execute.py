@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias
 
@@ -17,8 +18,9 @@ async def execute(argv: Sequence[str], text: str) -> str:
 
     Raises OSError with the cause if it fails.
     """
+    stdin = text.encode() or subprocess.DEVNULL
     done = await trio.run_process(
-        argv, stdin=text.encode(), capture_stdout=True, capture_stderr=True, check=False
+        argv, stdin=stdin, capture_stdout=True, capture_stderr=True, check=False
     )
     if done.returncode:
         raise OSError(f"{argv[0]}: {cause_of_failure(done.stderr)}")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from heapq import nlargest
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -14,7 +15,7 @@ import structlog
 import trio
 from attrs import evolve
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.diff import listed
@@ -30,6 +31,7 @@ from nefia.services.tunnel.forwarding import forwarding_problem
 from nefia.services.tunnel.hook_overrides import HookOverrides
 from nefia.services.tunnel.replicated_state import TunnelStore
 from nefia.services.tunnel.resolver import Resolver
+from nefia.services.tunnel.route_watch import RouteWatch
 from nefia.services.tunnel.routes import Routes, routed_networks
 
 POLL_SECONDS = 3.0
@@ -181,26 +183,27 @@ class Tunnel:
     async def failed(self) -> ServiceFailed:
         """Keep the peers in sync until the tunnel fails, and return the failure."""
         failures: list[ServiceFailed] = []
-        async with trio.open_nursery() as nursery:
 
-            async def end_with(failure: Callable[[], Awaitable[ServiceFailed]]) -> None:
-                failures.append(await failure())
-                nursery.cancel_scope.cancel()
+        async def end_with(failure: Callable[[], Awaitable[ServiceFailed]]) -> None:
+            failures.append(await failure())
+            nursery.cancel_scope.cancel()
 
-            nursery.start_soon(end_with, self._inner.failed)
-            nursery.start_soon(end_with, self._monitor)
-            nursery.start_soon(self._follow_state)
-            nursery.start_soon(self._resolve)
+        with closing(RouteWatch(self.config.interface)) as watch:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(end_with, self._inner.failed)
+                nursery.start_soon(end_with, partial(self._monitor, watch))
+                nursery.start_soon(self._follow_state)
+                nursery.start_soon(self._resolve)
         return failures[0]
 
-    async def _monitor(self) -> ServiceFailed:
+    async def _monitor(self, watch: RouteWatch) -> ServiceFailed:
         """Correct the peers and record their endpoints, until the link hangs.
 
         This also undoes changes from outside: a habitual `wg syncconf` of the file would admit
         removed peers.
         """
         while True:
-            if await self._try(self._inspect):
+            if await self._try(partial(self._inspect, watch)):
                 heard, known = self.peer_status.values(), self._admission.known
                 await self._recorder.update(heard, known, self._clock.now())
             elif self._clock.now() > self._unanswered_since + HUNG_SECONDS:
@@ -231,7 +234,7 @@ class Tunnel:
             async with trio.open_nursery() as nursery:
                 for name in self._admission.unresolved:
                     nursery.start_soon(look_up, name)
-            await sleep(self._clock, POLL_SECONDS)
+            await tick(self._clock, POLL_SECONDS)
 
     async def _sync_if_changed(self) -> None:
         async with self._sync_lock:
@@ -263,10 +266,15 @@ class Tunnel:
         self._error = ""
         return True
 
-    async def _inspect(self) -> None:
+    async def _inspect(self, watch: RouteWatch) -> None:
         await self._sync_peers()
-        async with self._device_lock:
-            await self._routes.restore()
+        if watch.take_change() or self._routes.missing:
+            try:
+                async with self._device_lock:
+                    await self._routes.restore()
+            except BaseException:
+                watch.close()
+                raise
         self._forwarding_problem = forwarding_problem(
             self.config.interface, self._hub, self._admission.routes
         )

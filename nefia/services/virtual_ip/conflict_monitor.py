@@ -14,7 +14,7 @@ import structlog
 import trio
 from attrs import define, field
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
 from nefia.guard.kinds.virtual_ip.address_table import (
@@ -117,8 +117,8 @@ class AddressMonitor:
             while True:
                 self._reconfigured = trio.Event()
                 await self._scan(is_serving=is_serving())
-                pause = SCAN_SECONDS if self._configs else math.inf
-                with self._clock.deadline_scope(self._clock.now() + pause):
+                due = next_tick(self._clock, SCAN_SECONDS) if self._configs else math.inf
+                with self._clock.deadline_scope(due):
                     await self._reconfigured.wait()
 
     async def _scan(self, *, is_serving: bool) -> None:
