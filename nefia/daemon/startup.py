@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-UNUSED_MODULES = ("asyncio", "bz2", "idna", "lzma", "pickle")
+UNUSED_MODULES = ("asyncio", "bz2", "idna", "lzma")
 """structlog, Trio and shutil import these for features that the daemon does not normally use."""
 
 _deferred: list[int] = []

@@ -92,9 +92,9 @@ cli.main()
 def test_unused_modules_stay_out_of_the_daemon_until_they_are_used() -> None:
     program = "from nefia.daemon import startup; startup.defer_unused_imports()"
     program += "; import nefia.daemon.main, nefia.daemon.daemon, inspect; inspect.stack()"
-    parts = {"asyncio.events", "_bz2", "idna.core", "_lzma", "_pickle"}
+    parts = {"asyncio.events", "_bz2", "idna.core", "_lzma"}
     assert not parts & loaded_by(program)
-    program += "; import asyncio.queues, idna; from pickle import dumps; idna.encode('ü')"
+    program += "; import asyncio.queues; from idna import encode"
     assert parts - loaded_by(program) == {"_bz2", "_lzma"}
 
 
