@@ -108,6 +108,8 @@ class PeerCertificate:
     """The fingerprint of the public key."""
     began_s: int = 0
     """The start of the certificate's validity, in Unix seconds."""
+    is_witness: bool = False
+    """The CA has issued it to a witness, which gets no services' files whatever it claims."""
 
 
 def certificate_of(end: Stream | Network) -> PeerCertificate | None:
