@@ -1,11 +1,13 @@
 """Measure how long a virtual IP is silent after a fault, under nefia and under keepalived.
 
     python -m benchmarks.virtual_ip [--trials 10] [SYSTEM ...]
+    python -m benchmarks.virtual_ip --idle 3600 [SYSTEM ...]
 
 It needs root, and Debian's keepalived. Each system gets three gateways and a client, in network
 namespaces on a bridge of their own. The systems run side by side, and are idle most of the time.
 The client sends a datagram to the virtual IP every 2 ms, and the silence is the longest time
-between two answers.
+between two answers. With `--idle` there is no fault and no client, and every time that a gateway
+loses the address counts as a needless failover.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import sys
 import tempfile
 import time
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -38,6 +40,7 @@ from tests.waiting import at_leisure
 
 VIP = "192.0.2.10"
 FAULTS = {"kill": "`kill -9`", "vanish": "the machine vanishes", "stop": "planned stop"}
+OVERLAPS = {"kill": "two owners after a kill", "stop": "two owners after a stop"}
 SAMPLE_SECONDS = 0.02
 LIMIT_SECONDS = 6.0
 """A trial ends after this long even if two gateways still hold the address."""
@@ -45,6 +48,8 @@ SETTLE_SECONDS = (4.0, 5.0)
 """The pause before a fault. It outlasts the start-up timer of a restarted keepalived, and is random
 so that faults keep no step with the heartbeats."""
 FAST_PROFILE = {"leader_lease": "150ms", "heartbeat_timeout": "350ms", "election_timeout": "350ms"}
+VIP_PROFILE = {"leader_lease": "200ms", "heartbeat_timeout": "250ms", "election_timeout": "250ms"}
+REPORT_SECONDS = 300.0
 
 SERVER = """
 import socket
@@ -100,13 +105,15 @@ class Gateways(Opened):
 
     def open(self, stack: ExitStack) -> None:
         self._switch = stack.enter_context(Switch())
-        client, *self._hosts = (stack.enter_context(Host()) for _ in range(4))
-        self._switch.plug_in(client, "192.0.2.100/24")
+        self._client, *self._hosts = (stack.enter_context(Host()) for _ in range(4))
+        self._switch.plug_in(self._client, "192.0.2.100/24")
         self._ports = []
         for number, host in enumerate(self._hosts, 1):
             self._ports.append(self._switch.plug_in(host, f"192.0.2.{number}/24"))
             host.keep(sys.executable, "-IS", "-c", SERVER)
-        client.keep(sys.executable, "-IS", "-c", CLIENT, output=self._answers)
+
+    def start_client(self) -> None:
+        self._client.keep(sys.executable, "-IS", "-c", CLIENT, output=self._answers)
 
     @abstractmethod
     def signal(self, number: int, which: signal.Signals) -> None:
@@ -137,6 +144,21 @@ class Gateways(Opened):
         else:
             self.restart(old)
         return Outcome(silence, two_owners)
+
+    def idle(self, seconds: float) -> Iterator[tuple[float, int]]:
+        """Yield the seconds and the needless failovers so far, at intervals and at the end."""
+        at_leisure(lambda: len(self._owners()) == 1, "one gateway has the address")
+        time.sleep(max(SETTLE_SECONDS))
+        logs = [self._directory / f"addresses-{number}" for number in range(len(self._hosts))]
+        for host, log in zip(self._hosts, logs, strict=True):
+            host.keep("ip", "-oneline", "monitor", "address", output=log)
+        began = time.monotonic()
+        while (left := began + seconds - time.monotonic()) > 0:
+            time.sleep(min(left, REPORT_SECONDS))
+            at_leisure(self._owners, "a gateway has the address")
+            lines = [line for log in logs for line in log.read_text().splitlines()]
+            losses = sum(line.startswith("Deleted") and f" {VIP}/" in line for line in lines)
+            yield time.monotonic() - began, losses
 
     def _watch(self, old: int, *, is_connected: bool) -> float:
         """Wait until the address has moved. Return how long two connected gateways had it."""
@@ -223,17 +245,27 @@ SYSTEMS: dict[str, Callable[[Path], Gateways]] = {
     "nefia": Nefia,
     "keepalived": Keepalived,
     "nefia-fast": partial(Nefia, raft=FAST_PROFILE),
+    "nefia-vip": partial(Nefia, raft=VIP_PROFILE),
     "keepalived-fast": partial(Keepalived, advert_seconds=0.1),
 }
 
 
-def measure(system: str, trials: int) -> list[str]:
+def measure(system: str, trials: int, faults: list[str]) -> list[str]:
     """Return the system's row of the table."""
     with tempfile.TemporaryDirectory() as directory, SYSTEMS[system](Path(directory)) as gateways:
-        found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in FAULTS}
-    silences = [summary([each.silence for each in found[fault]]) for fault in FAULTS]
-    overlaps = [summary([each.two_owners for each in found[fault]]) for fault in ("kill", "stop")]
+        gateways.start_client()
+        found = {fault: [gateways.trial(fault) for _ in range(trials)] for fault in faults}
+    silences = [summary([each.silence for each in found[fault]]) for fault in faults]
+    watched = [fault for fault in faults if fault in OVERLAPS]
+    overlaps = [summary([each.two_owners for each in found[fault]]) for fault in watched]
     return [system, *silences, *overlaps]
+
+
+def stay_idle(system: str, seconds: float) -> None:
+    with tempfile.TemporaryDirectory() as directory, SYSTEMS[system](Path(directory)) as gateways:
+        for passed, failovers in gateways.idle(seconds):
+            load = f"load {os.getloadavg()[1]:.1f}"
+            print(f"{system}: {failovers} failovers in {passed:.0f} idle s ({load})", flush=True)
 
 
 def summary(seconds: list[float]) -> str:
@@ -244,15 +276,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("systems", metavar="SYSTEM", nargs="*", help=", ".join(SYSTEMS))
     parser.add_argument("--trials", type=int, default=10)
+    parser.add_argument("--fault", action="append", choices=FAULTS, help="by default all")
+    parser.add_argument("--idle", type=float, metavar="SECONDS", help="count needless failovers")
     options = parser.parse_args()
     if unknown := set(options.systems) - SYSTEMS.keys():
         parser.error(f"unknown system: {', '.join(unknown)}")
-    systems = options.systems or [*SYSTEMS]
+    systems, faults = options.systems or [*SYSTEMS], options.fault or [*FAULTS]
     print(f"{machine()}\n", flush=True)
     with ProcessPoolExecutor(len(systems)) as pool:
-        rows = list(pool.map(partial(measure, trials=options.trials), systems))
-    headers = ["median / worst", *FAULTS.values(), "two owners after a kill", "after a stop"]
-    print(table(headers, rows))
+        if options.idle:
+            list(pool.map(partial(stay_idle, seconds=options.idle), systems))
+            return
+        rows = list(pool.map(partial(measure, trials=options.trials, faults=faults), systems))
+    overlaps = [OVERLAPS[fault] for fault in faults if fault in OVERLAPS]
+    print(table(["median / worst", *(FAULTS[fault] for fault in faults), *overlaps], rows))
     print(f"Two owners are watched for at most {LIMIT_SECONDS:g} s after the fault.")
 
 

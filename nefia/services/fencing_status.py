@@ -8,11 +8,14 @@ from typing import Any
 from attrs import frozen
 
 from nefia.config import EXTERNAL_KINDS
+from nefia.config.validation.cluster import MIN_STOP_BUDGET
 from nefia.guard.ipc import FencingSupport
 from nefia.guard.state_machine import FENCE_AT, FENCE_TAKES
 
 SYSTEMD_SECONDS = 0.1
 """The time allowed for systemd to notice the guard's death and to act on it."""
+NFTABLES_SECONDS = 0.02
+"""The delay that `guard.linux.nftables` tolerates in a renewal, plus one tick of the kernel."""
 EXPIRY_SECONDS = 1.0
 """The kernel removes an address up to this long after its lifetime has run out."""
 OK, MISSING, TOO_SLOW = "ok", "missing", "too_slow"
@@ -47,6 +50,19 @@ def describe(
     return shown
 
 
+def why_unsafe(detail: Mapping[str, Any], budget: float) -> str:
+    """Return why a service must not go on running here, or "".
+
+    A short stop budget is allowed only for services that the kernel fences.
+    """
+    if detail.get("lease_in_kernel", True) or round(budget, 6) >= MIN_STOP_BUDGET:
+        return ""
+    return (
+        f"nftables holds no lease for it, which a stop budget below {MIN_STOP_BUDGET * 1000:g} ms "
+        "needs; make nftables work on this node, or raise heartbeat_timeout"
+    )
+
+
 def _mechanisms(
     kind: str, detail: Mapping[str, Any], means: FencingSupport, budget: float
 ) -> Iterator[Mechanism]:
@@ -67,7 +83,7 @@ def _mechanisms(
         yield Mechanism("fence_unit", killed + SYSTEMD_SECONDS)
     if "lease_in_kernel" in detail:
         missing = "" if detail["lease_in_kernel"] else "nftables holds no lease; see the log"
-        yield Mechanism("nftables", 0.0, missing)
+        yield Mechanism("nftables", NFTABLES_SECONDS, missing)
     if detail.get("lifetime_s"):
         yield Mechanism("lifetime", detail["lifetime_s"] + EXPIRY_SECONDS)
 

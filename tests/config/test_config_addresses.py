@@ -34,6 +34,15 @@ def test_a_network_or_broadcast_address_loads_with_a_note(workspace) -> None:
     assert "is the network address of 2001:db8::/64" in network
 
 
+def test_only_virtual_ips_may_have_a_short_stop_budget(workspace) -> None:
+    ip, app = service(address="192.0.2.10/24"), {"name": "app", "kind": "command", "run": ["app"]}
+    raft = {"leader_lease": "200ms", "heartbeat_timeout": "250ms"}
+    assert workspace.mistakes(ip, raft=raft) == []
+    assert "services need at least 200ms" in workspace.mistake(ip, app, raft=raft)
+    raft["heartbeat_timeout"] = "249ms"
+    assert "virtual IPs need at least 50ms" in workspace.mistake(ip, raft=raft)
+
+
 def test_a_thousand_addresses_and_routes_reach_the_guard(workspace) -> None:
     many = [f"2001:db8:1234:5678:9abc:def0:1234:{n + 1:x}/64" for n in range(1000)]
     routes = [ROUTE, {"to": "default", "via": "fe80::1", "metric": 5, "table": 7}]

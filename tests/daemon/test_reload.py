@@ -20,3 +20,14 @@ async def test_services_apply_at_once_and_other_keys_wait_for_a_restart(tmp_path
     assert reloaded.config.task_retention == running.task_retention
     assert reloading.warning.startswith("task_retention changed")
     assert reloading.warning.endswith("once the daemon is restarted")
+
+
+async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_path: Path) -> None:
+    path = tmp_path / "nefia.yaml"
+    path.write_text("cluster: {raft: {leader_lease: 200ms, heartbeat_timeout: 250ms}}")
+    running = load(path, state_dir=str(tmp_path), environ={}, is_root=False)
+    path.write_text("services: [{name: app, kind: command, run: [sleep]}]")
+    reloading = Reloader()
+    assert await reloading.read(running) is None
+    assert "the leader_lease in force leaves 50ms" in reloading.warning
+    assert "restart the daemon" in reloading.warning

@@ -1,6 +1,6 @@
 """A new hub reaches clients that send nothing, despite masquerading and a default-drop firewall.
 
-tests/kernel has the same on the kernel's WireGuard, and tests/trials/idle_clients.py the durations.
+tests/kernel has the same on the kernel's WireGuard, and benchmarks.tunnel_failover the durations.
 """
 
 import pytest

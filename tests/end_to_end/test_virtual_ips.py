@@ -74,6 +74,21 @@ def test_nothing_stays_of_a_service_that_was_removed_during_a_crash(tmp_path) ->
         assert [lan.has(node, ip) for ip in (V4, V6)] == [False, False]
 
 
+def test_a_short_stop_budget_runs_no_address_that_the_kernel_does_not_fence(tmp_path) -> None:
+    raft = {"leader_lease": "30s", "heartbeat_timeout": "30050ms", "election_timeout": "31s"}
+    with Lan(tmp_path, [SERVICE], count=1, raft=raft) as lan:
+        [(node, host)] = lan.hosts.items()
+        # No other process may touch a table that has an owner.
+        nft = host.start("nft", "--interactive")
+        print(f"add table inet nefia_ip_{V4} {{ flags owner; }}", file=nft.stdin, flush=True)
+        until(lambda: host.run("nft", "list", "tables"), "the table is taken")
+        lan.cluster.form()
+        until(lambda: "nftables holds no lease for it" in node.log_text, "the service fails")
+        until(lambda: not lan.has(node, V4), "the address is removed")
+        nft.communicate()
+        assert lan.serving() is node
+
+
 def test_raft_never_comes_from_an_ipv6_virtual_ip(tmp_path) -> None:
     only_members = """table inet members { chain input { type filter hook input priority 0;
         tcp dport 9700 ip6 saddr != { 2001:db8::11, 2001:db8::12 } counter drop; }; }"""

@@ -30,6 +30,27 @@ FENCING_MUTANTS = (
         "tests/guard/test_kernel_lease.py",
     ),
     _mutant(
+        "any service may have a short stop budget",
+        "nefia/config/validation/cluster.py",
+        "only_addresses = all(",
+        "only_addresses = any(",
+        "tests/config/test_config_addresses.py",
+    ),
+    _mutant(
+        "a reload adds a service to a short stop budget",
+        "nefia/daemon/reload.py",
+        "in check_stop_budget(config):",
+        "in check_stop_budget(found):",
+        "tests/daemon/test_reload.py",
+    ),
+    _mutant(
+        "a short stop budget does without nftables",
+        "nefia/services/fencing_status.py",
+        'if detail.get("lease_in_kernel", True) or',
+        "if True or",
+        "tests/end_to_end/test_virtual_ips.py::test_a_short_stop_budget_runs_no_address_that_the_kernel_does_not_fence",
+    ),
+    _mutant(
         "an address has no short lifetime",
         NETLINK,
         "_LIFETIME.pack(address.lifetime if is_v4 else 0, address.lifetime, 0)",

@@ -1,20 +1,25 @@
 """Many virtual IPs on real daemons, as a client on the same switch sees them move.
 
-    python -m tests.trials.virtual_ips [--count 20] [--patient] many|services...
+    python -m tests.trials.virtual_ips [--count 20] [--patient] many|services|frozen...
 
 many      A switchover of 200 addresses must take at most three times as long as that of one.
 services  128 services fail over, and survive a flushed ruleset.
+frozen    With the profile for virtual IPs and all of the leader's processes stopped, its addresses
+          are silent before the successor's first frame. Without its nftables tables they are not.
 """
 
 import argparse
+import random
+import signal
 import statistics
 import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.virtual_ip import VIP_PROFILE
 from tests.end_to_end.cluster import EMULATED, PATIENT
-from tests.end_to_end.lan import SERVICE, Lan
+from tests.end_to_end.lan import SERVICE, V4, V6, Lan
 from tests.trials.lan_observer import Observer, Sightings
 from tests.waiting import IN_GUEST, at_leisure
 
@@ -108,16 +113,41 @@ def services(count, raft):
             old.start()
 
 
+def frozen(count, _raft):
+    with ExitStack() as stack:
+        site = Observed(stack, [SERVICE], [V4, V6], VIP_PROFILE)
+
+        def gap(*, flushes):
+            old = site.settle()
+            time.sleep(random.uniform(0.5, 0.6))
+
+            def freeze():
+                site.lan.signal_all(old, signal.SIGSTOP)
+                if flushes:
+                    site.lan.hosts[old].run("nft", "flush", "ruleset")
+                time.sleep(1)
+
+            first, last = site.move(old, freeze)
+            site.lan.kill_all(old)
+            old.start()
+            return min(first.values()) - max(last.values())
+
+        gaps = [gap(flushes=False) for _ in range(count)]
+        print(f"silent {min(gaps) * 1000:.0f} to {max(gaps) * 1000:.0f} ms before the successor")
+        assert min(gaps) > 0
+        assert gap(flushes=True) < 0, "the trial cannot see an overlap"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("kinds", nargs="+", choices=["many", "services"])
+    parser.add_argument("kinds", nargs="+", choices=["many", "services", "frozen"])
     parser.add_argument("--count", type=int, default=20)
     parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
     options = parser.parse_args()
     raft = EMULATED if IN_GUEST else PATIENT if options.patient else {}
     for kind in options.kinds:
         print(kind, flush=True)
-        {"many": many, "services": services}[kind](options.count, raft)
+        {"many": many, "services": services, "frozen": frozen}[kind](options.count, raft)
 
 
 if __name__ == "__main__":

@@ -8,12 +8,15 @@ from pathlib import Path
 
 from nefia.base.errors import TLSFailed
 from nefia.base.text import format_duration
+from nefia.config.schema.services import AddressConfig
 from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
 from nefia.config.validation.findings import Finding, duplicates
 
 MIN_STOP_BUDGET = 0.2
 """The least time, in seconds, between the end of a lease and the earliest possible successor. The
 services must stop within it."""
+MIN_ADDRESS_BUDGET = 0.05
+"""The same if all services are virtual IPs. The kernel silences those, and nothing has to run."""
 
 
 def check_required_keys(config: Config) -> Iterator[Finding]:
@@ -53,11 +56,14 @@ def check_timeouts(config: Config) -> Iterator[Finding]:
 def check_stop_budget(config: Config) -> Iterator[Finding]:
     raft = config.cluster.raft
     budget = round(raft.heartbeat_timeout - raft.leader_lease, 6)  # 0.35 - 0.15 < 0.2
-    if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < MIN_STOP_BUDGET:
+    only_addresses = all(isinstance(each, AddressConfig) for each in config.services)
+    least = MIN_ADDRESS_BUDGET if only_addresses else MIN_STOP_BUDGET
+    if config.services and raft.leader_lease < raft.heartbeat_timeout and budget < least:
         yield Finding(
             ("cluster.raft.leader_lease", "cluster.raft.heartbeat_timeout", "services"),
-            f"leaves {format_duration(budget)} until heartbeat_timeout; services need at least "
-            f"{format_duration(MIN_STOP_BUDGET)} to stop once the lease is lost, so write a "
+            f"leaves {format_duration(budget)} until heartbeat_timeout; "
+            f"{'virtual IPs' if only_addresses else 'services'} need at least "
+            f"{format_duration(least)} to stop once the lease is lost, so write a "
             "shorter leader_lease or a longer heartbeat_timeout",
         )
 

@@ -394,6 +394,8 @@ class GuardClient:
                 kind = service.config.kind
                 fences = fencing_status.describe(kind, detail, statuses.means, self._stop_budget)
                 service.detail = fences | detail
+                if reason := fencing_status.why_unsafe(detail, self._stop_budget):
+                    service.has_failed(reason)
 
     def _lease_held(self, lease_end: float) -> None:
         self.lease_end = lease_end

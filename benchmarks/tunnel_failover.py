@@ -1,6 +1,9 @@
-"""Measures how long idle clients are without a hub that masquerades and drops by default.
+"""Measure how long idle clients are without a hub that masquerades and drops by default.
 
-python -m tests.trials.idle_clients [--trials 10] [FAULT ...]
+    python -m benchmarks.tunnel_failover [--trials 10] [FAULT ...]
+
+It needs root. Three hubs with the default timeouts run a virtual IP and a tunnel for each IP
+version. The time runs from the fault until a client behind NAT has a session with the new hub.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import statistics
 import tempfile
 from pathlib import Path
 
+from benchmarks.measure import machine
 from tests.end_to_end.vpn import FAULTS, Vpn
 
 
@@ -18,6 +22,7 @@ def main() -> None:
     parser.add_argument("faults", metavar="FAULT", nargs="*", default=FAULTS, help=str(FAULTS))
     parser.add_argument("--trials", type=int, default=10)
     options = parser.parse_args()
+    print(f"{machine()}\n")
     print("| fault | tunnel | client | median | worst |", "|---|---|---|---|---|", sep="\n")
     for fault in options.faults:
         with tempfile.TemporaryDirectory() as directory, Vpn(Path(directory)) as vpn:
