@@ -25,7 +25,14 @@ from outcome import Outcome, Value
 
 from nefia.base import errors
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, SnapshotMeta
+from nefia.raft.entries import (
+    EMPTY_BASE,
+    ENTRY_OVERHEAD_BYTES,
+    Corruption,
+    Entry,
+    Gap,
+    SnapshotMeta,
+)
 from nefia.raft.repair import tail_gap
 from nefia.state import codec
 from nefia.storage import files
@@ -275,7 +282,8 @@ class LogFiles:
         """See `LogStore.load`."""
         index = self._runs.log
         tail: deque[Entry] = deque()
-        for entry in self._reader.newest(index.spans()):
+        first = max(index.first_index, index.last_index - _most_entries(tail_bytes))
+        for entry in self._reader.newest(index.spans(first)):
             tail_bytes -= entry.size_bytes
             if tail_bytes < 0:
                 break
@@ -295,7 +303,7 @@ class LogFiles:
     def read(self, first: int, last: int, limit_bytes: int) -> tuple[Entry, ...]:
         """See `LogStore.read`."""
         found: tuple[Entry, ...] = ()
-        index = self._runs.log
+        index, last = self._runs.log, min(last, first + _most_entries(limit_bytes))
         try:
             found = _limited(self._reader.entries(index.spans(first, last)), limit_bytes)
         except errors.DataDamaged:
@@ -559,6 +567,11 @@ class LogFiles:
         # Not earlier: frames in a segment that the state does not name are lost.
         self._spare = spare
         self._spare_refused = False
+
+
+def _most_entries(size_bytes: int) -> int:
+    """Return how many entries can fit into this size. A long log has too many to locate all."""
+    return size_bytes // ENTRY_OVERHEAD_BYTES
 
 
 def _limited(entries: Iterable[Entry], limit_bytes: int) -> tuple[Entry, ...]:

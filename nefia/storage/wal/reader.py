@@ -19,6 +19,9 @@ from nefia.storage.wal.format import SECTOR_BYTES, Frame, FrameHeader, SegmentSc
 from nefia.storage.wal.index import Location, Runs, Span
 from nefia.storage.wal.stable_store import Segment, StableState, name_of
 
+CACHED_SEGMENTS = 2
+"""The last segment in use and the spare one, which a start reads last and then needs again."""
+
 
 @define
 class WriteCursor:
@@ -72,6 +75,8 @@ class LogReader:
         self, number: int, sectors: int = 0, known: dict[int, FrameHeader] | None = None
     ) -> SegmentScan:
         """See `format.scan`. Without `sectors`, the file's length is taken to be correct."""
+        self._cache.pop(number, None)
+        self.forget(CACHED_SEGMENTS - 1)
         try:
             data = b"".join(files.read_past_cache(self._path / name_of(number)))
         except FileNotFoundError:
