@@ -20,7 +20,7 @@ from nefia.raft.entries import HardState, SnapshotMeta
 from nefia.state.codec import Codec, Malformed
 from nefia.storage import files
 from nefia.storage.interface import Identity
-from nefia.storage.wal.format import SECTOR_BYTES
+from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
 
 FORMAT_VERSION = 4
 """The format of the whole log. Raise it when the layout or the encoding of an entry changes."""
@@ -119,10 +119,14 @@ def write_identity(path: Path, identity: Identity) -> None:
 
 
 def _write_new(path: Path, data: bytes) -> int:
-    """Create a file that durably holds `data`, and return its descriptor."""
+    """Create a file that durably holds `data`, and return its descriptor.
+
+    Linux would cache one large write as one folio, all of which each later change makes dirty.
+    """
     fd = files.open_new(path)
     try:
-        files.append(fd, data)
+        for begin in range(0, len(data), BLOCK_BYTES):
+            files.append(fd, data[begin : begin + BLOCK_BYTES])
         files.sync(fd)
     except BaseException:
         os.close(fd)
