@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from nefia.state import footprint, format3
 from nefia.state.commands import ClaimTasks, Command, PushTasks
@@ -245,16 +245,19 @@ def without_texts(request: Request, task_of: Callable[[int], Task | None]) -> Re
 
 
 def with_texts(request: Request, tasks: Mapping[int, Task], orphans: dict[int, bytes]) -> Request:
-    """Reverse `without_texts`. A task that has not changed is shared, not copied.
+    """Reverse `without_texts`. A task or field that has not changed is shared, not copied.
 
     The payload of a removed task is shared too: `orphans` collects these by task number.
     """
 
     def restore(task: Task) -> Task:
-        task = interned(task)
+        task, current = interned(task), tasks.get(task.number)
+        if current is not None:
+            pairs = zip(astuple(task), astuple(current), strict=True)
+            task = Task(*[shared if shared == own else own for own, shared in pairs])
         if task.payload == AS_PUSHED:
             return task
-        if (current := tasks.get(task.number)) is None:
+        if current is None:
             return replace(task, payload=orphans.setdefault(task.number, task.payload))
         result = current.result if task.state is TaskState.DONE else task.result
         whole = replace(task, payload=current.payload, result=result)

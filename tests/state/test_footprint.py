@@ -10,7 +10,9 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import replace
 
+from nefia.state import codec
 from nefia.state import commands as c
+from nefia.state.machine import Machine
 from nefia.state.records import Refusal
 from tests.state.state_driver import DAY_MS, NEW_SESSION
 from tests.state.test_memory_limit import CLAIM, LARGE, limited, push, reloaded
@@ -104,3 +106,39 @@ def test_a_retired_machine_frees_its_records_without_the_collector():
         assert [part() for part in parts] == [None, None]
     finally:
         gc.enable()
+
+
+def worked(steps, ids):
+    """Return a machine that has decoded and applied 20 entries of 20 changes for each step."""
+    machine = Machine()
+    machine.apply(1, [c.Change(0, "", c.SetStateLimit(2**30))])
+    for number, step in enumerate(steps):
+        for entry in range(20):
+            now = DAY_MS + machine.applied_index
+            changes = [
+                c.Change(now, f"{number}-{n:032}" if ids else "", step(n))
+                for n in range(20 * entry + 1, 20 * entry + 21)
+            ]
+            payload = codec.batch_of(map(codec.encode_change, changes))
+            machine.apply(machine.applied_index + 1, codec.decode_batch(payload).changes)
+    machine.digest()
+    return machine
+
+
+@pytest.mark.parametrize("ids", [False, True])
+@pytest.mark.parametrize("count", [1, 3], ids=["pending", "done"])
+def test_a_loaded_state_is_about_as_small_as_the_one_that_was_applied(count, ids):
+    steps = (
+        lambda n: push(b'"%064d"' % n, key=f"key-{n}" if ids else ""),
+        lambda n: replace(CLAIM, lease_ms=DAY_MS),
+        lambda n: c.AckTask(str(n), n, b"null"),
+    )
+    taken = []
+    for _ in range(2):  # See above for the table of interned strings.
+        tracemalloc.start()
+        try:
+            machine = worked(steps[:count], ids)
+            taken.append(tracemalloc.get_traced_memory()[0])
+        finally:
+            tracemalloc.stop()
+    assert min(bytes_to_load(machine) for _ in range(2)) < 1.1 * min(taken)

@@ -27,6 +27,7 @@ its key, and it cannot be retried while another task has that key.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from sys import intern
 
@@ -98,10 +99,27 @@ def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS)
     return half_ms + int.from_bytes(jitter) % (half_ms + 1)
 
 
+@lru_cache(maxsize=256)
+def _interned_ms(time_ms: int) -> int:
+    """Return the object that a recent call got for this time."""
+    return time_ms
+
+
 def interned(task: Task) -> Task:
-    """Return the task with interned names, so that all tasks share one copy of each name."""
-    queue, host, worker = intern(task.queue), intern(task.host), intern(task.worker)
-    return replace(task, queue=queue, host=host, worker=worker)
+    """Return a decoded task that shares its names and times with others, as an applied one does.
+
+    All changes of an entry have one time. Copies of it would add a fifth to a small task.
+    """
+    return replace(
+        task,
+        queue=intern(task.queue),
+        host=intern(task.host),
+        worker=intern(task.worker),
+        run_at_ms=_interned_ms(task.run_at_ms),
+        created_ms=_interned_ms(task.created_ms),
+        updated_ms=_interned_ms(task.updated_ms),
+        finished_ms=_interned_ms(task.finished_ms),
+    )
 
 
 class Queue:
