@@ -133,12 +133,21 @@ def test_a_loaded_state_is_about_as_small_as_the_one_that_was_applied(count, ids
         lambda n: replace(CLAIM, lease_ms=DAY_MS),
         lambda n: c.AckTask(str(n), n, b"null"),
     )
-    taken = []
-    for _ in range(2):  # See above for the table of interned strings.
-        tracemalloc.start()
-        try:
-            machine = worked(steps[:count], ids)
-            taken.append(tracemalloc.get_traced_memory()[0])
-        finally:
-            tracemalloc.stop()
-    assert min(bytes_to_load(machine) for _ in range(2)) < 1.1 * min(taken)
+    applied_bytes, machine = allocated(lambda: worked(steps[:count], ids))
+    loaded_bytes = min(allocated(lambda: reloaded(machine))[0] for _ in range(2))
+    assert loaded_bytes < 1.1 * applied_bytes
+
+
+def allocated(build):
+    """Return the bytes that `build` leaves allocated, and its result.
+
+    A collection empties Python's free lists, whose objects would be counted by chance.
+    """
+    gc.collect()
+    tracemalloc.start()
+    try:
+        built = build()
+        gc.collect()
+        return tracemalloc.get_traced_memory()[0], built
+    finally:
+        tracemalloc.stop()
