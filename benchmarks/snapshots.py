@@ -257,7 +257,7 @@ async def one_snapshot(machine: Machine, directory: Path) -> None:
     """Take a snapshot with the node's own code, on a fully compacted log."""
     place = SnapshotMeta(machine.applied_index, 1, Configuration(), 0)
     replica: Any = SimpleNamespace(
-        applier=SimpleNamespace(machine=machine),
+        applier=SimpleNamespace(machine=machine, applied_bytes=0),
         raft=SimpleNamespace(log=Log(base=place)),
         post=lambda action: None,
     )

@@ -16,6 +16,7 @@ from nefia.base.memory import usable_bytes
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import AUTO, RETRY, WireguardConfig
+from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import programs_run_by
 from nefia.raft.leader_preference import DEFAULT_PRIORITY
@@ -25,7 +26,8 @@ from nefia.state.commands import DEFAULT_RETENTION, SetRetention
 
 DIGEST_BYTES = 8
 MAX_LOG_BYTES = 64 * 1024 * 1024
-"""The limit on the log since the last snapshot, and on the trailing log kept before it."""
+"""The limit on the trailing log kept before a snapshot, and on the log after it unless the state is
+larger."""
 
 _PER_NODE = ("].interface", "].flows_interface")
 """Interface names may differ between machines, so these keys are not compared."""
@@ -39,16 +41,18 @@ class SnapshotSettings:
     """When snapshots are taken and how much is kept (docs/configuration.md). Times are seconds."""
 
     retain: int = 2
-    threshold: int = 8192
+    threshold: int | None = None
+    """None unless the operator has set `snapshot_threshold`."""
     interval: float = 120.0
     trailing_logs: int = 10240
     max_log_bytes: int = MAX_LOG_BYTES
 
     @classmethod
     def of(cls, raft: RaftConfig) -> SnapshotSettings:
+        is_set = raft.names_snapshot_threshold or raft.snapshot_threshold != SNAPSHOT_THRESHOLD
         return cls(
             retain=raft.snapshot_retain,
-            threshold=raft.snapshot_threshold,
+            threshold=raft.snapshot_threshold if is_set else None,
             interval=raft.snapshot_interval,
             trailing_logs=raft.trailing_logs,
         )

@@ -12,16 +12,20 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import ChangeInProgress, Conflict, NefiaError, NotInitialized
+from nefia.config import load
 from nefia.node.settings import SnapshotSettings
+from nefia.node.snapshot import snapshotter
 from nefia.raft.repair import SUSPICION_TIMEOUTS
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, Options, epoch_of
 from nefia.state.restore import Step, encode_step, steps
 from nefia.state.watch_events import WatchEvent
 from nefia.storage.snapshot.format import read_records
 from tests.node.cluster import SETTINGS, Cluster
+from tests.node.embedded import apply
 from tests.node.snapshots import (
     BY_HAND,
     FEW,
+    PAYLOAD_CHARACTERS,
     TRAILING,
     base_index,
     fill,
@@ -29,6 +33,7 @@ from tests.node.snapshots import (
     tasks,
     with_snapshots,
 )
+from tests.state.words import Words
 
 # Taking snapshots.
 
@@ -66,29 +71,95 @@ async def test_no_snapshot_is_taken_below_the_threshold(nursery: trio.Nursery) -
     assert held(cluster, "n1") == []
 
 
-async def test_a_long_log_triggers_a_snapshot(nursery: trio.Nursery) -> None:
+async def turn_over(cluster: Cluster, count: int) -> None:
+    """Lengthen the log as `fill` does, without growing the state."""
+    for _ in range(count):
+        pushed = await cluster.push("n1", "x" * PAYLOAD_CHARACTERS)
+        await cluster.ask("n1", "queue_remove", ids=[pushed["task"]["id"]])
+    await trio.sleep(5)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_long_log_triggers_a_snapshot(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
     settings = SnapshotSettings(trailing_logs=TRAILING, max_log_bytes=100_000)
     cluster = with_snapshots(nursery, settings)
     await cluster.form("n1")
-    await fill(cluster, 40)
-    await trio.sleep(5)
+    await turn_over(cluster, 40)
+    if restarts:  # The new process finds these entries on disk only.
+        monkeypatch.setattr("nefia.storage.startup.LOADED_BYTES", 0)
+        await cluster.restart("n1")
+        await cluster.new_leader()
     assert held(cluster, "n1") == []
-    await fill(cluster, 20)
+    await turn_over(cluster, 20)
     await cluster.until(lambda: held(cluster, "n1"))
     await trio.sleep(100)
     assert len(held(cluster, "n1")) == 1
 
 
-async def test_large_entries_are_not_kept_by_their_number(nursery: trio.Nursery) -> None:
-    settings = SnapshotSettings(trailing_logs=1_000, max_log_bytes=100_000)
-    cluster = with_snapshots(nursery, settings)
+async def test_a_snapshot_waits_until_the_log_is_as_large_as_the_state(
+    nursery: trio.Nursery,
+) -> None:
+    cluster = with_snapshots(nursery, SnapshotSettings(max_log_bytes=20_000))
     await cluster.form("n1")
-    for seed in range(6):
-        await fill(cluster, 30, seed)
-        await trio.sleep(5)
-    assert len(held(cluster, "n1")) == 2
-    sizes = sum(entry.size_bytes for entry in cluster.disks["n1"].entries)
-    assert 100_000 < sizes < 300_000
+    await fill(cluster, 30)
+    state_bytes = cluster.up["n1"].machine.budget.used_bytes
+    logged_bytes = 0
+    while not held(cluster, "n1"):
+        assert logged_bytes <= state_bytes
+        logged_bytes = log_bytes(cluster)
+        await turn_over(cluster, 2)
+    assert logged_bytes > 0.9 * state_bytes
+    # Large entries are not kept by their number, however long the log was.
+    await trio.sleep(5)
+    assert 20_000 < log_bytes(cluster) < 30_000
+
+
+def log_bytes(cluster: Cluster) -> int:
+    return sum(entry.size_bytes for entry in cluster.disks["n1"].entries)
+
+
+@pytest.mark.parametrize("is_set", [False, True])
+async def test_only_a_threshold_that_was_set_disregards_the_states_size(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, is_set: bool
+) -> None:
+    monkeypatch.setattr(snapshotter, "SNAPSHOT_THRESHOLD", FEW.threshold)
+    cluster = with_snapshots(nursery, FEW if is_set else evolve(FEW, threshold=None))
+    await cluster.form("n1")
+    await fill(cluster, 25)
+    await trio.sleep(5)
+    assert bool(held(cluster, "n1")) == is_set
+    # The bytes of these entries are few, but a start would have to replay each.
+    for _ in range(100):
+        await cluster.ask("n1", "queue_cancel", id="1")
+    await trio.sleep(5)
+    assert held(cluster, "n1")
+
+
+async def test_an_embedded_machine_counts_with_its_last_snapshot(nursery: trio.Nursery) -> None:
+    cluster = with_snapshots(nursery, SnapshotSettings(max_log_bytes=2_000))
+    cluster.hosts["n1"] = Words
+    await cluster.form("n1")
+    taken = set()
+    for _ in range(40):
+        await apply(cluster, "n1", b"w" * 2_000)
+        await trio.sleep(2)
+        taken.update(held(cluster, "n1"))
+    assert 3 <= len(taken) <= 5
+
+
+@pytest.mark.parametrize(
+    ("raft", "threshold"),
+    [("{}", None), ("{snapshot_threshold: 5}", 5)],
+)
+def test_the_threshold_is_set_only_by_a_file_that_has_it(tmp_path, raft, threshold) -> None:
+    path = tmp_path / "nefia.yaml"
+    path.write_text(f"cluster: {{raft: {raft}}}")
+    loaded = load(path, state_dir=str(tmp_path), environ={}, is_root=True).cluster.raft
+    assert loaded.snapshot_threshold == (threshold or 8192)
+    assert SnapshotSettings.of(loaded).threshold == threshold
+    assert SnapshotSettings.of(evolve(loaded, snapshot_threshold=7)).threshold == 7
 
 
 async def test_a_snapshot_is_taken_on_request(nursery: trio.Nursery) -> None:

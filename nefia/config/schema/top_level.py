@@ -61,6 +61,7 @@ LONGEST_INTERVAL = "24h"
 SHORTEST_CLEANUP = "1m"
 LONGEST_CLEANUP = "8760h"
 MAX_SNAPSHOTS = 100
+SNAPSHOT_THRESHOLD = 8192
 MAX_ENTRIES = 1_000_000_000_000
 MAX_CONNECTIONS_PER_PEER = 16
 MAX_SESSION_MINUTES = 366 * 24 * 60
@@ -104,8 +105,14 @@ class RaftConfig:
         whole_number(1, MAX_SNAPSHOTS), 2, "The number of snapshots to keep."
     )
     snapshot_threshold: int = setting(
-        _ENTRIES, 8192, "The number of new log entries after which a snapshot is taken."
+        _ENTRIES,
+        SNAPSHOT_THRESHOLD,
+        "The number of new log entries after which a snapshot is taken. Unless the file has this "
+        "key, the snapshot also waits until the log is [as large as the "
+        "state](backup.md#automatic-snapshots).",
     )
+    names_snapshot_threshold: bool = field(default=False, eq=False)
+    """True if the file has that key, even with the default value. This is not a key itself."""
     snapshot_interval: float = setting(
         _INTERVAL, "120s", "How often `snapshot_threshold` is checked."
     )

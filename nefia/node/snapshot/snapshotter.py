@@ -1,8 +1,17 @@
 """Takes snapshots while the state keeps changing, and compacts the log behind them (5.1).
 
-A snapshot is due when `snapshot_threshold` entries have been applied since the last one, which is
-checked every `snapshot_interval`; when the log since the last one exceeds `max_log_bytes`; and on
-request. No change waits for a snapshot, and one that fails is retried later.
+A snapshot rewrites the whole state, so it waits until the log since the last one is as large as the
+state. Snapshots then add a bounded share to each change's cost, whatever the state's size.
+The measure is the size that the state counts against its limit (`state.footprint`), which is
+several times its snapshot. So a state that only grows is not rewritten: that would free no space.
+
+Unless one is requested, a snapshot is due when the log since the last one
+
+* is larger than both the state and `max_log_bytes`; or
+* has `snapshot_threshold` entries, which is checked every `snapshot_interval`. If the operator has
+  not set that key, the log must also be as large as the state, with `ENTRY_COST_BYTES` an entry.
+
+No change waits for a snapshot, and one that fails is retried later.
 
 The records come from a frozen view of the state (`Machine.snapshot_records`). The event loop
 encodes them one chunk at a time, in about 0.5 ms each, and a thread compresses and writes each
@@ -29,13 +38,19 @@ from nefia.base.errors import (
     NotInitialized,
     out_of_memory,
 )
+from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.node.replication.replica import Replica
 from nefia.node.settings import SnapshotSettings
 from nefia.raft.entries import SnapshotMeta
+from nefia.state import footprint
 from nefia.storage.snapshot.format import Encoder, SnapshotInfo, SnapshotOrigin
 from nefia.storage.snapshot.interface import SnapshotStore
 
-MAX_MARKS = 64
+ENTRY_COST_BYTES = 1024
+"""A small entry takes a sector on disk, and its replay as long as that of this many bytes."""
+MARKS_PER_LOG = 16
+"""The size of the trailing log is known to this fraction of `max_log_bytes`."""
+MAX_MARKS = 4 * MARKS_PER_LOG
 TAKE_AGAIN_SECONDS = 30.0
 CHECK_SECONDS = 1.0
 """How often to check whether a snapshot is due, while the state is changing."""
@@ -64,17 +79,19 @@ class Snapshotter:
         self._settings = settings
         self._cluster_id = cluster_id
         self._taking = trio.Lock()
-        self._logged_bytes = replica.raft.log.appended_bytes
-        self._marks: deque[tuple[int, int]] = deque(maxlen=MAX_MARKS)
-        """The index of each recent snapshot, and `Log.appended_bytes` at that time."""
+        self._covered_bytes = 0
+        """`Applier.applied_bytes` at the last snapshot."""
+        self._marks = deque([(0, 0)], maxlen=MAX_MARKS)
+        """Some recently applied indexes, each with `Applier.applied_bytes` at that time."""
 
     async def run(self) -> None:
         """Take a snapshot whenever one is due, until cancelled."""
         interval_seconds = self._settings.interval
         check_at, checked_index = self.clock.now() + interval_seconds, -1
         while True:
+            self._mark()
             if self.clock.now() >= check_at or self._log_is_long:
-                if self._entries_since >= self._settings.threshold or self._log_is_long:
+                if self._has_many_entries or self._log_is_long:
                     await self._take_one()
                 check_at = self.clock.now() + interval_seconds
                 checked_index = self._applied_index
@@ -101,9 +118,37 @@ class Snapshotter:
         return self._applied_index - (found[0].place.index if found else 0)
 
     @property
+    def _bytes_since(self) -> int:
+        return self.replica.applier.applied_bytes - self._covered_bytes
+
+    @property
+    def _state_bytes(self) -> float:
+        """The size of the state. Only a snapshot shows that of an embedded machine."""
+        if self.replica.applier.failure is not None:
+            return math.inf  # A half-changed state cannot be measured, nor written.
+        kinds = [kind for info in self.snapshots.available[:1] for kind in info.kinds]
+        embedded = sum([each.size_bytes for each in kinds if each.kind == "application_part"])
+        return self.replica.applier.machine.budget.used_bytes + footprint.weighted(embedded)
+
+    @property
     def _log_is_long(self) -> bool:
-        logged_bytes = self.replica.raft.log.appended_bytes - self._logged_bytes
-        return logged_bytes > self._settings.max_log_bytes and self._entries_since > 0
+        if self._bytes_since <= self._settings.max_log_bytes or self._entries_since <= 0:
+            return False
+        return self._bytes_since > self._state_bytes
+
+    @property
+    def _has_many_entries(self) -> bool:
+        entries = self._entries_since
+        if self._settings.threshold is not None:
+            return entries >= self._settings.threshold
+        log_bytes = self._bytes_since + entries * ENTRY_COST_BYTES
+        return entries >= SNAPSHOT_THRESHOLD and log_bytes > self._state_bytes
+
+    def _mark(self) -> None:
+        """Note how many bytes precede the applied index, so that `_compact` can go by size."""
+        applied_bytes = self.replica.applier.applied_bytes
+        if applied_bytes - self._marks[-1][1] >= self._settings.max_log_bytes / MARKS_PER_LOG:
+            self._marks.append((self._applied_index, applied_bytes))
 
     async def take(self) -> SnapshotInfo:
         """Return a snapshot of the current state or a newer one, taking it if necessary.
@@ -144,7 +189,7 @@ class Snapshotter:
         began, machine = self.clock.now(), self.replica.applier.machine
         encoder = Encoder(machine.snapshot_records())
         place = self._place(machine.applied_index)
-        logged_bytes = self.replica.raft.log.appended_bytes
+        applied_bytes = self.replica.applier.applied_bytes
         described = SnapshotOrigin(place, self._cluster_id(), machine.time_ms, nefia.__version__)
         writer = await self.snapshots.create(described)
         try:
@@ -154,8 +199,7 @@ class Snapshotter:
         except (DiskFailed, MachineFailed, MemoryError):
             await writer.abandon()
             raise
-        self._logged_bytes = logged_bytes
-        self._marks.append((place.index, logged_bytes))
+        self._covered_bytes = applied_bytes
         _log.info(
             "snapshot_taken",
             snapshot=info.id,
@@ -173,9 +217,9 @@ class Snapshotter:
 
     def _compact(self, index: int, now: float) -> None:
         """Compact the log, keeping `trailing_logs` entries but at most about `max_log_bytes`."""
-        limit_bytes = self._logged_bytes - self._settings.max_log_bytes
-        old = [mark for mark, logged_bytes in self._marks if logged_bytes <= limit_bytes]
+        limit_bytes = self._covered_bytes - self._settings.max_log_bytes
+        old = [mark for mark, applied_bytes in self._marks if applied_bytes <= limit_bytes]
         enough = max([index - self._settings.trailing_logs, *old])
-        through = min([enough, *self.held.values()])
+        through = min([index, enough, *self.held.values()])
         if through > 0:
             self.replica.raft.compact(now, through)
