@@ -164,11 +164,12 @@ def _build(
     """Build a `Config`. Invalid and absent values get their default, or are empty without one."""
     state_dir = resolve_state_dir(option, values.get("state_dir"), environ, is_root=is_root)
     cluster = values.get("cluster", {})
+    raft = cluster.get("raft", {})
     no_peer = {"id": "", "address": ""}
     arguments = {
         "data_dir": cluster.get("data_dir") or state_dir / "cluster",
         "peers": tuple(PeerConfig(**no_peer | peer) for peer in cluster.get("peers", ())),
-        "raft": RaftConfig(**cluster.get("raft", {})),
+        "raft": RaftConfig(**raft, names_snapshot_threshold="snapshot_threshold" in raft),
     }
     made: Values = {
         "path": path,
