@@ -34,6 +34,9 @@ from nefia.state.codec import MESSAGES, Malformed
 FIRST_BACKOFF_SECONDS = 0.002
 """The first backoff is short because a killed process's connections close slightly before its port
 does. The first redial may still be accepted by the kernel; the second detects the loss."""
+GONE_DOUBLINGS = 5
+"""The backoff begins here once the peer's process is gone. Quicker dials would only slow the
+failover down, and a peer that returns dials this node, which ends the backoff."""
 MAX_BACKOFF_SECONDS = 1.0
 MAX_BACKOFF_DOUBLINGS = 9
 STABLE_SECONDS = 0.25
@@ -396,6 +399,8 @@ class _DialledLane:
             channel, welcome = await reach(context, address, hello, deadline)
         except NefiaError as error:
             link.attempt_failed(address, error)
+            if isinstance(error, PeerRefused) and not link.liveness.connected:
+                self._failures = max(self._failures, GONE_DOUBLINGS)
             return None
         up_at = context.clock.now()
         link.reached_at = address
