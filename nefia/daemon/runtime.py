@@ -38,6 +38,8 @@ millisecond.
 MIDDLE_COLLECTIONS = 10
 NO_FULL_COLLECTIONS = 1_000_000
 
+YOUNG_COLLECTION_SECONDS = 30.0
+"""Each refused dial leaves a cycle in Trio. `YOUNG_OBJECTS` of those would take megabytes."""
 FULL_COLLECTION_SECONDS = 600.0
 
 
@@ -123,8 +125,10 @@ def tune_interpreter() -> None:
 
 
 async def collect_periodically(may_pause: Callable[[], bool]) -> None:
-    """Run a full collection now and then, at times when `may_pause` allows a pause."""
+    """Collect the young objects often, and all of them at times when `may_pause` allows it."""
     while True:
-        await trio.sleep(FULL_COLLECTION_SECONDS)
+        for _ in range(round(FULL_COLLECTION_SECONDS / YOUNG_COLLECTION_SECONDS)):
+            await trio.sleep(YOUNG_COLLECTION_SECONDS)
+            gc.collect(1)
         if may_pause():
             freeze_objects()

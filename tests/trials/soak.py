@@ -41,6 +41,8 @@ WORK_SECONDS = 0.5
 """The pause between two rounds of work, which are five changes and two reads each."""
 MAX_GROWTH_KIB = 512
 """The limit from the second third to the last. Python takes memory in steps of up to this size."""
+SPARE_THREADS = 2
+"""Trio keeps idle threads for a while, so their number depends on which jobs have coincided."""
 
 
 class Size(NamedTuple):
@@ -141,8 +143,10 @@ def judge(samples: Sequence[Sample]) -> list[str]:
         print(f"| {name} | {' | '.join(f'{a} to {b}' for a, b in zip(old, new, strict=True))} |")
         if new.kib > old.kib + MAX_GROWTH_KIB:
             grown.append(f"the memory of {name}")
-        if new.descriptors > old.descriptors or new.threads > old.threads:
-            grown.append(f"the descriptors or threads of {name}")
+        if new.descriptors > old.descriptors:
+            grown.append(f"the number of descriptors of {name}")
+        if new.threads > old.threads + SPARE_THREADS:
+            grown.append(f"the number of threads of {name}")
     return grown
 
 
@@ -166,13 +170,15 @@ def soak(hub: ReadmeHub, failovers: int, every_seconds: float) -> list[str]:
         hub.settled()
         changes += work(hub, max(began + number * every_seconds, time.monotonic() + 1))
         samples.append(sample(judged))
-        sizes = (
+        shown = (
             f"{name} {size.kib}/{size.descriptors}"
             for name, size in samples[-1].items()
             if name.endswith(("daemon", "guard"))
         )
         minutes = (time.monotonic() - began) / 60
-        print(f"{minutes:5.1f} min, {fault.__name__:10} KiB/fds: {', '.join(sizes)}", flush=True)
+        state_kib = judged[0].status()["state_size"]["used_bytes"] // 1024
+        sizes = ", ".join([f"state {state_kib}", *shown])
+        print(f"{minutes:4.1f} min, {fault.__name__:10} KiB/fds: {sizes}", flush=True)
     hub.cluster.wait_equal()
     problems = [f"{what} has grown" for what in judge(samples)]
     if pids != [(node.pid, node.processes()["guard"]) for node in judged]:
