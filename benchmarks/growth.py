@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import socket
 import statistics
+import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -33,6 +34,7 @@ from benchmarks.measure import (
     measure,
     median,
     memory_mib,
+    shown,
     sync_seconds,
     table,
 )
@@ -118,6 +120,7 @@ class Budget:
                 NefiaCluster(Path(place), 1, UNHURRIED, release=commit) as cluster,
             ):
                 found[commit].append(run(cluster.leader))
+            print(commit or "checkout", *map(shown, found[commit][-1]), file=sys.stderr)
         for commit, rounds in found.items():
             yield [commit or "checkout", *map(statistics.median, zip(*rounds, strict=True))]
 
