@@ -315,6 +315,10 @@ class LogFiles:
             raise KeyError(first)
         return found
 
+    def drop_cache(self) -> None:
+        """Free the segment that `read` keeps for its next call, which takes megabytes."""
+        self._reader.forget()
+
     # Writing.
 
     def write(self, write: Write) -> None:
