@@ -86,6 +86,7 @@ class Supervisor:
 
     `memories(name)` returns the values that a service stored in earlier tenures. `on_state_change`
     is called at each change of state, and `on_failure` at each failure, before the state changes.
+    While `hold` returns a reason, no service starts.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Supervisor:
         on_state_change: Callable[[Supervised], None],
         on_failure: Callable[[Supervised], None],
         health: HealthSource,
+        hold: Callable[[], str],
     ) -> None:
         self.all = [Supervised(service, since=clock.now()) for service in services]
         self._removed: list[Supervised] = []
@@ -106,6 +108,7 @@ class Supervisor:
         self._all_have_run = False
         self._on_failure = on_failure
         self._health = health
+        self._hold = hold
         self._clock = clock
         self._memories = memories
         self._on_state_change = on_state_change
@@ -321,7 +324,7 @@ class Supervisor:
         """Wait until the service is wanted and has no obstacle."""
         while True:
             each.restart, each.is_stale = trio.Event(), False
-            if each.is_wanted and (hold := self._health.hold()):
+            if each.is_wanted and (hold := self._hold()):
                 await self._await_hold(each, tenure, hold)
                 continue
             obstacle = self._health.obstacle(each.service.config)

@@ -96,13 +96,15 @@ class TenureManager(LeaderServices):
         self._node = node
         self._replica = node.replica
         self._clock = clock
+        self._health = health or HealthSource()
         self.supervisor = Supervisor(
             services,
             clock,
             self._memory,
             self._on_state_change,
             self._on_failure,
-            health or HealthSource(),
+            self._health,
+            self._hold,
         )
         self.supervisor.want(node.member_health.placement.stopped)
         self._reconfigured = trio.Event()
@@ -115,6 +117,7 @@ class TenureManager(LeaderServices):
         """The current tenure's scope. Its deadline is the lease's end as the guard knows it."""
         self._begun = False
         """The guard has accepted the current tenure, and so needs its renewals."""
+        self._guard_added = trio.Event()
         self._stop_reason: str | None = None
         """Set by a planned stop. Nothing is started any more in this term."""
         self._resigns_when_stopped = False
@@ -124,8 +127,8 @@ class TenureManager(LeaderServices):
         self._waits_for = ""
         """The reason why this leader has not begun its tenure, for the status."""
         self._stop_wanted = trio.Event()
-        self._to_move: dict[str, str] = {}
-        """The services whose failures call for another node, each with its `on_failure`."""
+        self._to_move: dict[str, Supervised] = {}
+        """The services whose failures call for another node, by name."""
         self._move_wanted = trio.Event()
         self._stopped = trio.Event()
         """Set while there is no tenure."""
@@ -140,10 +143,10 @@ class TenureManager(LeaderServices):
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
-        if self._guard is None:
-            self._acknowledged(lease_end)
-        elif self._begun:
+        if self._guard is not None and self._begun:
             self._guard.renew(lease_end)
+        else:
+            self._acknowledged(lease_end)
 
     def _acknowledged(self, lease_end: float) -> None:
         if self._scope is not None:
@@ -192,6 +195,15 @@ class TenureManager(LeaderServices):
     def has_no_failure(self) -> bool:
         return self.supervisor.has_no_failure
 
+    @property
+    def is_held(self) -> bool:
+        return bool(self._hold())
+
+    def _hold(self) -> str:
+        """Return why no service may start now, or ""."""
+        lacks_guard = self._guard is not None and self._scope is not None and not self._begun
+        return NO_GUARD if lacks_guard else self._health.hold()
+
     def running_seconds(self, name: str) -> float:
         running = (each for each in self.supervisor.all if each.state is ServiceState.RUNNING)
         return next((self._clock.now() - each.since for each in running if each.name == name), 0.0)
@@ -229,11 +241,10 @@ class TenureManager(LeaderServices):
             self._replica.resign("services were added after a planned stop, and need a new term")
 
     def add_guard(self, guard: Guard) -> None:
-        """Take the daemon's first guard. A tenure without one ends, and the next begins with it."""
+        """Take the daemon's first guard. It joins a running tenure, whose services go on."""
         assert self._guard is None
         self._guard, guard.on_lease = guard, self._acknowledged
-        if self._scope is not None:
-            self._scope.cancel()
+        self._guard_added.set()
 
     async def lead(self, term: int) -> None:
         self._pending_events.clear()  # They would be recorded with the wrong term and time.
@@ -260,10 +271,7 @@ class TenureManager(LeaderServices):
                 await self._await_guard()
             if self._stop_reason is not None:
                 return
-            guard = self._guard
             end = await self._tenure(term)
-            if end is _End.EXPIRED and guard is not self._guard:  # See `add_guard`.
-                end = _End.NO_GUARD
             _log.info("tenure_ended", term=term, reason=end.value)
         if self._stop_reason is None:
             self._replica.resign(end.value)
@@ -325,10 +333,11 @@ class TenureManager(LeaderServices):
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()
             while self._to_move:
-                name, on_failure = self._to_move.popitem()
-                await (
-                    placement.service_failed() if on_failure == YIELD else placement.give_up(name)
-                )
+                name, each = self._to_move.popitem()
+                if each.service.config.on_failure == YIELD:
+                    await placement.service_failed()
+                elif await placement.give_up(name, has_run=each.has_run):
+                    each.unblocks_next.set()
 
     async def _commit(self, command: Command) -> None:
         """Retry until the command is committed. Losing the leadership cancels this."""
@@ -355,7 +364,7 @@ class TenureManager(LeaderServices):
             if not await self._begin(tenure):
                 end = _End.REFUSED
                 return end
-            lease_end = self._lease_end if self._guard is None else self._guard.lease_end
+            lease_end = self._guard.lease_end if self._guard and self._begun else self._lease_end
             self._scope = self._clock.deadline_scope(lease_end)
             self._move_deadline(lease_end)
             with self._scope:
@@ -395,12 +404,11 @@ class TenureManager(LeaderServices):
         lost: list[GuardLost] = []
         async with trio.open_nursery() as nursery:
 
-            async def watch_guard(guard: Guard) -> None:
-                lost.append(await guard.lost())
+            async def watch_guard() -> None:
+                lost.append(await self._guard_lost(tenure))
                 nursery.cancel_scope.cancel()
 
-            if self._guard is not None:
-                nursery.start_soon(watch_guard, self._guard)
+            nursery.start_soon(watch_guard)
             if self._before_services is not None:
                 await nursery.start(self._before_services)
             nursery.start_soon(self.supervisor.run, tenure)
@@ -411,11 +419,25 @@ class TenureManager(LeaderServices):
             raise lost[0]
         reason = self._stop_reason or "planned"
         await self.supervisor.stop(reason)
-        if self._guard is not None:
+        if self._guard is not None and self._begun:
             self._guard.end(reason)
             await self._guard.over()
         await self._commit(ReleaseTenure(tenure.term))
         return _End.RELEASED
+
+    async def _guard_lost(self, tenure: Tenure) -> GuardLost:
+        """Wait until the guard is lost. A guard that a reload adds first joins the tenure.
+
+        Until it has, only services inside this process run, and the daemon's lease fences them.
+        """
+        if self._guard is None:
+            await self._guard_added.wait()
+        assert self._guard is not None
+        if not self._begun:
+            await self._guard.over()
+            if not await self._begin(tenure):
+                return GuardLost("it has refused to join the tenure")
+        return await self._guard.lost()
 
     async def _stop_at_once(self, reason: str) -> None:
         """Stop all services within the stop budget. The guard may have begun at the lease's end.
@@ -481,7 +503,7 @@ class TenureManager(LeaderServices):
         if on_failure == AUTO and self.supervisor.would_block_others(each):
             return
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
-            self._to_move[each.name] = on_failure
+            self._to_move[each.name] = each
             self._move_wanted.set()
 
     def _record(self, kind: str, detail: str) -> None:

@@ -129,6 +129,15 @@ PLACEMENT_MUTANTS = (
     ),
     Mutant(
         NUMBER,
+        "services: the later services start without one that has never run",
+        "nefia/node/placement/leader_placement.py",
+        "return more.has_run and is_recorded",
+        "return is_recorded",
+        (f"{NODE}auto.py",),
+        simulated=False,
+    ),
+    Mutant(
+        NUMBER,
         "services: a late heartbeat shortens the downtime",
         "nefia/node/placement/failovers.py",
         "max(e.now_ms for e in sightings) - max(e.seen_ms for e in sightings)",

@@ -84,6 +84,62 @@ async def test_a_common_fault_visits_each_node_once_for_each_configuration(servi
     assert leaders(services) == ["n1", "n2", "n3", "n1", "n2"]
 
 
+async def test_a_common_fault_leaves_the_later_services_running(services):
+    break_on(services, "a", "n1", "n2", "n3")
+    await trio.sleep(8)
+    assert leaders(services) == ["n1", "n2", "n3"]
+    assert [life.node for life in services.lives.lives if life.service == "b"] == ["n1", "n3"]
+    assert [(life.node, life.service) for life in services.lives.running()] == [("n3", "b")]
+
+
+async def test_later_services_wait_for_one_that_has_never_run(nodes, nursery):
+    """It may be their firewall, or their disk."""
+    services = ServiceCluster(nodes, nursery, names=())
+    await nodes.form("n1", "n2", "n3")
+    for name in ("n2", "n3", "n1"):
+        await services.reload(name, A, B)
+        stub(services, name, "a").broken = "it has a mistake"
+    await trio.sleep(8)
+    assert (leaders(services), services.lives.lives) == (["n1", "n2", "n3"], [])
+
+
+async def test_a_push_that_the_followers_install_first_moves_nothing(services):
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(6)
+    services.holds["n3"] = "it lacks version 2"
+    for name in ("n1", "n2", "n3"):
+        stub(services, name, "b").broken = ""
+        services.cluster.up[name].node.drift_monitor.update({"services[1].run": "repaired"})
+        await trio.sleep(0.5)
+    services.holds["n3"] = ""
+    await services.reload("n3", A, B)
+    await run_on(services, "n3")
+    assert leaders(services) == ["n1", "n2", "n3"]
+
+
+async def test_undoing_a_change_does_not_revive_the_failures_from_before_it(services):
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(6)
+    repair(services, "b")
+    await run_on(services, "n3")
+    monitors = [process.node.drift_monitor for process in services.cluster.up.values()]
+    for digests in ({"services[1].run": "other"}, monitors[0].digests):
+        for monitor in monitors:
+            monitor.update(digests)
+        await trio.sleep(0.5)
+    members = (await services.cluster.ask("n3", "members"))["members"]
+    assert [each["fitness"] for each in members] == ["fit"] * 3
+
+
+async def test_a_switchover_from_a_node_that_has_given_up_is_made_once(services):
+    """It clears the target's failures, which must not start a second one beside it."""
+    break_on(services, "b", "n1", "n2", "n3")
+    await trio.sleep(6)
+    assert (await services.cluster.ask("n3", "transfer_leader", to="n2"))["leader_id"] == "n2"
+    events = services.cluster.up["n3"].machine.history_after(0)
+    assert [each.detail for each in events if each.kind == "transfer"].count("from n3") == 1
+
+
 @pytest.mark.parametrize("on_failure", ["auto", "yield"])
 async def test_a_common_fault_does_not_pin_another_service(services, on_failure):
     stub(services, "n3", "a").config = evolve(

@@ -87,6 +87,14 @@ async def test_a_service_that_an_operator_has_stopped_stays_stopped(services):
     assert (await listed(services))["b"] == ("stopped", None)
 
 
+async def test_a_stopped_service_that_is_removed_and_added_again_starts(services):
+    await services.cluster.ask("n1", "service_stop", name="b")
+    await services.reload("n1", A, C)
+    await trio.sleep(0.5)
+    await services.reload("n1", A, B, C)
+    await runs(services, "n1", "abc")
+
+
 @pytest.mark.parametrize("pause", [0, 0.005, 0.015])
 async def test_the_last_of_many_reloads_wins(services, pause):
     for configs in [(A, D), (evolve(D, run=("x",)), B), (), (C, A), (A, evolve(D, run=("y",)))]:
@@ -157,7 +165,8 @@ async def test_a_leader_without_services_releases_its_tenure(services):
     assert not services.cluster.up["n1"].machine.service_lease.held
 
 
-async def test_the_first_guard_fences_the_services_of_the_same_term(nodes, nursery):
+@pytest.mark.parametrize("ending", ["crash", "deaf guard", "stop without the guard"])
+async def test_the_first_guard_joins_the_running_tenure(nodes, nursery, ending):
     services = ServiceCluster(nodes, nursery)
     await nodes.start("n2")
     await nodes.start("n3")
@@ -171,12 +180,24 @@ async def test_the_first_guard_fences_the_services_of_the_same_term(nodes, nurse
         await nodes.ask("n1", "add_peer", id=name, addr=f"{name}:9700")
     guard = services.guards["n1"] = StubGuard("n1", services.lives, (), nodes.new_clock("n1"))
     nursery.start_soon(guard.run)
+    guard.vanish()
     process.node.services.add_guard(guard)
     await services.reload("n1", inner.config, A)
+    await trio.sleep(1)
+    assert not guard.services[0].tenures, "no start is tried before the guard has the lease"
+    if ending == "stop without the guard":
+        assert await process.node.services.stand_down("the test is over")
+        assert not process.machine.service_lease.held
+        return
+    guard.return_()
     await runs(services, "n1", ["a", "inner"])
     assert (guard.begun, len(nodes.leaderships)) == ([process.raft.term], 1)
-    nodes.crash("n1")
-    await trio.sleep(2)
+    assert [life.service for life in services.lives.lives] == ["inner", "a"]
+    if ending == "crash":
+        nodes.crash("n1")
+    else:
+        guard.is_deaf = True
+    await trio.sleep(1.2)
     assert "n1" not in {life.node for life in services.lives.running()}
     assert not services.lives.overlaps()
 

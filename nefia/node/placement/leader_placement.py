@@ -85,6 +85,8 @@ class LeaderPlacement:
         """The services with `on_failure: auto` that are to be tried on another node."""
         self._has_yielded = False
         """True if a service with `on_failure: yield` has failed since all services last ran."""
+        self._switchovers = 0
+        """The operators' switchovers in progress. The loop starts none of its own meanwhile."""
 
     # The loop.
 
@@ -95,13 +97,16 @@ class LeaderPlacement:
         while True:
             changed = self._member_health.changed
             await self._record_state()
-            best = self._successor(self._candidates())
-            if best is not None:
-                await self._transfer_to(best)
-            elif self._own.ability is Ability.DRAINED:
-                await self._stand_down()
+            if not self._switchovers:
+                await self._make_way()
             with self._clock.deadline_scope(self._clock.now() + self._pause_seconds):
                 await changed.wait()
+
+    async def _make_way(self) -> None:
+        if (best := self._successor(self._candidates())) is not None:
+            await self._transfer_to(best)
+        elif self._own.ability is Ability.DRAINED:
+            await self._stand_down()
 
     @property
     def _pause_seconds(self) -> float:
@@ -120,13 +125,14 @@ class LeaderPlacement:
         """This node's eligibility. A leader that runs all its services is not suspect.
 
         Nor does it lack a service that it has just dropped, however long it takes to record that.
+        Nor do its failures count while it installs a push, which may be their remedy.
         """
-        node_id = self._replica.raft.node_id
+        node_id, services = self._replica.raft.node_id, self._services()
         own = self._replica.raft.eligibility.get(node_id, UNKNOWN)
         lacks_services = own.ability is Ability.UNFIT and not self._member_health.own.reason
         if lacks_services and self._could_serve.get(node_id, False):
             return Eligibility(Ability.FIT, own.priority)
-        if own.ability is Ability.SUSPECT and self._services().has_no_failure:
+        if own.ability is Ability.SUSPECT and (services.has_no_failure or services.is_held):
             return Eligibility(Ability.FIT, own.priority)
         return own
 
@@ -273,6 +279,7 @@ class LeaderPlacement:
             await self._write(Remember(SERVED, NODE, own_id))
         await self._record_services()
         await self._record_recoveries()
+        await self._forget_removed_services()
         members = self._replica.raft.log.configuration.ids
         if forgotten := self._member_health.placement.forgetting(members):
             await self._write(*forgotten)
@@ -297,7 +304,11 @@ class LeaderPlacement:
             await self._write(*self._member_health.placement.recording(own))
 
     async def _record_recoveries(self) -> None:
-        """End the attempts of each service that has run here for long, or is gone."""
+        """End the attempts of each service that has run here for long, or is gone.
+
+        A node's attempt also ends with its configuration. Otherwise, undoing a push would revive
+        the failure, and move the services at once.
+        """
         services, health = self._services(), self._member_health
         if services.has_no_failure:
             self._given_up, self._has_yielded = set(), False
@@ -309,6 +320,19 @@ class LeaderPlacement:
                 await self._write(Attempts().stored_for(name))
             elif has_worked and not attempts.is_over:
                 await self._write(evolve(attempts, is_over=True).stored_for(name))
+            elif changed := [
+                node_id
+                for node_id, digest in attempts.nodes.items()
+                if (report := health.report_of(node_id)) and report.settings != digest
+            ]:
+                await self._write(attempts.without(changed).stored_for(name))
+
+    async def _forget_removed_services(self) -> None:
+        """Forget that a removed service was stopped, so that a later one of its name starts."""
+        own, placement = self._member_health.own, self._member_health.placement
+        is_recorded = own.may_lead and own.services == placement.services
+        if is_recorded and (removed := sorted(placement.stopped - {*own.services})):
+            await self._write(*(Remember(STOPPED, name, "") for name in removed))
 
     async def _note_fault(self, node_id: str, *, is_suspect: bool) -> None:
         placement, now_ms = self._member_health.placement, self._now_ms()
@@ -335,18 +359,24 @@ class LeaderPlacement:
         self._has_yielded = True
         self._member_health.notify()
 
-    async def give_up(self, service: str) -> None:
+    async def give_up(self, service: str, *, has_run: bool) -> bool:
         """Record that a service with `on_failure: auto` keeps failing on this leader.
 
         That makes this node suspect until its configuration changes, so the services move to a node
         that has not given up on it. Once all have, they stay.
+
+        Returns True if they stay, and the later services may start without this one. That is so if
+        it `has_run` on some node that gave up, where `retry` would have left them running.
         """
         health = self._member_health
         attempts = health.placement.attempts.get(service, Attempts())
-        if (more := attempts.with_node(health.node_id, health.own.settings)) != attempts:
+        more = attempts.with_node(health.node_id, health.own.settings, has_run=has_run)
+        if more != attempts:
             await self._write(more.stored_for(service))
         self._given_up.add(service)
         health.notify()
+        is_recorded = service in health.failed_services(health.node_id)
+        return more.has_run and is_recorded and not self.has_better_leader
 
     # Operators' requests.
 
@@ -360,8 +390,9 @@ class LeaderPlacement:
             return {"leader_id": to, "term": self._replica.raft.term, "phases": {}}
         target, _ = await self._transfers.require_successor(to, able=True)
         node_id, passed_over = self._replica.raft.node_id, self._member_health.placement.passed_over
-        await self._write(Remember(PASSED_OVER, node_id, YES))
+        self._switchovers += 1
         try:
+            await self._write(Remember(PASSED_OVER, node_id, YES))
             # Clear the target's failures, or it would transfer the leadership back at once.
             against = (FAULTS, self._member_health.placement.faults), (PASSED_OVER, passed_over)
             await self._write(*[Remember(of, target, "") for of, who in against if target in who])
@@ -370,6 +401,9 @@ class LeaderPlacement:
         except NefiaError:
             await self._write(Remember(PASSED_OVER, node_id, ""))
             raise
+        finally:
+            self._switchovers -= 1
+            self._member_health.notify()
 
     async def drain(self, node_id: str, reason: str, *, force: bool) -> dict[str, bool]:
         """Keep the services off a member until `resume`. It leads only if no other node can.

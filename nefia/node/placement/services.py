@@ -45,6 +45,11 @@ class LeaderServices:
         """True if every service runs, except those that an operator stops, restarts or adds."""
         return True
 
+    @property
+    def is_held(self) -> bool:
+        """True while no service may start, as during the installation of a push."""
+        return False
+
     def running_seconds(self, name: str) -> float:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0
@@ -93,5 +98,6 @@ async def services_stopped(
         if were_stopped:
             replica.resign("the services have stopped, and the leadership transfer failed")
             error.changed = error.changed or True
-            error.hint = f"the services have stopped, and start after an election; {error.hint}"
+            outcome = "the services have stopped, and start after an election"
+            error.hint = "; ".join(filter(None, (outcome, error.hint)))
         raise

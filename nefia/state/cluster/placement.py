@@ -91,9 +91,12 @@ class Attempts:
     """The digest of each node's configuration at the time. With another, it is tried again."""
     is_over: bool = False
     """The service has since run elsewhere for `FAULT_EXPIRY_MS`, so its next failure is news."""
+    has_run: bool = False
+    """It had run on one of these nodes, so the later services were running there without it."""
 
-    def with_node(self, node_id: str, digest: str) -> Attempts:
-        return Attempts(({} if self.is_over else self.nodes) | {node_id: digest})
+    def with_node(self, node_id: str, digest: str, *, has_run: bool) -> Attempts:
+        earlier = Attempts() if self.is_over else self
+        return Attempts(earlier.nodes | {node_id: digest}, has_run=has_run or earlier.has_run)
 
     def without(self, node_ids: Container[str]) -> Attempts:
         return evolve(self, nodes={n: it for n, it in self.nodes.items() if n not in node_ids})
