@@ -98,11 +98,13 @@ def backup(
         note("This node has no CA key. To keep the CA, run nefia backup on a node that has it.")
 
 
-def show_digest(sealed: bytes) -> None:
-    """Show a backup's digest, by which an operator can tell it from one that another has made."""
+def show_digest(sealed: bytes) -> str:
+    """Show and return a backup's digest, which tells it from one that another has made."""
     import hashlib
 
-    line(f"SHA-256: {hashlib.sha256(sealed).hexdigest()}")
+    digest = hashlib.sha256(sealed).hexdigest()
+    line(f"SHA-256: {digest}")
+    return digest
 
 
 def _has_pushed_files(setup: Setup, timeout: float | None) -> bool:

@@ -64,6 +64,12 @@ If it is killed, the next restore may replace these files, whose keys were never
     metavar="HOST:PORT",
     help="This machine's address, if it is not that of the node that made the backup.",
 )
+@click.option(
+    "--sha256",
+    "digest",
+    metavar="DIGEST",
+    help="Refuse FILE unless it has this SHA-256, which `nefia backup` has printed.",
+)
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--yes", is_flag=True, help="Confirm that all old nodes are off, without asking.")
 @pass_setup
@@ -73,6 +79,7 @@ def restore(
     identity: Path | None,
     passphrase_file: Path | None,
     addr: str | None,
+    digest: str | None,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -84,7 +91,7 @@ def restore(
     from nefia.storage.backup.keys import with_new_keys
     from nefia.storage.snapshot.backup import summarize
 
-    backup = _open(file, identity, passphrase_file)
+    backup = _open(file, digest, identity, passphrase_file)
     manifest, summary = backup.manifest, summarize(backup.snapshot)
     _show(file, manifest, summary)
     files = with_new_keys(backup, summary, line) | _with_config(backup, addr)
@@ -107,7 +114,9 @@ def restore(
     note("Next: systemctl enable --now nefia (or nefia daemon), then add the other nodes.")
 
 
-def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Backup:
+def _open(
+    file: Path, digest: str | None, identity: Path | None, passphrase_file: Path | None
+) -> Backup:
     from nefia.storage.backup import archive, encryption
 
     sealed = read_limited(file, archive.MAX_BYTES)
@@ -116,7 +125,12 @@ def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Ba
             f"{file} is not a file of nefia backup, or its beginning is corrupt",
             hint="for a file of nefia snapshot save, use nefia snapshot restore",
         )
-    show_digest(sealed)
+    found = show_digest(sealed)
+    if digest is not None and digest.strip().lower() != found:
+        raise DataDamaged(
+            f"{file} does not have the SHA-256 that --sha256 names",
+            hint="it is another backup, corrupt or forged; use a copy that has that digest",
+        )
     if encryption.has_passphrase(sealed):
         if identity is not None:
             raise InvalidArgument(f"{file} has a passphrase", hint="leave out --identity")
@@ -129,6 +143,11 @@ def _open(file: Path, identity: Path | None, passphrase_file: Path | None) -> Ba
     else:
         keys = encryption.parse_identities(read_limited(identity, MAX_SECRET_BYTES), str(identity))
         packed = encryption.decrypt(sealed, keys, str(file))
+        if digest is None:
+            note(
+                "warning: anybody with the public key can make such a backup, and it decides what "
+                "runs as root. To prove that it is yours, add --sha256."
+            )
     return archive.unpack(packed, str(file))
 
 

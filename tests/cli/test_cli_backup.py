@@ -356,6 +356,18 @@ def test_the_digest_is_shown_before_the_question(machine: Machine) -> None:
     assert digest in machine.restore().stdout
 
 
+def test_a_backup_that_another_has_made_is_refused_by_its_digest(machine: Machine) -> None:
+    machine.back_up()
+    earlier = hashlib.sha256(machine.file.read_bytes()).hexdigest()
+    machine.lose()
+    machine.refuses(lambda: machine.restore("--yes", "--sha256", earlier), "SHA-256")
+    assert "add --sha256" in machine.restore("--dry-run").stderr
+    restored = machine.restore(
+        "--yes", "--sha256", hashlib.sha256(machine.file.read_bytes()).hexdigest().upper()
+    )
+    assert (restored.exit_code, "--sha256" in restored.stderr) == (0, False)
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_file_keeps_its_group(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.chown(machine.etc / "bin/app.sh", group="daemon")
