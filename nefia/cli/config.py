@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 import time
-from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -190,8 +189,8 @@ def _confirm() -> None:
 
 def note_lacking(config: Config) -> None:
     """Note missing programs, files and interfaces. They may appear later, so they are no errors."""
-    from nefia.config.schema.services import AddressConfig
     from nefia.config.validation.programs import lacking, missing_hook_files
+    from nefia.services.virtual_ip.interfaces import missing_interfaces
 
     if not config.cluster.may_lead:
         return
@@ -205,18 +204,5 @@ def note_lacking(config: Config) -> None:
             f"A tunnel's hooks read files that this machine does not have: {', '.join(missing)}. "
             "Copy them from another node before this node becomes the leader."
         )
-    addresses = [each for each in config.services if isinstance(each, AddressConfig)]
-    named = {name for each in addresses for name in (each.interface, each.flows_interface) if name}
-    if absent := {name for name in named if not _has_interface(name)}:
-        note(
-            "The services name interfaces that this machine does not have now: "
-            f"{', '.join(sorted(absent))}. See ip link."
-        )
-
-
-def _has_interface(name: str) -> bool:
-    """Look up an interface by netlink, which unlike `socket` also finds altnames."""
-    from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
-
-    with closing(Netlink(NETLINK_ROUTE)) as netlink:
-        return netlink.find_link(name) is not None
+    if absent := "; ".join(missing_interfaces(config.services)):
+        note(f"This machine lacks interfaces for the services now: {absent}. See ip address.")

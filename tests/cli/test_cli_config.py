@@ -16,4 +16,4 @@ def test_interfaces_that_the_machine_lacks_are_named(tmp_path: Path) -> None:
     )
     result = CliRunner().invoke(root, ["--config", str(path), "config", "check"])
     assert result.exit_code == 0
-    assert "does not have now: absent7." in result.stderr
+    assert "now: service b: there is no interface absent7." in result.stderr

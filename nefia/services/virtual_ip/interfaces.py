@@ -1,0 +1,31 @@
+"""Finds the interfaces that virtual IPs need and this machine lacks, before any service starts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+
+from nefia.config import ServiceConfig
+from nefia.config.schema.services import AddressConfig, WireguardConfig
+
+
+def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
+    """Yield a clause for each virtual IP without an interface. A tunnel's comes with the tunnel."""
+    addresses = [each for each in services if isinstance(each, AddressConfig)]
+    if not addresses:
+        return
+    from nefia.guard.kinds.virtual_ip.address_table import AddressTable, configured
+    from nefia.guard.linux.netlink import NETLINK_ROUTE, Netlink
+
+    tunnels = [each.interface for each in services if isinstance(each, WireguardConfig)]
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:  # Unlike `socket`, it also finds altnames.
+        table = AddressTable(netlink.dump_addresses())
+        for service in addresses:
+            for name in filter(None, (service.interface, service.flows_interface)):
+                if name not in tunnels and netlink.find_link(name) is None:
+                    yield f"service {service.name}: there is no interface {name}"
+            for address in () if service.interface else configured(service):
+                try:
+                    table.link_for(address)
+                except OSError as error:
+                    yield f"service {service.name}: {error}"
